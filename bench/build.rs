@@ -1,4 +1,4 @@
-//! Tells the bench which commit it was built from: a figure travels with it.
+//! Embeds the git commit in the bench, so that every result records which build produced it.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn main() {
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
     println!("cargo::rustc-env=CORELOG_COMMIT={}", commit.unwrap_or_else(|| "unknown".into()));
     for name in ["HEAD", "logs/HEAD"] {
-        // A repository may have no log. For a missing file, cargo would compile the bench again in every build.
+        // A repository may have no reflog, and cargo would rebuild the bench every time if it watched a missing file.
         if let Some(path) = git(&["rev-parse", "--git-path", name])
             && Path::new(&path).exists()
         {

@@ -1,7 +1,7 @@
 //! Measures Corelog and proves that it works. `corelog-bench help` lists the commands.
 
-// Ctrl-C also ends a `tee` behind the bench. The standard macros would then panic at the closed pipe,
-// before the result is stored and the topics are deleted.
+// Ctrl-C also kills a `tee` that the bench is piped into. The standard print macros would then panic on the closed
+// pipe, before the result is stored and the topics are deleted.
 #[macro_use(eprintln, print, println)]
 extern crate anstream;
 
@@ -32,11 +32,11 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Harness(harness::Command),
-    /// Measure a durable record beside the floor, kill brokers under load, and prove that nothing is lost
+    /// Measure durable record latency against the baseline, kill brokers under load, and prove that nothing is lost
     Demo(OnDisk<demo::Arguments>),
-    /// Measure the least that such a broker could cost on this machine
+    /// Measure the baseline: the least that a broker of this kind could cost on this machine
     Floor(OnDisk<floor::Arguments>),
-    /// Measure one application alone, and beside each of eleven careless ones; also on Kafka
+    /// Measure one application alone, and next to each of eleven noisy neighbours. Also works on Kafka
     Neighbours(OnDisk<neighbours::Arguments>),
 }
 
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> Result<Status> {
-    // Rejects a wrong `CORELOG_RUNTIME_IO` before any command relies on it.
+    // Reject an invalid `CORELOG_RUNTIME_IO` before any command relies on it.
     corelog_rig::brokers::io::choose()?;
     match command {
         Command::Harness(command) => harness::run(command),

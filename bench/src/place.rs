@@ -1,4 +1,4 @@
-//! Temporary folders for data: on a real file system that supports direct I/O.
+//! Temporary data folders on a real file system that supports direct I/O.
 
 use std::fs::{self};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 /// The arguments of a command that needs a temporary folder for data.
 #[derive(Args)]
 pub struct OnDisk<A: Args> {
-    /// Folder on the disk to use (default: under target/)
+    /// Data folder, on the disk to test (default: under target/)
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -25,8 +25,8 @@ impl<A: Args> OnDisk<A> {
     }
 }
 
-/// Creates a folder in `wanted`. Without it, in the first of `target/`, the working directory, the system's
-/// temporary folder and `/var/tmp` that is on a real file system.
+/// Creates a folder in `wanted`. By default, uses the first of these that is on a real file system: `target/`, the
+/// working directory, the system's temporary folder, `/var/tmp`.
 pub fn temporary_folder(wanted: Option<&Path>) -> Result<TempDir> {
     if let Some(wanted) = wanted {
         fs::create_dir_all(wanted)?;
@@ -44,7 +44,7 @@ pub fn temporary_folder(wanted: Option<&Path>) -> Result<TempDir> {
 }
 
 fn folder_in(parent: &Path) -> Result<TempDir> {
-    // Absolute, since other processes get the path.
+    // Make the path absolute, because it is passed to other processes.
     let parent = parent.canonicalize()?;
     let folder = tempfile::Builder::new().prefix("corelog-bench-").tempdir_in(parent)?;
     let facts = DirectoryFacts::gather(folder.path());

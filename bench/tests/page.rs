@@ -1,6 +1,6 @@
-//! The report in a browser: headless Chromium opens the file without a network, with the widths of a desktop and of a
-//! phone. The page comes from a stored result, so its curves are the same on every machine. `it/report.rs` tests that a
-//! run fills its page. Needs the program `chromium` (Debian: `apt-get install chromium`).
+//! Tests the report in a browser: headless Chromium opens the file offline, at desktop and phone widths. The page is
+//! generated from a stored result, so its curves are the same on every machine. `it/report.rs` tests that a run fills
+//! in its page. Requires `chromium` (Debian: `apt-get install chromium`).
 
 mod support;
 
@@ -9,7 +9,7 @@ use std::process::Command;
 
 use support::{bench, succeeds};
 
-/// The page of the stored result.
+/// Generates the report page from the stored result.
 fn report(folder: &Path) -> PathBuf {
     let page = folder.join("report.html");
     let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
@@ -32,7 +32,7 @@ fn chromium(arguments: &[String]) -> std::process::Output {
         .expect("the program `chromium` is needed: apt-get install chromium")
 }
 
-/// Width, height, and the colors of all pixels. Chromium writes PNG with 8 bits and without interlacing.
+/// Returns the width, the height, and the color of every pixel. Chromium writes 8-bit, non-interlaced PNGs.
 fn pixels(path: &Path) -> (usize, usize, Vec<[u8; 3]>) {
     let decoder = png::Decoder::new(std::io::BufReader::new(std::fs::File::open(path).unwrap()));
     let mut reader = decoder.read_info().unwrap();
@@ -68,7 +68,7 @@ fn the_report_shows_its_curves_at_both_widths_and_loads_nothing() {
         assert!(shot.exists(), "{}", String::from_utf8_lossy(&output.stderr));
         let (wide, high, pixels) = pixels(&shot);
         assert_eq!((wide, high), (width, height));
-        // Colors of the style sheet.
+        // Colors from the style sheet.
         for (name, color) in [("response", 0x1f_6feb), ("service", 0x2b_8a3e), ("p99", 0xb0_8900)] {
             let count = count(&pixels, color);
             assert!(count > 300, "at {width}: {count} pixels of {name}");

@@ -1,8 +1,8 @@
-//! Counts the verdicts of `compare` on a broker against itself, and against one that is frozen now and then. The counts
-//! depend on the host's noise, so they are only printed: pass `--nocapture`. The tests of the rig's `verdict` judge the
-//! statistics, on recorded samples.
+//! Counts the verdicts of `compare` for a broker against itself, and against one that is frozen intermittently. The
+//! counts depend on the host's noise, so they are only printed: pass `--nocapture`. The tests of the rig's `verdict`
+//! check the statistics on recorded samples.
 //!
-//! Twenty attempts take some fifteen minutes. With `CORELOG_TRIES=3` there are three.
+//! Twenty attempts take about fifteen minutes. Set `CORELOG_TRIES=3` to run only three.
 
 mod support;
 
@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use support::{NO_BOUNDS, bench, words};
 
-/// Returns `compare.json`. B's broker is frozen for `stall` at a time, in a twentieth of all time.
+/// Returns `compare.json`. B's broker is frozen for 5 % of the time, for `stall` at a time.
 fn compare(folder: &Path, stall: Option<Duration>) -> Value {
     let scenario = folder.join("unbounded.toml");
     let text = [include_str!("../scenarios/single-durable.toml"), NO_BOUNDS].concat();
@@ -42,7 +42,7 @@ fn compare(folder: &Path, stall: Option<Duration>) -> Value {
     serde_json::from_slice(&std::fs::read(folder.join("compare.json")).unwrap()).unwrap()
 }
 
-/// The planted stalls should raise the p99 by this factor.
+/// The injected stalls should raise the p99 by this factor.
 const P99_FACTOR: f64 = 3.0;
 
 fn p99_ratio(report: &Value) -> f64 {

@@ -1,4 +1,5 @@
-//! `corelogd add-brokers`: writes the files with which further brokers join this one. Works offline, like `init.rs`.
+//! `corelogd add-brokers`: writes the files that additional brokers need to join this one. Works offline, like
+//! `init.rs`.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -14,15 +15,15 @@ use crate::init::{CONFIG_FILE, KEY_FILE, listen_for, with_port, with_settings, w
 /// The brokers to add, and the one that they join.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// Configuration of a broker that has run. Written if it does not exist.
+    /// Configuration file of a broker that has run before. It is created if it does not exist.
     pub config: &'a Path,
     /// That broker's data directories, if the configuration does not name them.
     pub data: &'a [PathBuf],
-    /// Where the other brokers reach it. Only needed while it has no cluster.
+    /// Where the other brokers reach the existing broker. Needed only while it is not part of a cluster.
     pub address: Option<&'a str>,
-    /// Each new broker as `HOST`, `HOST:PORT`, or with `NUMBER@` in front.
+    /// Each new broker as `HOST` or `HOST:PORT`, optionally prefixed with `NUMBER@`.
     pub hosts: &'a [String],
-    /// Gets a folder `broker-NUMBER` for each new broker.
+    /// A `broker-NUMBER` folder is created here for each new broker.
     pub folder: &'a Path,
 }
 
@@ -31,7 +32,7 @@ pub struct Request<'a> {
 pub struct NewBroker {
     pub number: u32,
     pub address: String,
-    /// Has its configuration, and the cluster key if there is one.
+    /// Contains its configuration, and the cluster key if there is one.
     pub folder: PathBuf,
     config_text: String,
 }
@@ -42,7 +43,7 @@ pub struct Plan {
     config: PathBuf,
     config_text: String,
     key: Option<ClusterKey>,
-    /// The existing broker has had no cluster, and must be restarted with its new configuration.
+    /// Whether the existing broker was standalone, and so must be restarted with its new configuration.
     pub needs_restart: bool,
     pub new_brokers: Vec<NewBroker>,
     /// Number of brokers in the configuration afterwards.
@@ -62,7 +63,8 @@ impl Plan {
     /// Reads the configuration and the identity of the existing broker, which may be running. Writes nothing.
     ///
     /// # Errors
-    /// If a host is malformed or known, the broker has never run, or the result would be no valid configuration.
+    /// If a host is malformed or already known, the broker has never run, or the result would not be a valid
+    /// configuration.
     pub fn new(request: &Request<'_>) -> Result<Self, StartError> {
         let mut text = match fs::read_to_string(request.config) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -160,7 +162,7 @@ fn own_address(request: &Request<'_>, config: &Config) -> Result<String, ConfigE
     }
 }
 
-/// The configuration of a broker without a cluster, as broker 1 of the cluster that its data belongs to.
+/// Turns a standalone broker's configuration into that of broker 1 of the cluster that its data belongs to.
 fn with_first_broker(text: &str, config: &Config, address: &str) -> Result<String, StartError> {
     let data = config.data.first().map_or(Path::new(""), PathBuf::as_path);
     let id = cluster_of(data)?.ok_or_else(|| {
@@ -181,7 +183,7 @@ fn with_first_broker(text: &str, config: &Config, address: &str) -> Result<Strin
     Ok(with_settings(&text, "cluster", &[("id", quoted(id)), ("broker", Some("1".into()))]))
 }
 
-/// The number and the address of a new broker. Without a number of its own it gets the next one.
+/// The id and address of a new broker. If no id is given, it gets the next one.
 fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), ConfigError> {
     let next = brokers.iter().map(|(number, _)| number.saturating_add(1)).max().unwrap_or(1);
     let (number, address) = match host.split_once('@').map(|(number, rest)| (number.parse(), rest))
@@ -198,7 +200,7 @@ fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), Conf
     }
 }
 
-/// The configuration of a new broker: that of the existing one, without the settings that name a host.
+/// A new broker's configuration, which is the existing broker's without the host-specific settings.
 fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder: &Path) -> String {
     let listen = listen_for(address);
     let mut text = with_settings(text, "", &[("listen", quoted(listen)), ("listeners", None)]);

@@ -1,7 +1,7 @@
-//! The writer of the audit log: a thread that writes each line as JSON to the broker's log, and to the topic `__audit`.
+//! The audit log writer: a thread that writes each line as JSON to the broker's log and to the `__audit` topic.
 //!
-//! It reaches the topic as an ordinary producer with the cluster key. It never waits for the topic, so the broker's log
-//! gets its lines also without a quorum, or with a full disk. `corelog_driver::audit` collects the lines.
+//! It writes to the topic as an ordinary producer, using the cluster key. It never waits for the topic, so the broker's
+//! log gets the lines even without a quorum or with a full disk. `corelog_driver::audit` collects the lines.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,26 +21,26 @@ use serde::Serialize;
 
 use crate::own_client;
 
-/// Interval at which the writer looks for new lines.
+/// Interval at which the writer polls for new lines.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Pause after the topic has not taken a line.
+/// Backoff after a line could not be written to the topic.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Time for which a stopping broker waits for the topic, and the interval of its checks.
+/// How long a broker waits for the topic at shutdown, and the polling interval while it waits.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 const STOP_INTERVAL: Duration = Duration::from_millis(2);
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
-/// Dropping it ends the thread, and writes the remaining lines to the broker's log only.
+/// Dropping it stops the thread, and writes the remaining lines to the broker's log only.
 #[derive(Debug)]
 pub struct AuditWriter {
     broker: BrokerId,
     log: Arc<AuditLog>,
-    /// Asks the thread to finish. The thread drops the enclosed sender when it has.
+    /// Asks the thread to finish. The thread drops the enclosed sender when it is done.
     finish: Sender<Sender<()>>,
 }
 
 impl AuditWriter {
-    /// `address`: the broker's bound address for clients.
+    /// `address` is the broker's bound address for clients.
     pub fn start(
         broker: BrokerId,
         address: SocketAddr,
@@ -65,7 +65,7 @@ impl AuditWriter {
         Ok(Self { broker, log, finish })
     }
 
-    /// Gives the lines so far a moment to reach the topic, and ends the thread.
+    /// Gives pending lines a moment to reach the topic, and stops the thread.
     pub fn finish(&self) {
         let (done, finished) = mpsc::channel();
         if self.finish.send(done).is_ok() {
@@ -81,7 +81,7 @@ impl Drop for AuditWriter {
 }
 
 fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
-    // A key that was changed while the broker was stopped shows as another fingerprint at its start.
+    // If the key was changed while the broker was stopped, this shows up as a different fingerprint at startup.
     let mut audited_key_version = store.audit_key("load cluster key");
 
     let mut window_start = Instant::now();
@@ -111,7 +111,7 @@ fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
     }
 }
 
-/// Takes the lines that wait, writes them to the broker's log, and returns them.
+/// Takes the pending lines, writes them to the broker's log, and returns them.
 fn write_to_log(broker: BrokerId, log: &AuditLog, ends_window: bool) -> Vec<AuditLine> {
     let mut lines = log.take_lines();
     if ends_window {
@@ -153,16 +153,16 @@ impl Store {
         self.log.count_unstored(dropped);
     }
 
-    /// Sends the next lines, once those before have their results. Never blocks.
+    /// Sends the next lines once the previous ones have their results. Never blocks.
     fn advance(&mut self) {
         if !self.in_flight.iter().all(|(_, delivery)| delivery.is_done()) {
             return;
         }
         for (line, delivery) in std::mem::take(&mut self.in_flight) {
             if let Err(error) = delivery.wait() {
-                // After an unknown outcome the topic may get the line twice. That is better than a gap.
+                // After an unknown outcome, the topic may get the line twice, which is better than losing it.
                 self.add([line]);
-                // A new client gets a new certificate, which helps after a rotation of the key.
+                // A new client gets a new certificate, which helps after a key rotation.
                 let is_disk_full = matches!(&error, Error::Refused(refusal) if refusal.code == ErrorCode::StorageFull);
                 if !is_disk_full {
                     self.close_client();
@@ -170,7 +170,7 @@ impl Store {
                 self.pause(&error);
             }
         }
-        // Two steps of a rotation later, the client could not connect any more.
+        // After two key rotation steps, the existing client could no longer connect.
         let key_version = self.keyring.key_version();
         if std::mem::replace(&mut self.key_version, key_version) != key_version {
             self.close_client();
@@ -207,7 +207,8 @@ impl Store {
         client.producer().try_send(&record).map_err(io::Error::other)
     }
 
-    /// The failures of the client need no report: their lines are in the broker's log, and are sent again if there is time.
+    /// The client's failures need not be reported, because the affected lines are in the broker's log and are resent if
+    /// there is time.
     fn close_client(&mut self) {
         _ = self.client.take().map(Client::close);
     }
@@ -226,7 +227,7 @@ impl Drop for Store {
     }
 }
 
-/// The fields of a line, in their order. Their names are part of the product.
+/// The fields of a line, in output order. Their names are part of the public interface.
 #[derive(Serialize)]
 struct Fields<'a> {
     time: String,

@@ -1,4 +1,4 @@
-//! [`Broker`]: the driver, the admin port and the writer of the audit log, started and stopped together.
+//! [`Broker`]: the driver, the admin port and the audit log writer, started and stopped together.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -12,22 +12,22 @@ use corelog_driver::{Driver, HousekeepingPin, StartError};
 use crate::admin::AdminPort;
 use crate::audit::AuditWriter;
 
-/// A broker in this process. Dropping it aborts the broker. Address and counters are those of its [`Driver`].
+/// A broker in this process. Dropping it aborts the broker. Its address and counters come from its [`Driver`].
 #[derive(Debug)]
 pub struct Broker {
-    // Dropped first: no request of the console may reach shards that end.
+    // Dropped first, so that no console request reaches a shard that is shutting down.
     admin_port: Option<AdminPort>,
     driver: Driver,
-    // Dropped last: the shards report events until they end.
+    // Dropped last, because the shards report events until they exit.
     audit_writer: Option<AuditWriter>,
 }
 
 impl Broker {
-    /// Starts a broker and returns when all its shards have recovered and accept connections. Waits while the broker's own
-    /// host name has no address.
+    /// Starts a broker and returns when all its shards have recovered and accept connections. Waits while the broker's
+    /// own host name does not resolve.
     ///
     /// # Errors
-    /// When the host, the configuration or a data directory does not allow it. Nothing is left running then.
+    /// If the host, the configuration or a data directory prevents startup. Nothing is left running in that case.
     pub fn start(mut config: Config) -> Result<Self, StartError> {
         corelog_driver::await_own_number(&mut config)?;
         let prepared = corelog_driver::prepare(&config)?;
@@ -38,7 +38,7 @@ impl Broker {
         let monitor = Monitor::new(&config);
         let housekeeping_cores = prepared.housekeeping_cores(&config);
 
-        // The port opens first, so that probes get answers during the recovery.
+        // The port opens first, so that probes get responses during recovery.
         let pin = HousekeepingPin::enter(&housekeeping_cores)?;
         let admin_port =
             AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
@@ -65,19 +65,19 @@ impl Broker {
         Ok(broker)
     }
 
-    /// The URL of the web console, as in `http://127.0.0.1:9420/`. `None` if the admin port is switched off.
+    /// The URL of the web console, as in `http://127.0.0.1:9420/`. `None` if the admin port is disabled.
     pub fn console_url(&self) -> Option<String> {
         let address = self.admin_address()?;
         let is_https = self.driver.keyring().is_some() && !address.ip().is_loopback();
         Some(format!("{}://{address}/", if is_https { "https" } else { "http" }))
     }
 
-    /// Address of the probes, the metrics and the console. `None` if the admin port is switched off.
+    /// Address of the probes, the metrics and the console. `None` if the admin port is disabled.
     pub fn admin_address(&self) -> Option<SocketAddr> {
         self.admin_port.as_ref().map(|port| port.address)
     }
 
-    /// Stops gracefully, as [`Driver::stop`].
+    /// Stops gracefully, like [`Driver::stop`].
     pub fn stop(self) {
         drop(self.admin_port);
         if let Some(writer) = &self.audit_writer {
@@ -86,7 +86,7 @@ impl Broker {
         self.driver.stop();
     }
 
-    /// Stops immediately, as [`Driver::abort`].
+    /// Stops immediately, like [`Driver::abort`].
     pub fn abort(self) {
         drop(self.admin_port);
         self.driver.abort();

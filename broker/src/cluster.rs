@@ -1,6 +1,6 @@
-//! Several brokers in one process, for a first look, for tests and for measurements. They use real sockets and files,
-//! and each broker has its own directory. They share the cores of one host, so their speed says nothing about a real
-//! cluster.
+//! Several brokers in one process, for trying Corelog out, for tests and for benchmarks. They use real sockets and
+//! files, and each broker has its own directory. They share the cores of one host, so their speed says nothing about a
+//! real cluster.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::init::{self, KEY_FILE, PROFILE_FILE};
 /// Maximum number of brokers in a local cluster.
 pub const LOCAL_BROKERS_MAX: usize = 9;
 
-/// An address on loopback whose port the kernel chooses.
+/// A loopback address whose port the kernel chooses.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Brokers 1, 2, 3, … on loopback. Each can be stopped and restarted.
@@ -24,32 +24,33 @@ const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
 pub struct LocalCluster {
     configs: Vec<Config>,
     brokers: Vec<Option<Broker>>,
-    /// The common settings for Kafka's clients, and the number of ports that they give each broker.
+    /// The shared Kafka listener settings, and the number of ports that they assign to each broker.
     kafka: KafkaSettings,
     kafka_ports: usize,
-    /// The settings name no budget, so the brokers share the default of one.
+    /// Whether the settings specify no memory budget, in which case the brokers share one broker's default.
     has_default_budget: bool,
     admin_profile: Option<Profile>,
     reserved_ports: ReservedPorts,
 }
 
 impl LocalCluster {
-    /// Starts `count` brokers with their data in `folder/1`, `folder/2` and so on. Existing data is continued.
+    /// Starts `count` brokers with their data in `folder/1`, `folder/2` and so on. Existing data is reused.
     ///
     /// `settings` holds the common settings; addresses, directories and `[cluster]` are filled in. With port 0 the
-    /// kernel chooses the ports; otherwise they are `listen`, the next port, and so on. The same holds for `kafka.listen`.
+    /// kernel chooses the ports; otherwise they are `listen`, the next port, and so on. The same holds for
+    /// `kafka.listen`.
     ///
     /// # Errors
-    /// As [`Broker::start`]; and if `count` is not 1 to [`LOCAL_BROKERS_MAX`].
+    /// Same as [`Broker::start`], or if `count` is not 1 to [`LOCAL_BROKERS_MAX`].
     pub fn start(folder: &Path, count: usize, settings: &Config) -> Result<Self, StartError> {
         Self::start_each(folder, count, settings, |_, _| {})
     }
 
-    /// Like [`Self::start`], with TLS, logins and access rules. The first start writes `cluster.key` and `admin.profile`
-    /// into `folder`.
+    /// Like [`Self::start`], but with TLS, logins and ACL rules. The first startup writes `cluster.key` and
+    /// `admin.profile` into `folder`.
     ///
     /// # Errors
-    /// As [`Self::start`]; and if `settings` name a key.
+    /// Same as [`Self::start`], or if `settings` specifies a key.
     pub fn start_secure(
         folder: &Path,
         count: usize,
@@ -73,7 +74,7 @@ impl LocalCluster {
             profile_path.exists().then(|| init::load_profile(&profile_path)).transpose()?;
         let mut cluster = Self::start(folder, count, &settings)?;
         if let Some(mut profile) = profile {
-            // The ports can differ from those of the last start.
+            // The ports may have changed since the last startup.
             profile.addresses = dialable(cluster.addresses());
             profile.kafka_addresses = dialable(cluster.kafka_addresses());
             init::save_profile(&profile_path, &profile)?;
@@ -82,11 +83,11 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Like [`Self::start`], and `adjust` changes the settings of each broker, for example its rack. It gets the
-    /// broker's index, counted from 0.
+    /// Like [`Self::start`], but `adjust` changes the settings of each broker, for example its rack. It receives the
+    /// broker's zero-based index.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// Same as [`Self::start`].
     pub fn start_each(
         folder: &Path,
         count: usize,
@@ -97,7 +98,8 @@ impl LocalCluster {
         let mut settings = settings.clone();
         let mut reserved_ports = ReservedPorts::default();
         let addresses = if settings.listen.port() == 0 {
-            // An automatic port has a fixed distance from its broker's port, and so could be that of another broker.
+            // An automatic port is at a fixed offset from its broker's port, so it could collide with another broker's
+            // port.
             for listen in [&mut settings.kafka.listen, &mut settings.admin.listen] {
                 if *listen == Listen::Auto {
                     *listen = Listen::At(ANY_PORT);
@@ -110,7 +112,7 @@ impl LocalCluster {
 
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
-        // Each broker alone would take the whole host or cgroup for its own.
+        // Left to itself, each broker would assume that it has the whole host or cgroup.
         let (sizing, _) = corelog_driver::check_sizing(&settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
@@ -140,7 +142,7 @@ impl LocalCluster {
             config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
             config.kafka = settings.kafka.shifted((number as usize - 1) * kafka_ports);
             config.data = vec![folder.join(number.to_string())];
-            // The ports may differ at each start, and the folder can only move with all its brokers.
+            // The ports may differ at each startup, and the folder can only be moved together with all its brokers.
             config.is_moved = true;
             config.lists_all_brokers = true;
             config.cluster.broker = number;
@@ -158,11 +160,11 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Adds a new broker to the running cluster. Returns its index. Its number is one higher, and was never used
-    /// before.
+    /// Adds a new broker to the running cluster and returns its index. Its broker number is the index plus one, and has
+    /// never been used before.
     ///
     /// # Errors
-    /// As [`Broker::start`]; and if the cluster has [`LOCAL_BROKERS_MAX`] brokers already.
+    /// Same as [`Broker::start`], or if the cluster already has [`LOCAL_BROKERS_MAX`] brokers.
     pub fn join(&mut self) -> Result<usize, StartError> {
         let at = self.configs.len();
         let Some(first) = self.configs.first().filter(|_| at < LOCAL_BROKERS_MAX) else {
@@ -196,17 +198,17 @@ impl LocalCluster {
         Ok(at)
     }
 
-    /// Starts a stopped broker, by its index from 0.
+    /// Starts a stopped broker, given its zero-based index.
     ///
     /// # Errors
-    /// As [`Broker::start`].
+    /// Same as [`Broker::start`].
     pub fn restart(&mut self, at: usize) -> Result<(), StartError> {
         if self.brokers[at].is_some() {
             return Ok(());
         }
         let broker = self.brokers[at].insert(Broker::start(self.configs[at].clone())?);
 
-        // Kafka's clients find the broker at the same addresses after a restart.
+        // Kafka clients must find the broker at the same addresses after a restart.
         if let Some(first) = broker.kafka_addresses().first() {
             self.configs[at].kafka.listen = Listen::At(*first);
         }
@@ -246,7 +248,7 @@ impl LocalCluster {
         self.configs.iter().map(|config| config.listen).collect()
     }
 
-    /// Bootstrap addresses for Kafka's clients: the first node of each broker that listens for them.
+    /// Bootstrap addresses for Kafka clients: the first node of each broker that listens for them.
     pub fn kafka_addresses(&self) -> Vec<SocketAddr> {
         let address = |config: &Config| match config.kafka.listen {
             Listen::At(address) => Some(address),
@@ -281,7 +283,7 @@ fn check_folder(folder: &Path, count: usize) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The addresses for a profile. Loopback stands for an address that listens everywhere.
+/// The addresses to put in a profile. A wildcard address is replaced by loopback.
 fn dialable(addresses: Vec<SocketAddr>) -> Vec<String> {
     let text = |address: SocketAddr| match address.ip().is_unspecified() {
         true => format!("localhost:{}", address.port()),

@@ -1,4 +1,4 @@
-//! Creates the files of a secured cluster, and rotates its key. All of it works offline: no broker takes part.
+//! Creates the files for a secured cluster, and rotates its key. Everything works offline, without a running broker.
 
 use std::fs::{self, DirBuilder};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,13 +12,13 @@ use corelog_driver::config::{Config, ConfigError};
 use corelog_driver::keys::{ClusterKey, RotationStep, random_bytes, replace_file};
 use corelog_driver::{StartError, random_u128};
 
-/// Name of the cluster key's file.
+/// File name of the cluster key.
 pub const KEY_FILE: &str = "cluster.key";
-/// Name of the file with the certificates of the cluster's authorities, beside the key. Kafka's clients and Prometheus need it.
+/// File name of the cluster's CA certificates, stored next to the key. Kafka clients and Prometheus need this file.
 pub const AUTHORITIES_FILE: &str = "ca.pem";
-/// Name of the first admin's profile.
+/// File name of the first admin's profile.
 pub const PROFILE_FILE: &str = "admin.profile";
-/// Name of the configuration of a new cluster.
+/// File name of a new cluster's configuration.
 pub const CONFIG_FILE: &str = "corelogd.toml";
 
 const FIRST_ADMIN: &str = "admin";
@@ -38,15 +38,15 @@ pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Co
     Ok(config)
 }
 
-/// Secures the cluster that the configuration `file` describes: writes a key beside it, names the key in it, and writes the
-/// first admin's `profile`.
+/// Secures the cluster that the configuration `file` describes: writes a key next to the file, adds the key's path to
+/// it, and writes the first admin's `profile`.
 ///
 /// # Errors
-/// If the configuration is invalid or has a key, or a file cannot be written.
+/// If the configuration is invalid or already has a key, or a file cannot be written.
 pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let failed = |error| StartError::Directory { path: file.to_owned(), action: "read", error };
     let folder = file.parent().unwrap_or(Path::new(""));
-    // A broker may have run without a file. A missing folder is more likely a slip.
+    // A broker may have been running without a configuration file. A missing folder is more likely a mistake.
     let is_new = !file.exists() && folder.join(".").exists();
     let text = if is_new { String::new() } else { fs::read_to_string(file).map_err(failed)? };
     let mut config = Config::parse(&text)?;
@@ -74,29 +74,30 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     Ok(replace_file(file, secured.as_bytes())?)
 }
 
-/// Makes the next step of the rotation in the key's `file`. Writes the trusted authorities beside it, and into `profiles`.
+/// Performs the next key rotation step on the key in `file`. Writes the trusted CAs next to it, and into `profiles`.
 ///
 /// # Errors
-/// If a file cannot be read or written, or a profile is for another cluster. The key is unchanged then.
+/// If a file cannot be read or written, or a profile is for another cluster. The key is unchanged in that case.
 pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, StartError> {
     let mut key = ClusterKey::load(file)?;
     let step = key.rotate()?;
-    // The key comes last, so that the command can be repeated after an error. Each file fits the old key as well.
+    // The key is written last, so that the command can be rerun after an error. Every other file also works with the
+    // old key.
     write_authorities(&key, profiles)?;
     write_public(&file.with_file_name(AUTHORITIES_FILE), &key.authorities_pem())?;
     key.save(file)?;
     Ok(step)
 }
 
-/// Writes the authorities that the key in `file` trusts into `profiles`, and leaves the key as it is.
+/// Writes the CAs that the key in `file` trusts into `profiles`, without changing the key.
 ///
 /// # Errors
-/// As [`rotate_key`].
+/// Same as [`rotate_key`].
 pub fn update_profiles(file: &Path, profiles: &[PathBuf]) -> Result<(), StartError> {
     write_authorities(&ClusterKey::load(file)?, profiles)
 }
 
-/// Reads all profiles first, so that a wrong file among them changes none.
+/// Reads all profiles first, so that none is changed if one of them is wrong.
 fn write_authorities(key: &ClusterKey, profiles: &[PathBuf]) -> Result<(), StartError> {
     let updated: Vec<Profile> =
         profiles.iter().map(|path| with_authorities(path, key)).collect::<Result<_, _>>()?;
@@ -112,7 +113,7 @@ pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Resu
     let login = Login::password(FIRST_ADMIN, password);
     let failed = |error| StartError::Directory { path: folder.to_owned(), action: "make", error };
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
-    // Only the profile has the password, so no key may exist without it.
+    // Only the profile contains the password, so the key must never exist without it.
     save_profile(
         profile,
         &Profile::default()
@@ -193,7 +194,8 @@ fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
     ))
 }
 
-/// Where a broker listens that is reached at this `host:port`: on loopback if that is the host, else on all interfaces.
+/// Returns the listen address for a broker that is reached at this `host:port`: loopback if the host is loopback,
+/// otherwise all interfaces.
 pub(crate) fn listen_for(address: &str) -> SocketAddr {
     let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
     let ip: IpAddr = match address.parse::<SocketAddr>() {
@@ -221,13 +223,15 @@ pub(crate) fn with_port(host: &str) -> Result<String, ConfigError> {
     Ok(address)
 }
 
-/// Returns the text of a configuration with `security.key` set, and without `security.insecure`. Comments stay.
+/// Returns the text of a configuration with `security.key` set, and without `security.insecure`. Comments are
+/// preserved.
 fn with_key(text: &str) -> String {
     with_settings(text, "security", &[("key", Some(format!("\"{KEY_FILE}\""))), ("insecure", None)])
 }
 
-/// Returns the text of a configuration with these values in a table, or before the first table if `table` is empty. `None`
-/// removes a setting. Comments stay. The caller must parse the result: a value on several lines is not replaced.
+/// Returns the text of a configuration with these values set in a table, or before the first table if `table` is empty.
+/// `None` removes a setting, and comments are preserved. The caller must parse the result, because a multi-line value
+/// is not replaced.
 pub(crate) fn with_settings(
     text: &str,
     table: &str,
@@ -256,7 +260,7 @@ pub(crate) fn with_settings(
         if !(is_inside && is_replaced(line)) {
             result += &format!("{line}\n");
         } else if line.trim_end().ends_with(['[', ',']) && !line.contains('#') {
-            // The replaced value is a list of several lines.
+            // The replaced value is a multi-line list.
             lines.find(|line| line.trim_end().ends_with(']'));
         }
     }

@@ -1,7 +1,7 @@
-//! The Corelog broker, ready to run: the driver with its shards, and the admin port beside it.
+//! The ready-to-run Corelog broker: the driver with its shards, plus the admin port.
 //!
-//! [`Broker`] is one broker in this process, and [`LocalCluster`] several. The program `corelogd` starts either. The
-//! crates in the folders beside this one do the work: `docs/internals/CONTRIBUTING.md` has their map.
+//! [`Broker`] runs one broker in this process, and [`LocalCluster`] runs several. The `corelogd` binary starts either.
+//! The actual work is done by the crates in the sibling folders; `docs/internals/CONTRIBUTING.md` has a map of them.
 
 pub mod add_brokers;
 mod admin;

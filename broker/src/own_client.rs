@@ -1,4 +1,4 @@
-//! Settings for the clients with which a broker reaches its own cluster: those of the admin port and of the audit log.
+//! Settings for the clients that a broker uses to reach its own cluster, for the admin port and the audit log.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use corelog::{Builder, Client, ClientCertificate, Login, Profile, Tls};
 use corelog_driver::keys::{KeyHolder, Keyring};
 
-/// Issues a certificate for each client, so that a new client never has one from before a rotation of the key.
+/// Issues a fresh certificate for each client, so that a new client never has one that predates a key rotation.
 pub fn builder(keyring: &Keyring, holder: KeyHolder, login: Option<Login>) -> io::Result<Builder> {
     let identity = keyring.issue(holder).map_err(io::Error::other)?;
     let certificate = ClientCertificate {
@@ -19,7 +19,7 @@ pub fn builder(keyring: &Keyring, holder: KeyHolder, login: Option<Login>) -> io
     Ok(Client::builder().profile(&Profile::default().tls(Some(tls)).login(login)))
 }
 
-/// Replaces a bound address that stands for all interfaces by loopback.
+/// Replaces a wildcard bind address with loopback.
 pub fn dialable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(match address {

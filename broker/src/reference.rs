@@ -1,4 +1,4 @@
-//! Generates the book's references of the settings and of the topic configs.
+//! Generates the book's reference pages for the settings and the topic configs.
 
 use corelog_controller::{ConfigError, ConfigKey};
 use corelog_driver::config::DOCUMENTED;
@@ -60,7 +60,7 @@ fn reference_of_topic_configs_is_current() {
     assert_part("topic-configs.md", "without effect", &text);
 }
 
-/// Says how a cluster with a bucket treats a value other than the default. `None`: it obeys the value.
+/// Describes how a cluster with tiered storage treats a non-default value. Returns `None` if it honors the value.
 fn treatment(key: ConfigKey) -> Option<String> {
     // "true" stands for any other value: `NoEffect` parses none, and none of its configs has this default.
     Some(match NoEffect::of(key.name(), "true", true)? {

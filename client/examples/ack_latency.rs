@@ -7,7 +7,7 @@ use corelog::{Builder, Record};
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Builder::from_env().connect()?;
     client.admin().create_topic_if_missing("pings", 1)?;
-    // Latency counts from the time at which a record was due, so a stalled sender hides nothing.
+    // Latency is measured from the time at which a record was due, so a stalled sender cannot hide delays.
     let start = Instant::now();
     let due = move |number| start + Duration::from_millis(number);
     let (sender, outcomes) = std::sync::mpsc::channel();

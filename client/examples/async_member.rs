@@ -1,4 +1,4 @@
-//! An async member of a group, which outlasts outages. Ctrl-C commits its position, and hands its partitions over at once.
+//! An async group member that survives outages. Ctrl-C commits its position, and hands over its partitions immediately.
 
 use corelog::group::GroupConfig;
 

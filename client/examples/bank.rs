@@ -7,7 +7,7 @@
 //! ```
 //!
 //! One transaction accepts the job, and writes two balances and a receipt. Each mode has its own topics: `atomic` keeps
-//! them in one lane. A transaction locks nothing that it reads, so the queue hands out one transfer at a time.
+//! them in one lane. A transaction does not lock what it reads, so the queue hands out one transfer at a time.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,7 +23,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
 const ACCOUNTS: u64 = 10;
 const OPENING_BALANCE: i64 = 1_000;
-/// The lease of a job, and the timeout of a transaction. A killed worker holds the bank up for so long.
+/// The job lease and the transaction timeout. A killed worker blocks the bank for this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 struct Bank {
@@ -106,7 +106,7 @@ impl Bank {
         let mut producer =
             (!self.is_atomic).then(|| self.client.transactional(config)).transpose()?;
         let (mut reader, mut balances) = (self.reader(&self.balances)?, Balances::default());
-        // All jobs have one key, so the next one comes only after the commit of the previous one.
+        // All jobs have the same key, so the next job is delivered only after the previous one has committed.
         let pause = Duration::from_millis(10);
         let queue = QueueConfig::new(&self.transfers).order_by_key().lease(PATIENCE);
         for job in self.client.queue(queue.deliveries_max(0).backoff(pause, pause))?.iter_blocking()
@@ -139,7 +139,7 @@ impl Bank {
             match outcome {
                 Ok(()) => {}
                 Err(fenced @ TransactionError::Fenced) => return Err(fenced.into()),
-                // The queue knows the outcome: it delivers this transfer again, or the next one.
+                // The queue knows the outcome, and either redelivers this transfer or delivers the next one.
                 Err(error) => eprintln!("transfer {number}: {error}"),
             }
         }
@@ -187,7 +187,8 @@ impl Bank {
 }
 
 impl Reader {
-    /// Reads up to the high watermarks. That waits for the markers of committed transactions, which lanes get a moment later.
+    /// Reads up to the high watermarks. This waits for the markers of committed transactions, which reach the lanes a
+    /// moment after the commit.
     fn catch_up(
         &mut self,
         client: &Client,

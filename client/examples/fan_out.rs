@@ -1,5 +1,5 @@
 //! Three readers that each get every record of `orders`: two groups, which remember their positions, and a consumer
-//! without a group, which begins anew at each start.
+//! without a group, which starts over on every run.
 
 use std::fmt::Display;
 

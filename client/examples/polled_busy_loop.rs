@@ -1,5 +1,5 @@
-//! A thread that never sleeps sends a tick each millisecond. The topic `ticks` must exist.
-//! Pin the program to a core that runs no shard, for example with `taskset`.
+//! A thread that never sleeps sends a tick every millisecond. The topic `ticks` must exist. Pin the program to a core
+//! that runs no shard, for example with `taskset`.
 
 use std::time::{Duration, Instant};
 

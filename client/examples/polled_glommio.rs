@@ -1,6 +1,7 @@
-//! A task of glommio drives a producer on its executor's core. The topic `ticks` must exist.
+//! A glommio task drives a producer on its executor's core. The topic `ticks` must exist.
 //!
-//! glommio cannot wait for a foreign descriptor. So the task polls every 50 µs while answers are due, and else sleeps.
+//! glommio cannot wait on an external file descriptor, so the task polls every 50 µs while responses are outstanding,
+//! and sleeps otherwise.
 #![cfg_attr(not(target_os = "linux"), no_main)]
 #![cfg(target_os = "linux")]
 

@@ -1,4 +1,5 @@
-//! A task of tokio drives a producer by its file descriptor, so no other thread takes part. The topic `ticks` must exist.
+//! A tokio task drives a producer through its file descriptor, so no other thread is involved. The topic `ticks` must
+//! exist.
 #![cfg_attr(not(unix), no_main)]
 #![cfg(unix)]
 
@@ -11,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let producer = Builder::from_env().polled()?;
-    // SAFETY: a producer keeps its one descriptor until it is dropped.
+    // SAFETY: a producer keeps the same file descriptor until it is dropped.
     let mut producer = unsafe { AsyncFd::register_with_interest(producer, Interest::READABLE)? };
     let mut ticks = tokio::time::interval(Duration::from_millis(1));
     let mut tick = 0;
@@ -22,7 +23,7 @@ pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 producer.get_mut().send(&Record::to("ticks").value("101.5"), tick)?;
                 tick += 1;
             }
-            // The poll below takes all events, and a later one makes the descriptor ready again.
+            // The poll below consumes all events, and any later event makes the descriptor ready again.
             ready = async { producer.readable().await.map(|mut ready| ready.clear_ready()) } => ready?,
             () = tokio::time::sleep(timeout) => {}
         }

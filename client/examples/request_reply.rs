@@ -1,5 +1,5 @@
-//! Request and reply, async. Servers share the requests through a queue. A request names the topic for its reply in a
-//! header, and the reply repeats the request's key.
+//! Async request and reply. Servers share the requests through a queue. A request names its reply topic in a header,
+//! and the reply carries the request's key.
 
 use corelog::queue::QueueConfig;
 use corelog::{AsyncClient, Builder, Header, Record};
@@ -16,7 +16,7 @@ async fn serve(client: AsyncClient) -> Outcome {
         };
         let answer = request.value().unwrap_or_default().to_ascii_uppercase();
         let reply = Record::to(topic).key(id).value(&answer);
-        // The reply is durable before the request is accepted. A crash in between repeats the reply.
+        // The reply is durable before the request is accepted. A crash in between causes a duplicate reply.
         match async { client.producer().send(&reply).await?.await }.await {
             Ok(_) => request.accept(),
             Err(_) => request.release(),

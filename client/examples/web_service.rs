@@ -1,5 +1,5 @@
-//! An async web service on one thread. `curl -X POST ADDRESS/orders/apples` publishes a record, and gets its answer once
-//! the record is durable. With a web framework, `publish` is the handler.
+//! An async web service on one thread. `curl -X POST ADDRESS/orders/apples` publishes a record, and gets its response
+//! once the record is durable. With a web framework, `publish` is the handler.
 
 use corelog::{AsyncProducer, Builder, Record, Report};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -18,7 +18,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn publish(producer: &AsyncProducer, order: &str) -> Result<Report, corelog::Error> {
-    // The first await is back-pressure, the second the acknowledgment.
+    // The first await applies backpressure, and the second waits for the acknowledgment.
     producer.send(&Record::to("orders").value(order)).await?.await
 }
 

@@ -1,4 +1,4 @@
-//! A work queue with retries, a delay and dead letters. It sends four mails, and prints the fate of each.
+//! A work queue with retries, a delay and dead letters. It sends four emails, and prints what happens to each.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let backoff = Duration::from_millis(50);
     let config = QueueConfig::new("mails").deliveries_max(3).backoff(backoff, backoff);
-    // One of the four mails is delivered three times.
+    // One of the four emails is delivered three times.
     for job in client.queue(config)?.iter_blocking().take(6) {
         let job = job?;
         let address = String::from_utf8_lossy(job.value().unwrap_or_default()).into_owned();

@@ -1,5 +1,5 @@
-//! A worker of a pool. Start as many as you like: they share the topic `orders`, take over from each other, and
-//! continue where the pool has stopped.
+//! A worker in a pool. Start as many as you like: they share the topic `orders`, take over from each other, and resume
+//! where the pool left off.
 
 use corelog::Builder;
 use corelog::group::GroupConfig;

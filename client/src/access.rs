@@ -1,4 +1,4 @@
-//! Users, roles, rules and quotas. [`Admin`](crate::Admin) changes and lists them.
+//! Users, roles, ACL rules and quotas. [`Admin`](crate::Admin) changes and lists them.
 //!
 //! ```no_run
 //! use corelog::access::{AccessEdit, Operation, Pattern, Principal, ResourceKind, Rule};

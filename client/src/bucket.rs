@@ -1,7 +1,7 @@
-//! The cluster's bucket, which has old records and restore points.
+//! Tiered storage: the cluster's bucket, which holds old records and restore points.
 //!
-//! [`Admin::operate_bucket`](crate::Admin::operate_bucket) begins some work, and returns a version of the metadata.
-//! [`Admin::bucket`](crate::Admin::bucket) shows when that work has ended.
+//! [`Admin::operate_bucket`](crate::Admin::operate_bucket) starts an operation, and returns a metadata version.
+//! [`Admin::bucket`](crate::Admin::bucket) shows when that operation has finished.
 //!
 //! ```no_run
 //! use corelog::bucket::{BucketAction, BucketOperate};

@@ -1,4 +1,4 @@
-//! The time of each step of the engine.
+//! The clock that supplies the time for each engine step.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,8 +1,8 @@
 //! Operating a cluster: its status, operations that change it, and plans of several operations.
 //!
 //! [`Admin::cluster`](crate::Admin::cluster) returns a [`ClusterStatusReply`]. [`planned_transfers`] and [`standing`]
-//! tell from it what an [`Operation`] would change and how far it is. The `plan_` functions are plans for
-//! [`Admin::carry_out_plan`](crate::Admin::carry_out_plan).
+//! use it to determine what an [`Operation`] would change and how far it has progressed. The `plan_` functions build
+//! plans for [`Admin::carry_out_plan`](crate::Admin::carry_out_plan).
 
 pub use corelog_protocol::message::{
     BrokerStatus, ClusterStatusReply, DiskStatus, FailedPrecondition, Finding, HealingState,

@@ -1,4 +1,4 @@
-//! Errors of the client, and the conclusions that a caller may draw from them.
+//! Client errors, and the conclusions that a caller may draw from them.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use corelog_protocol::message::{FailedPrecondition, LeaseEnd};
 use crate::Unreachable;
 use crate::cluster::NoPlan;
 
-/// The error for a reply that does not belong to its kind of request.
+/// The error for a reply whose type does not match its request.
 pub(crate) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
 
-/// An error of the client, or a refusal by the broker.
+/// A client error, or a refusal by the broker.
 ///
 /// Each error answers the two questions that matter to a caller. Is it certain that nothing happened
 /// ([`is_definite`](Error::is_definite))? May the same call succeed later ([`may_retry`](Error::may_retry))?
@@ -50,23 +50,24 @@ pub enum Error {
     /// The topic has fewer partitions.
     #[error("topic {topic:?} has no partition {partition}")]
     UnknownPartition { topic: Arc<str>, partition: u32 },
-    /// The member of a group does not own this partition, or no longer.
+    /// The group member does not own this partition, or no longer owns it.
     #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
-    /// A record of a group was dropped before it was [done](crate::group::Received::done). The partition is not committed
-    /// beyond it, so the next owner gets it again. [`rewind_to_committed`](crate::group::Membership::rewind_to_committed)
-    /// returns it to this member.
+    /// A record from a group was dropped before it was [done](crate::group::Received::done). The partition is not
+    /// committed beyond it, so the next owner gets it again.
+    /// [`rewind_to_committed`](crate::group::Membership::rewind_to_committed) returns it to this member.
     #[error(
         "offset {offset} in partition {partition} of topic {topic:?} was dropped without `done()`, so commits stop there: \
          call `done()` on each finished record; rewind or restart to get this one again"
     )]
     NotDone { topic: Arc<str>, partition: u32, offset: Offset },
-    /// The answer to a job changed nothing, because its lease had ended.
+    /// Acking a job had no effect, because its lease had ended.
     #[error(
         "the lease on offset {offset} in partition {partition} of topic {topic:?} has ended: {cause}"
     )]
     LeaseEnded { topic: Arc<str>, partition: u32, offset: Offset, cause: LeaseEnd },
-    /// A worker has chosen settings, and its queue exists with others. The text lists the differences.
+    /// A worker requested specific settings, but its queue already exists with different ones. The text lists the
+    /// differences.
     #[error(
         "the queue exists with other settings ({0}): change the queue with `corelog queue alter`, \
          or the worker's config"
@@ -76,36 +77,37 @@ pub enum Error {
     /// continue.
     #[error("topic {0:?} was deleted and recreated: its old offsets are invalid, seek to continue")]
     TopicRecreated(Arc<str>),
-    /// The deadline passed. `sent`: the request had been sent, so it may still be executed.
+    /// The deadline passed. If `sent` is true, the request had been sent, so it may still be executed.
     #[error("the deadline passed {}", match sent {
         true => "without an answer; the outcome is unknown",
         false => "before the request was sent",
     })]
     DeadlineExceeded { sent: bool },
-    /// The connection was lost after the request had been sent and before its answer.
+    /// The connection was lost after the request had been sent and before its reply arrived.
     #[error("the connection was lost before the answer; the outcome is unknown")]
     ConnectionLost,
-    /// A batch was sent again after its answer was lost, and the broker no longer knows whether it has stored the batch. The
-    /// text is the broker's, and names its bound.
+    /// A batch was resent after its reply was lost, and the broker no longer knows whether it stored the batch. The
+    /// text comes from the broker, and names the limit that applied.
     #[error(
         "the answer was lost, and the broker has forgotten the producer; the outcome is unknown: {0}"
     )]
     ProducerForgotten(Box<str>),
-    /// No broker could be reached within the deadline. A consumer keeps trying, and continues by itself.
+    /// No broker could be reached within the deadline. A consumer keeps trying, and resumes automatically.
     #[error("{0}")]
     Unreachable(Unreachable),
-    /// The deadline passed while every broker that answered had no contact with a majority of the cluster. `sent`: the
-    /// record or change had been sent before, so it may still take effect. `tried`: the brokers that did not answer.
+    /// The deadline passed while no responding broker was in contact with a majority of the cluster. If `sent` is true,
+    /// the record or change had already been sent, so it may still take effect. `tried` lists the brokers that did not
+    /// respond.
     #[error("{}", quorum_lost(*.sent, .tried))]
     QuorumLost { sent: bool, tried: Unreachable },
     /// TLS failed before any broker had accepted the client: one side does not accept the other's certificate, or the
-    /// address does not speak TLS. A broker that failed the verification has received no credential and no record.
+    /// address does not speak TLS. A broker that failed the verification has not received any credentials or records.
     #[error("TLS with {address} failed: {cause}")]
     Tls { address: SocketAddr, cause: Box<str> },
     /// The client has abandoned its login: it has no usable token, or the broker has not proved that it knows the user.
     #[error("cannot log in at {address}: {cause}")]
     Login { address: SocketAddr, cause: Box<str> },
-    /// The broker answered with an error. The codes `AuthFailed` and `AuthRequired` mean that it refused the login.
+    /// The broker replied with an error. The codes `AuthFailed` and `AuthRequired` mean that it refused the login.
     #[error("the broker refused: {}: {}", .0.code, .0.message)]
     Refused(Refusal),
     /// A precondition of the operation is not met. Nothing was changed.
@@ -115,27 +117,28 @@ pub enum Error {
     /// have been executed.
     #[error("{0}")]
     NoPlan(NoPlan),
-    /// The operation has begun but did not finish in time. `lanes` are unfinished. It may still finish.
+    /// The operation has begun but did not finish in time. `lanes` lists the unfinished lanes. It may still finish.
     #[error("the operation has begun, but did not finish in time{}", unfinished_lanes(.lanes))]
     Unfinished { lanes: Vec<LaneId> },
     /// The broker violated the protocol. The connection was closed.
     #[error("the broker violated the protocol: {0}")]
     Protocol(&'static str),
-    /// The position is outside the offsets of the partition.
+    /// The position is outside the partition's offset range.
     #[error("offset {offset} is out of range: the partition has {log_start}..{committed_end}")]
     OffsetOutOfRange {
         /// The requested offset.
         offset: Offset,
-        /// The oldest offset kept.
+        /// Log start offset: the oldest offset that is retained.
         log_start: Offset,
         /// High watermark: the offset after the last committed record.
         committed_end: Offset,
     },
-    /// Retention or a trim has deleted these offsets (end excluded) before a group read them. Its member continues by itself.
+    /// Retention or a trim deleted these offsets (end exclusive) before the group read them. The member resumes
+    /// automatically.
     #[error("offsets {first} to {} were deleted before the group read them; reading continues \
         behind them", .end.0.saturating_sub(1))]
     RecordsLost { first: Offset, end: Offset },
-    /// The broker's copy of this range (end excluded) is corrupt. Reads may continue at `end`.
+    /// This range (end exclusive) is corrupt on the broker. Reads may continue at `end`.
     #[error("offsets {first}..{end} are corrupt on the broker")]
     RangeCorrupt { first: Offset, end: Offset },
     /// A fetched entry has a wrong checksum or an invalid structure.
@@ -145,10 +148,11 @@ pub enum Error {
     /// continue at `end`.
     #[error("the batch with offsets {first}..{end} cannot be decompressed: {fault}")]
     Unpack { first: Offset, end: Offset, fault: PackFault },
-    /// A fetched entry repeats offsets that were read before. Gaps are no error: compaction leaves them.
+    /// A fetched entry repeats offsets that were read before. Gaps in the offsets are not an error, because compaction
+    /// leaves them.
     #[error("the fetched data repeats offsets: expected offset {expected}, found {found}")]
     NotDense { expected: Offset, found: Offset },
-    /// A callback or a `tracing` subscriber has tried to wait for its own client, which needs that thread to go on.
+    /// A callback or a `tracing` subscriber tried to wait for its own client, which needs that thread to make progress.
     /// Records and requests in flight are not canceled, so their outcome is unknown.
     #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
     WouldDeadlock,
@@ -184,16 +188,16 @@ pub struct FailedRecords {
 pub struct Refusal {
     /// Kind of the error.
     pub code: ErrorCode,
-    /// Delay that the broker suggests before a retry. 0: none.
+    /// Backoff that the broker suggests before a retry, or 0 if there is none.
     pub retry_after_ms: u32,
-    /// Explanation by the broker, for people. Its wording may change.
+    /// The broker's human-readable explanation. Its wording may change.
     pub message: Box<str>,
-    /// With `AccessDenied`: the right that the call lacks, if it is known.
+    /// With `AccessDenied`, the permission that the call lacks, if known.
     pub denial: Option<Box<Denial>>,
 }
 
 impl Refusal {
-    /// A refusal without hint and message.
+    /// Creates a refusal without a retry hint or a message.
     #[must_use]
     pub fn new(code: ErrorCode) -> Self {
         Self { code, retry_after_ms: 0, message: Box::from(""), denial: None }
@@ -248,9 +252,9 @@ impl Error {
         }
     }
 
-    /// Whether a request that the client has built, and that is safe to repeat, may succeed later.
+    /// Whether a request that the client has built, and that is safe to retry, may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
-        // The client builds only valid requests, so a malformed one was damaged on its way. The lanes of a removed broker
+        // The client builds only valid requests, so a malformed one was damaged in transit. A removed broker's lanes
         // have other leaders.
         let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
         let will_pass = matches!(self, Self::Refused(refusal) if passing.contains(&refusal.code));
@@ -258,8 +262,8 @@ impl Error {
     }
 }
 
-/// Reports records that may be lost, when no call is left that could return an error. Writes to stderr if the
-/// application logs no errors.
+/// Reports records that may be lost, when there is no call left that could return an error. Writes to stderr if the
+/// application does not log errors.
 pub(crate) fn report_at_drop(loss: impl std::fmt::Display) {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!(%loss, "a client was dropped without `close`");

@@ -1,5 +1,5 @@
 //! Consumer groups: the members of a group share the partitions of their topics, and the cluster remembers how far the
-//! group has come. Each group gets every record, so several groups on one topic are a fan-out.
+//! group has read. Each group gets every record, so several groups on one topic provide fan-out.
 //!
 //! Start with [`Client::join`](crate::Client::join), which returns a [`GroupConsumer`].
 
@@ -14,9 +14,9 @@ pub use crate::thread::{
     Received, Reset, ResetTo,
 };
 
-/// Names the kind of a group, from its [`GroupSummary::protocol_type`]. The coordinator assigns the partitions of an
-/// `incremental` group. A group with Kafka's classic protocol is named with its type, such as `classic:connect`.
-/// The members of a `share` group are Kafka clients that work on the queues with the group's name.
+/// Returns the name of a group's kind, given its [`GroupSummary::protocol_type`]. In an `incremental` group, the
+/// coordinator assigns the partitions. A group that uses Kafka's classic protocol is named after its type, such as
+/// `classic:connect`. The members of a `share` group are Kafka clients that work on the queues with the group's name.
 #[must_use]
 pub fn kind_name(protocol_type: &str) -> String {
     match protocol_type {

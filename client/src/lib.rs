@@ -2,18 +2,17 @@
 //! [`transaction`] say where to start with consumer groups, work queues and transactions.
 //!
 #![doc = include_str!("../README.md")]
-//!
 //! # How it works
 //!
-//! All decisions are made in the *engine*: partitioning, batching, retries, and which answers of a broker are
-//! believed. It is a plain state machine without sockets or clock. The driver in `thread/` gives it both. A thread that
-//! sends a record steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes
-//! deliveries. On Linux, a thread that blocks for an answer reads in its place meanwhile, which saves a wake-up. Delivery
-//! callbacks keep all reads on the IO thread. A [`PolledProducer`] drives the same engine without any thread.
+//! All decisions are made in the engine: partitioning, batching, retries, and which broker replies to trust. It is a
+//! plain state machine without sockets or a clock. The driver in `thread/` gives it both. A thread that sends a record
+//! steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes deliveries. On
+//! Linux, a thread that blocks waiting for a reply does the reading itself while it waits, which saves a wake-up.
+//! Delivery callbacks keep all reads on the IO thread. A [`PolledProducer`] drives the same engine without any thread.
 //!
 //! Before the first record of a topic is sent, the client asks shard 0 of a broker where the topic's partitions are.
 //! From then on each record goes over the connection to the shard that leads its partition. There is one connection per
-//! shard, opened on first use. When a broker restarts, or answers that it does not lead a partition, the client
+//! shard, opened on first use. When a broker restarts, or replies that it does not lead a partition, the client
 //! refreshes this metadata.
 
 #![warn(missing_docs)]
@@ -70,12 +69,12 @@ pub use thread::{
 };
 pub use unreachable::{FailedAttempt, Unreachable};
 
-/// Compiles the first program of the book.
+/// Compile-tests the first program in the book.
 #[cfg(doctest)]
 #[doc = include_str!("../../broker/docs/start/clients.md")]
 struct FirstProgram;
 
-/// Compiles the program of the guide to low latency.
+/// Compile-tests the program in the low-latency guide.
 #[cfg(doctest)]
 #[doc = include_str!("../../broker/docs/guides/low-latency.md")]
 struct LatencyProgram;

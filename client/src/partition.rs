@@ -1,13 +1,13 @@
 //! Partitioners. Keys hash as in Kafka's default partitioner, so records with the same key reach the same partition
 //! from producers of either system.
 
-/// Partition choice for records without key and partition.
+/// How to choose a partition for records that have neither a key nor a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// Fills a batch of one partition, then continues with the next: fewer and fuller batches.
+    /// Fills a batch for one partition, then moves on to the next. This gives fewer, fuller batches.
     Sticky,
-    /// The next partition for every record.
+    /// Moves to the next partition for every record.
     RoundRobin,
 }
 

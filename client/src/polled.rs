@@ -21,9 +21,9 @@ const EVENTS_MAX: usize = 64;
 
 /// A producer for pinned threads and event loops. It starts no thread, and shares no lock with one.
 ///
-/// It has the guarantees of [`Producer`](crate::Producer), with TLS and logins, but works only within its calls.
-/// Call [`poll`](Self::poll) all the time, or whenever the producer's file descriptor is readable or its
-/// [`timeout`](Self::timeout) has passed. Each record has a *tag* of your choice, which comes back with its result.
+/// It has the guarantees of [`Producer`](crate::Producer), with TLS and logins, but makes progress only during calls to
+/// it. Call [`poll`](Self::poll) continuously, or whenever the producer's file descriptor is readable or its
+/// [`timeout`](Self::timeout) has passed. Each record has a tag of your choice, which is returned with its result.
 ///
 /// Once its buffers have grown, a record costs no allocation. With TLS, rustls allocates for each write and read.
 ///
@@ -48,11 +48,11 @@ pub struct PolledProducer {
     /// The bootstrap addresses that are host names.
     names: Vec<String>,
     close_timeout: Duration,
-    /// Accepted records whose result the application has not got.
+    /// Number of accepted records whose result the application has not received yet.
     records_queued: u64,
 }
 
-/// The engine, with all that one of its steps changes.
+/// The engine, together with all the state that one of its steps changes.
 struct Driven {
     engine: Engine<u64>,
     effects: Effects<u64>,
@@ -92,11 +92,11 @@ impl PolledProducer {
         Ok(producer)
     }
 
-    /// Looks up the host names among the bootstrap addresses again. That blocks, so the producer never does it by itself.
-    /// It is needed only if all brokers have moved, since they tell the producer about each other.
+    /// Resolves the host names among the bootstrap addresses again. This blocks, so the producer never does it
+    /// automatically. It is needed only if all brokers have moved, because they tell the producer about each other.
     ///
     /// # Errors
-    /// `NotFound` if there are names, and none can be resolved. They keep their former addresses.
+    /// `NotFound` if there are names and none can be resolved. The names then keep their previous addresses.
     pub fn resolve_names(&mut self) -> io::Result<()> {
         let mut failures = Vec::new();
         for name in &self.names {
@@ -116,7 +116,7 @@ impl PolledProducer {
     /// Accepts a record, and writes it to its socket unless it has to wait for earlier ones. Never blocks.
     ///
     /// # Errors
-    /// If the record was not accepted; then no result follows. After [`Error::Full`], poll and try again.
+    /// If the record was not accepted, in which case no result follows. After [`Error::Full`], poll and try again.
     pub fn send(&mut self, record: &Record<'_>, tag: u64) -> Result<(), Error> {
         let Driven { engine, effects, clock, .. } = &mut self.driven;
         let accepted =
@@ -128,11 +128,12 @@ impl PolledProducer {
         Ok(())
     }
 
-    /// Does all work that is ready, and passes the tag and the result of each finished record to `on_result`.
-    /// Never blocks. Afterwards the descriptor is not readable, so an edge-triggered loop may wait for it.
+    /// Does all work that is ready, and passes the tag and the result of each finished record to `on_result`. Never
+    /// blocks. Afterwards the descriptor is not readable, so an edge-triggered loop may wait for it.
     ///
     /// # Errors
-    /// Only if the operating system cannot poll the sockets. An outage is no error here, but fails records at their deadlines.
+    /// Only if the operating system cannot poll the sockets. An outage is not an error here, but fails records at their
+    /// deadlines.
     pub fn poll(&mut self, on_result: impl FnMut(u64, Result<&Report, &Error>)) -> io::Result<()> {
         self.wait(Duration::ZERO, on_result)
     }
@@ -152,8 +153,8 @@ impl PolledProducer {
         worked
     }
 
-    /// Time after which [`poll`](Self::poll) has work, even if the descriptor stays silent. None: no timer is set.
-    /// Each send and each poll may change it.
+    /// Time after which [`poll`](Self::poll) has work even if the descriptor does not become readable, or None if no
+    /// timer is set. Each send and each poll may change it.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
         if !self.driven.results.is_empty() {
@@ -163,7 +164,7 @@ impl PolledProducer {
         Some(Duration::from_nanos(wake_at.since(self.driven.clock.monotonic())))
     }
 
-    /// Number of accepted records whose result no poll has passed on yet.
+    /// Number of accepted records whose result has not been reported by a poll yet.
     #[must_use]
     pub fn records_queued(&self) -> u64 {
         self.records_queued
@@ -223,7 +224,7 @@ impl PolledProducer {
             }
         }
 
-        // Timers come after the reads, so that an answer that has arrived wins over its deadline.
+        // Timers run after the reads, so that a reply that has already arrived wins over its deadline.
         if self.driven.engine.next_wake().is_some_and(|at| at <= self.driven.clock.monotonic()) {
             self.driven.step(|links| links.report(Event::Timer));
         }
@@ -284,7 +285,7 @@ impl Driven {
     }
 }
 
-/// One descriptor for all connections, which never changes. It is readable when [`PolledProducer::poll`] has work.
+/// A single descriptor for all connections, which never changes. It is readable when [`PolledProducer::poll`] has work.
 #[cfg(unix)]
 impl std::os::fd::AsFd for PolledProducer {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {

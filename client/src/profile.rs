@@ -1,5 +1,5 @@
-//! Profiles: the addresses of a cluster, the authorities that vouch for its brokers, and the client's credentials, in one
-//! TOML file. The crate's README describes the file. No error of this module quotes a value from it.
+//! Profiles: a cluster's addresses, the CAs that sign its brokers' certificates, and the client's credentials, in one
+//! TOML file. The crate's README describes the file. Errors from this module never quote a value from it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog_protocol::secret::{ExposeSecret, SecretString};
 use toml::{Table, Value};
 
-/// Maximum bytes of a profile or a token file. A bundle of all public authorities takes a quarter of it.
+/// Maximum size in bytes of a profile or token file. A bundle of all public CAs takes up a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Everything that a client needs to use a secured cluster. `corelogd init` and `corelog user add` write profiles.
@@ -26,17 +26,17 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Profile {
     /// Bootstrap addresses, as `host:port`.
     pub addresses: Vec<String>,
-    /// Bootstrap addresses for Kafka's clients. This client only passes them on to new profiles.
+    /// Bootstrap addresses for Kafka clients. This client only passes them on to new profiles.
     pub kafka_addresses: Vec<String>,
-    /// None: connections are not encrypted, and brokers are not verified.
+    /// If None, connections are not encrypted and brokers are not verified.
     pub tls: Option<Tls>,
-    /// None: the client's certificate identifies it, or the cluster is not secured.
+    /// None if the client's certificate identifies it, or the cluster is not secured.
     pub login: Option<Login>,
-    /// None: the profile was not loaded from a regular file.
+    /// None if the profile was not loaded from a regular file.
     origin: Option<Box<Origin>>,
 }
 
-/// The file of a profile, and its settings at the last load. They show which ones the application has replaced since.
+/// A profile's file, and its settings as last loaded, which show which settings the application has overridden since.
 #[derive(Clone, Debug)]
 struct Origin {
     path: PathBuf,
@@ -48,9 +48,9 @@ struct Origin {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Tls {
-    /// Certificates of the authorities that may sign for the brokers. The system's authorities are not trusted.
+    /// Certificates of the CAs that may sign broker certificates. The system's CAs are not trusted.
     pub authorities_pem: String,
-    /// The name that the certificate of every broker must have, whatever its address.
+    /// The name that every broker's certificate must have, regardless of its address.
     pub server_name: String,
     /// The client's own certificate, for mutual TLS.
     pub certificate: Option<ClientCertificate>,
@@ -59,11 +59,12 @@ pub struct Tls {
 /// A certificate that identifies the client, with its private key.
 #[derive(Clone, Debug)]
 pub struct ClientCertificate {
-    /// The certificate, followed by those of intermediate authorities.
+    /// The certificate, followed by any intermediate CA certificates.
     pub certificate_pem: String,
     /// The private key.
     pub key_pem: SecretString,
-    /// The cluster key has issued the certificate, and not an authority of the brokers' setting `tls.client_ca`.
+    /// Whether the certificate was issued by the cluster key, rather than by a CA in the brokers' `tls.client_ca`
+    /// setting.
     pub is_of_cluster_key: bool,
 }
 
@@ -78,7 +79,7 @@ pub enum Login {
         /// The user's password.
         password: SecretString,
     },
-    /// A JSON Web Token. The client cannot log in after it has expired. Needs TLS.
+    /// A JSON Web Token. The client cannot log in after the token has expired. Needs TLS.
     Token(SecretString),
     /// A file with a JSON Web Token, which another program renews. The client reads it for each connection, and before
     /// a session expires. Needs TLS.
@@ -100,7 +101,7 @@ impl From<ProfileError> for io::Error {
 }
 
 impl Tls {
-    /// Verifies brokers by these authorities and this name. The client has no certificate of its own.
+    /// Verifies brokers against these CAs and this name. The client has no certificate of its own.
     #[must_use]
     pub fn new(authorities_pem: String, server_name: String) -> Self {
         Self { authorities_pem, server_name, certificate: None }
@@ -115,7 +116,7 @@ impl Tls {
 }
 
 impl Login {
-    /// The login of a user with a password.
+    /// Creates a password login.
     #[must_use]
     pub fn password(user: impl Into<String>, password: impl Into<SecretString>) -> Self {
         Self::Password { user: user.into(), password: password.into() }
@@ -123,7 +124,7 @@ impl Login {
 }
 
 impl Profile {
-    /// The environment variable that names the file of a profile.
+    /// The environment variable that holds the path of a profile.
     pub const VARIABLE: &str = "CORELOG_PROFILE";
 
     /// Sets [`addresses`](field@Self::addresses).
@@ -154,7 +155,7 @@ impl Profile {
         self
     }
 
-    /// Loads the profile that `CORELOG_PROFILE` names. None: the variable is not set.
+    /// Loads the profile that `CORELOG_PROFILE` names. Returns None if the variable is not set.
     ///
     /// # Errors
     /// As for [`load`](Self::load). An empty variable is an error too, so that a mistake never turns TLS off.
@@ -169,12 +170,12 @@ impl Profile {
         }
     }
 
-    /// Reads a profile. A relative `token_file` starts in the profile's folder. Logs the warning of
+    /// Reads a profile. A relative `token_file` is resolved against the profile's folder. Logs the warning from
     /// [`exposure`](Self::exposure), if there is one.
     ///
-    /// A client with this profile reads the file again before each new connection, and so follows a rotation of the
-    /// password, the token, the certificate or the authorities. The file does not override a [`tls`](field@Self::tls) or
-    /// a [`login`](field@Self::login) that the application has changed.
+    /// A client with this profile reads the file again before each new connection, so it picks up a rotated password,
+    /// token, certificate or CA. The file does not override a [`tls`](field@Self::tls) or a
+    /// [`login`](field@Self::login) that the application has changed.
     ///
     /// # Errors
     /// If the file cannot be read, or as for [`from_toml`](Self::from_toml).
@@ -194,17 +195,18 @@ impl Profile {
         Ok(profile)
     }
 
-    /// The present text of the file that this profile was loaded from. None: there is no such file.
+    /// The current text of the file that this profile was loaded from, or None if there is no such file.
     pub(crate) fn read_origin(&self) -> Result<Option<SecretString>, ProfileError> {
         self.origin.as_ref().map(|origin| read_file(&origin.path)).transpose()
     }
 
-    /// Returns this profile with the TLS settings and the login in a newer text of its file. None: they are the same.
+    /// Returns this profile with the TLS settings and login from a newer version of its file, or None if they are
+    /// unchanged.
     pub(crate) fn updated_from(&self, text: &SecretString) -> Result<Option<Self>, ProfileError> {
         let Some(origin) = &self.origin else { return Ok(None) };
         let newer = parse_file(&origin.path, text)?;
 
-        // Secrets cannot be compared, so their texts are.
+        // Secrets cannot be compared directly, so compare their text.
         let as_text = |tls: &Option<Tls>, login: &Option<Login>| {
             Self::default().tls(tls.clone()).login(login.clone()).to_toml()
         };
@@ -222,7 +224,7 @@ impl Profile {
 
     /// Returns a warning if every user of this host may read a secret of this profile, which was loaded from `path`.
     ///
-    /// Such a profile works all the same, since Kubernetes mounts a Secret with mode 0644 by default.
+    /// Such a profile still works, since Kubernetes mounts a Secret with mode 0644 by default.
     #[must_use]
     pub fn exposure(&self, path: &Path) -> Option<String> {
         let has_key = self.tls.as_ref().is_some_and(|tls| tls.certificate.is_some());
@@ -248,7 +250,7 @@ impl Profile {
         parse(text).map_err(|problem| ProfileError { path: None, problem })
     }
 
-    /// The text of the profile's file.
+    /// Returns the profile as the text of its file.
     #[must_use]
     pub fn to_toml(&self) -> SecretString {
         let mut text = String::from("# A profile for Corelog's clients. Keep it private.\n");
@@ -348,7 +350,7 @@ fn parse(text: &str) -> Result<Profile, String> {
     if text.lines().any(|line| line.starts_with("bootstrap.servers")) {
         return Err("the file has settings for Kafka's clients".into());
     }
-    // The parser's own message shows the line, which may hold the password.
+    // The parser's own message quotes the line, which may contain the password.
     let table = text.parse::<Table>().map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
         let line = 1 + text.bytes().take(start).filter(|byte| *byte == b'\n').count();

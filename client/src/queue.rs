@@ -1,9 +1,9 @@
-//! Work queues: any number of workers share the records of a topic, and answer each one by itself.
+//! Work queues: any number of workers share the records of a topic, and acknowledge each one individually.
 //!
-//! A worker *leases* a record, then accepts, releases or rejects it. The client keeps the lease meanwhile. If the worker dies,
-//! the record is delivered again. Any producer sends the records.
+//! A worker leases a record, then accepts, releases or rejects it. The client renews the lease in the meantime. If the
+//! worker dies, the record is delivered again. Any producer can send the records.
 //!
-//! Start with [`Client::worker`](crate::Client::worker), which runs a handler for each job. For a loop of your own,
+//! Start with [`Client::worker`](crate::Client::worker), which runs a handler for each job. To write your own loop,
 //! [`Client::queue`](crate::Client::queue) returns a [`QueueWorker`].
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub use crate::thread::{
     Completion, DeadLetters, Job, JobResult, JobRunner, QueueStart, QueueWorker, Redriven,
 };
 
-/// The time before which no queue delivers a record. It travels as a header of the record.
+/// The time before which no queue delivers a record. It is sent as a record header.
 ///
 /// ```
 /// # use corelog::Record;
@@ -27,9 +27,9 @@ pub use crate::thread::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Due {
-    /// This time after the append. It replaces the queue's own delay.
+    /// This long after the append. Overrides the queue's own delay.
     After(Duration),
-    /// This time of the broker's clock, in ms since the Unix epoch.
+    /// At this time on the broker's clock, in ms since the Unix epoch.
     AtMs(i64),
 }
 

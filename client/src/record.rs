@@ -16,25 +16,26 @@ use crate::queue::Due;
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Record<'a> {
-    /// Name of an existing topic: sending creates none.
+    /// Name of an existing topic. Sending does not create topics.
     pub topic: &'a str,
-    /// None: chosen by the hash of the key, or without a key by the producer's [`Partitioner`](crate::Partitioner).
+    /// If None, the partition is chosen by hashing the key or, without a key, by the producer's
+    /// [`Partitioner`](crate::Partitioner).
     pub partition: Option<u32>,
     /// Records with the same key go to the same partition. None differs from an empty key.
     pub key: Option<&'a [u8]>,
     /// None is a tombstone, which differs from an empty value.
     pub value: Option<&'a [u8]>,
-    /// Names with values for the application. Names may repeat.
+    /// Name-value pairs for the application. Names may repeat.
     pub headers: &'a [Header<'a>],
-    /// Milliseconds since the Unix epoch. None: the time of the call.
+    /// Milliseconds since the Unix epoch. None means the time of the call.
     pub timestamp_ms: Option<i64>,
-    /// Durability level that the record must reach. None: the producer's default.
+    /// Durability level that the record must reach. None means the producer's default.
     pub level: Option<Durability>,
     /// Whether the broker reports the time spent in each stage.
     pub stages: bool,
-    /// When work queues may deliver the record. None: after the queue's own delay.
+    /// When work queues may deliver the record. None means after the queue's own delay.
     pub due: Option<Due>,
-    /// Time from the send until the record's result. None: the client's delivery timeout.
+    /// Time from the send until the record's result. None means the client's delivery timeout.
     pub deadline: Option<Duration>,
 }
 
@@ -91,7 +92,8 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Keeps work queues from delivering the record for this time after its append. Consumers see the record at once.
+    /// Keeps work queues from delivering the record for this long after it is appended. Consumers see the record
+    /// immediately.
     ///
     /// A broker refuses the record's batch if the topic's retention is not longer than the delay.
     #[must_use]
@@ -100,23 +102,23 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Like [`delay`](Self::delay), until a time of the broker's clock, in ms since the Unix epoch.
+    /// Like [`delay`](Self::delay), but until a given time on the broker's clock, in ms since the Unix epoch.
     #[must_use]
     pub const fn not_before_ms(mut self, time_ms: i64) -> Self {
         self.due = Some(Due::AtMs(time_ms));
         self
     }
 
-    /// Gives the record its result within this time after the send, in place of the client's delivery timeout.
+    /// Sets a deadline for the record's result, measured from the send, that replaces the client's delivery timeout.
     ///
     /// | result | meaning |
     /// | --- | --- |
     /// | `Ok` | The record is stored, once. |
     /// | a [definite](crate::Error::is_definite) error | The record is not stored, and never will be. |
-    /// | any other error | The record has left this process without an answer. It is stored at most once, perhaps later. |
+    /// | any other error | The record was sent, but no reply arrived. It is stored at most once, perhaps later. |
     ///
-    /// A record that has not left the process by its deadline never leaves it. The other records keep their order, and
-    /// their own deadlines. A record with a deadline does not wait for the memory budget: it fails with
+    /// A record that has not been sent by its deadline is never sent. The other records keep their order, and their own
+    /// deadlines. A record with a deadline does not wait for the memory budget: it fails with
     /// [`Error::Full`](crate::Error::Full). A transaction refuses it, since all its records have one outcome.
     ///
     /// ```no_run

@@ -1,6 +1,6 @@
-//! Unique seeds for engines: 64 bits from the operating system, through the random keys of the standard library's hash
-//! maps. Those keys are drawn once per thread, and forked processes would share them. So process id and time are hashed
-//! as well.
+//! Unique seeds for engines: 64 bits from the operating system, obtained through the random keys of the standard
+//! library's hash maps. Those keys are drawn once per thread, and forked processes would share them, so the process id
+//! and the time are hashed as well.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};

@@ -1,11 +1,11 @@
-//! Transactions: records, offsets of a group and acceptances of jobs that take effect together, or not at all.
+//! Transactions: records, group offsets and job acceptances that take effect together, or not at all.
 //!
-//! | | start with | reaches | flushes in a row |
+//! | | start with | scope | sequential fsyncs |
 //! | --- | --- | --- | --- |
 //! | [`Transaction`] | [`Client::transactional`](crate::Client::transactional) | any partitions, queues, and one group | 3 |
 //! | [`AtomicWrite`] | [`Client::atomic`](crate::Client::atomic) | partitions and queues in one lane: see [`beside`] | 1 |
 //!
-//! On a busy lane, each of these flushes may wait for one that is in flight.
+//! On a busy lane, each of these fsyncs may have to wait for one that is already in flight.
 //!
 //! Consumers skip aborted records, and wait for open transactions, unless their [`Isolation`](crate::Isolation) says
 //! otherwise. A commit becomes visible in different lanes at different moments, shortly after it has returned.

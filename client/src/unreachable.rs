@@ -1,4 +1,4 @@
-//! The addresses that a client has tried in vain.
+//! The addresses that a client has failed to reach.
 
 use std::fmt;
 
@@ -8,26 +8,27 @@ use corelog_protocol::ids::BrokerId;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct Unreachable {
-    /// The last failure of each address. Empty if brokers answer, but none as the leader.
+    /// The last failure for each address. Empty if brokers respond, but none of them is the leader.
     pub attempts: Vec<FailedAttempt>,
 }
 
-/// An address at which no broker answered.
+/// An address at which no broker responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct FailedAttempt {
     /// `host:port`.
     pub address: String,
-    /// The broker that advertises the address. None: the address is from the client's settings.
+    /// The broker that advertises the address, or `None` if the address comes from the client's settings.
     pub advertised_by: Option<BrokerId>,
-    /// The cluster relies on this broker, but it has never answered here. So it may advertise a wrong address.
+    /// Whether the cluster relies on this broker although it has never responded at this address, which suggests that
+    /// it advertises a wrong one.
     pub is_address_doubtful: bool,
-    /// Cause of the failure, for people.
+    /// Human-readable cause of the failure.
     pub cause: String,
 }
 
 impl FailedAttempt {
-    /// The failure at an address that a running broker advertises.
+    /// A failure at an address advertised by a running broker.
     #[must_use]
     pub fn of_running_broker(broker: BrokerId, address: String, cause: String) -> Self {
         Self { address, advertised_by: Some(broker), is_address_doubtful: true, cause }

@@ -1,5 +1,5 @@
-//! A `tracing` subscriber that sends all log lines through the client, including the client's own lines.
-//! The subscriber is global, so this test is a program of its own.
+//! A `tracing` subscriber that sends all log lines through the client, including the client's own lines. The subscriber
+//! is global, so this test is a separate binary.
 
 #[path = "it/peer.rs"]
 mod peer;
@@ -15,7 +15,7 @@ use tracing::{Event, Metadata, Subscriber};
 static PRODUCER: OnceLock<Producer> = OnceLock::new();
 static SENT: AtomicU64 = AtomicU64::new(0);
 static REFUSED: AtomicU64 = AtomicU64::new(0);
-/// The subscriber waits for the delivery of the next line.
+/// Whether the subscriber waits for the delivery of the next line.
 static WAITS: AtomicBool = AtomicBool::new(false);
 static AWAITED: AtomicU64 = AtomicU64::new(0);
 

@@ -1,25 +1,26 @@
-//! [`Backoff`]: the pauses between the attempts at something that keeps failing.
+//! [`Backoff`]: the delays between retries of something that keeps failing.
 
 use crate::time::Nanos;
 
-/// Pauses that double up to a bound. The caller keeps its count of failures or its latest pause, and adds any jitter.
+/// Exponential backoff with an upper bound. The caller tracks its failure count or its latest delay, and adds any
+/// jitter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
-    /// The pause after the first failure.
+    /// The delay after the first failure.
     pub first: Nanos,
-    /// No pause is longer, not even the first.
+    /// Upper bound for every delay, including the first.
     pub longest: Nanos,
 }
 
 impl Backoff {
-    /// Returns the pause after a failure that follows so many others in a row.
+    /// Returns the delay after a failure that was preceded by `earlier_failures` consecutive ones.
     #[must_use]
     pub fn pause(self, earlier_failures: u32) -> Nanos {
         let factor = 2u64.saturating_pow(earlier_failures);
         Nanos(self.first.0.saturating_mul(factor)).min(self.longest)
     }
 
-    /// Returns the pause that follows `previous`. The first pause follows one of zero.
+    /// Returns the delay that follows `previous`. Pass zero to get the first delay.
     #[must_use]
     pub fn next_pause(self, previous: Nanos) -> Nanos {
         let doubled = Nanos(previous.0.saturating_mul(2));

@@ -1,4 +1,4 @@
-//! CRC32C (Castagnoli) over whole buffers or piece by piece. 10 to 16 GB/s with the CPU's instruction.
+//! CRC32C (Castagnoli) over whole buffers or incrementally. Runs at 10 to 16 GB/s with the CPU's CRC instruction.
 
 /// An incremental CRC32C, for a body that arrives in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,7 +39,8 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     append(0, bytes)
 }
 
-/// Length from which the crate `crc32c` runs three streams at once. Below it, aligning the input only costs time.
+/// Minimum length at which the `crc32c` crate processes three streams in parallel. Below it, aligning the input only
+/// costs time.
 #[cfg(target_arch = "x86_64")]
 const PARALLEL_BYTES_MIN: usize = 768;
 
@@ -48,7 +49,7 @@ fn append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if bytes.len() < PARALLEL_BYTES_MIN && is_x86_feature_detected!("sse4.2") {
         #[allow(unsafe_code)]
-        // SAFETY: the processor has SSE 4.2, which is all that the function requires.
+        // SAFETY: the CPU supports SSE 4.2, which is all that the function requires.
         return unsafe { append_short(crc, bytes) };
     }
     crc32c::crc32c_append(crc, bytes)
@@ -74,7 +75,7 @@ fn append_short(crc: u32, bytes: &[u8]) -> u32 {
     !crc
 }
 
-/// Writes the checksum that starts every body of an entry: the CRC32C of the remaining bytes, big-endian.
+/// Writes the checksum at the start of every entry body: the CRC32C of the remaining bytes, big-endian.
 ///
 /// # Panics
 /// If `body` has fewer than 4 bytes.

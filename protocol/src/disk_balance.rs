@@ -1,15 +1,15 @@
-//! Spreads the replicas of one broker over its disks. Brokers use this to place new replicas and to relieve a full disk,
-//! and clients to plan a balance. Both follow the same rule, so that neither undoes the work of the other.
+//! Spreads one broker's replicas across its disks. Brokers use this to place new replicas and to relieve a full disk,
+//! and clients use it to plan a rebalance. Both follow the same rule, so that neither undoes the other's work.
 //!
-//! The *fill* of a disk is the share of its room that its replicas take. Each replica counts as a little larger than it
-//! is, so that empty ones are spread as well.
+//! Disks are compared by utilization: the fraction of a disk's capacity that its replicas occupy. Each replica counts
+//! as slightly larger than it is, so that empty replicas are spread out as well.
 
 use crate::ids::LaneId;
 use crate::pool::PoolName;
 
-/// Added to the size of each replica when fills are compared.
+/// Added to the size of each replica when comparing utilization.
 const REPLICA_WEIGHT_BYTES: u64 = 64 << 20;
-/// A disk must have this much free space besides the replica that it gets: its first segments.
+/// Free space that a disk needs in addition to the size of a new replica, for its first segments.
 const MARGIN_BYTES: u64 = 16 << 20;
 
 /// A working data directory with its replicas.
@@ -17,28 +17,29 @@ const MARGIN_BYTES: u64 = 16 << 20;
 pub struct Disk {
     /// The disk's number on its broker.
     pub number: u16,
-    /// Free space less the reserve.
+    /// Free space minus the disk reserve.
     pub free_bytes: u64,
-    /// The lane and the bytes of each replica on it.
+    /// The lane and size in bytes of each replica on the disk.
     pub replicas: Vec<(LaneId, u64)>,
     /// The pool for which the disk is reserved.
     pub pool: Option<PoolName>,
 }
 
 impl Disk {
-    /// The bytes that the disk lacks for a replica of this size. 0 if it fits.
+    /// How many more bytes the disk would need to fit a replica of this size. 0 if it fits.
     #[must_use]
     pub fn lacks(&self, bytes: u64) -> u64 {
         bytes.saturating_add(MARGIN_BYTES).saturating_sub(self.free_bytes)
     }
 
-    /// Whether the disk has no room for more records.
+    /// Whether the disk has no space for more records.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.lacks(0) > 0
     }
 
-    /// How badly the disk suits a lane of this pool. Its own disk is best, and that of another pool is the last resort.
+    /// Penalty for placing a lane of this pool on the disk. The pool's own disk is best, and another pool's disk is the
+    /// last resort.
     fn mismatch(&self, pool: Option<PoolName>) -> u8 {
         match self.pool {
             own if own == pool => 0,
@@ -47,7 +48,8 @@ impl Disk {
         }
     }
 
-    /// The fill with one more replica of this size, or as it is. A fixed-point number with 40 fractional bits.
+    /// The disk's utilization, optionally with one more replica of the given size. A fixed-point number with 40
+    /// fractional bits.
     fn fill(&self, added: Option<u64>) -> u128 {
         let sizes = || self.replicas.iter().map(|(_, bytes)| *bytes);
         let weight = |bytes: u64| u128::from(bytes) + u128::from(REPLICA_WEIGHT_BYTES);
@@ -61,8 +63,9 @@ impl Disk {
 pub struct Disks(pub Vec<Disk>);
 
 impl Disks {
-    /// The disk for a new replica of this size: the one that is least filled with it, if possible one where it fits.
-    /// The lane's pool goes before both, so that a full disk never spills into a reserved one, or out of it.
+    /// Picks the disk for a new replica of this size: the one with the lowest resulting utilization, preferring disks
+    /// where it fits. The lane's pool takes precedence over both criteria, so that replicas never spill into or out of
+    /// a reserved disk when a disk is full.
     #[must_use]
     pub fn best_for(&self, pool: Option<PoolName>, bytes: u64) -> Option<&Disk> {
         self.0
@@ -70,13 +73,13 @@ impl Disks {
             .min_by_key(|disk| (disk.mismatch(pool), disk.lacks(bytes), disk.fill(Some(bytes))))
     }
 
-    /// Whether a lane of this pool belongs on another of the disks.
+    /// Whether a lane of this pool belongs on a different disk.
     #[must_use]
     pub fn is_misplaced(&self, pool: Option<PoolName>, disk: &Disk) -> bool {
         self.0.iter().any(|other| other.mismatch(pool) < disk.mismatch(pool))
     }
 
-    /// The next move of a replica to the disk of its pool, or away from that of another pool.
+    /// The next move of a replica to its pool's disk, or off another pool's disk.
     #[must_use]
     pub fn next_move_for_pools(
         &self,
@@ -96,10 +99,11 @@ impl Disks {
         None
     }
 
-    /// The next move that evens the fills: a lane and its new disk. `None` if no move is worth it.
+    /// The next move that evens out utilization, as a lane and its new disk. Returns `None` if no move is worthwhile.
     ///
-    /// The target must stay a tenth below the source's present fill, so no move is undone by a later one. A full disk
-    /// also gives a replica to any disk that is left with more free space. `is_source` selects the disks to relieve.
+    /// The target must stay a tenth below the source's current utilization, so that no move is undone by a later one. A
+    /// full disk also moves a replica to any disk that ends up with more free space. `is_source` selects the disks to
+    /// relieve.
     #[must_use]
     pub fn next_move(
         &self,
@@ -121,7 +125,7 @@ impl Disks {
         })
     }
 
-    /// Puts the lane's replica on this disk, and takes it from any other.
+    /// Puts the lane's replica on this disk, and removes it from any other.
     pub fn place(&mut self, lane: LaneId, bytes: u64, number: u16) {
         for disk in &mut self.0 {
             if let Some(at) = disk.replicas.iter().position(|(known, _)| *known == lane) {

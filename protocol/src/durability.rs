@@ -1,19 +1,19 @@
-//! Durability levels: what must have happened to a batch before it is acknowledged. Chosen per request; the
-//! acknowledgment names the level that was reached.
+//! Durability levels: what must have happened to a batch before it is acknowledged. The level is chosen per request,
+//! and the acknowledgment reports the level that was reached.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A durability level. The type has no order, because [`Durability::LeaderDurable`] and [`Durability::QuorumMemory`]
+/// A durability level. The type is not ordered, because [`Durability::LeaderDurable`] and [`Durability::QuorumMemory`]
 /// cannot be compared. Use [`is_durable`](Self::is_durable) and [`is_quorum`](Self::is_quorum).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[repr(u8)]
 pub enum Durability {
-    /// No acknowledgment. Errors are still answered.
+    /// No acknowledgment. Errors are still reported.
     None = 0,
     /// In the leader's memory.
     LeaderMemory = 1,
-    /// On the leader's disk: covered by a completed flush.
+    /// On the leader's disk: covered by a completed fsync.
     LeaderDurable = 2,
     /// In the memory of a quorum.
     QuorumMemory = 3,
@@ -56,7 +56,7 @@ impl Durability {
         !matches!(self, Self::None)
     }
 
-    /// Whether the acknowledgment waits for a flush.
+    /// Whether the acknowledgment waits for an fsync.
     pub const fn is_durable(self) -> bool {
         matches!(self, Self::LeaderDurable | Self::QuorumDurable)
     }

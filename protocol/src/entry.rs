@@ -1,6 +1,6 @@
-//! Entry headers: the header in front of each entry of a lane, on disk and in fetch replies.
+//! Entry headers: the header before each entry of a lane, on disk and in fetch replies.
 //!
-//! The broker writes the header. The body after it has the records as the producer sent them, never re-encoded. Each
+//! The broker writes the header. The body after it holds the records as the producer sent them, never re-encoded. Each
 //! body starts with the CRC32C of its remaining bytes, and the header repeats this value, so header and body cannot be
 //! mixed up. Entries are aligned to 8 bytes: the next one starts after [`entry_bytes`]`(body_len)`.
 //!
@@ -25,7 +25,7 @@ use crate::layout::{field, i64_at, pad8, put, u16_at, u32_at, u64_at};
 /// Length of an entry header.
 pub const ENTRY_HEADER_BYTES: usize = 64;
 
-/// Alignment of entries, bytes.
+/// Alignment of entries, in bytes.
 pub const ENTRY_ALIGNMENT: usize = 8;
 
 /// Minimum length of a body, which starts with its checksum.
@@ -34,9 +34,9 @@ pub const ENTRY_BODY_BYTES_MIN: usize = 4;
 /// Partition number in the header of a replica's own checkpoints.
 pub const LOCAL_PARTITION: PartitionId = PartitionId(u32::MAX);
 
-/// Most LSNs that one gap stands for.
+/// Maximum number of LSNs that one gap can stand for.
 pub const GAP_LSNS_MAX: u64 = 1 << 30;
-/// The body of every gap: the checksum of no bytes.
+/// The body of every gap: the checksum of an empty input.
 pub const GAP_BODY: [u8; 4] = [0; 4];
 /// The first two bytes of an entry: `CE` when read in order.
 pub const ENTRY_MAGIC: u16 = u16::from_le_bytes(*b"CE");
@@ -47,7 +47,7 @@ pub const ENTRY_VERSION: u8 = 2;
 /// Position in the header at which Kafka's record batch starts.
 const KAFKA_START: usize = 47;
 
-/// Kafka's length field counts the leader epoch and the magic byte besides the body.
+/// Kafka's length field counts the leader epoch and the magic byte in addition to the body.
 const KAFKA_LENGTH_EXTRA: u32 = 5;
 
 /// Kafka's leader epoch is a signed 32-bit number, so it holds this many low bits of an epoch.
@@ -74,21 +74,21 @@ pub enum EntryKind {
     QueueState = 4,
     /// Sequences of producers, for deduplication.
     ProducerState = 5,
-    /// New log starts of partitions.
+    /// New log start offsets of partitions.
     LogStart = 6,
     /// Snapshot of the lane's state before this entry. Local if its partition is [`LOCAL_PARTITION`].
     Checkpoint = 9,
     /// Has no content. Written when a lane becomes idle, to record its durable LSN. Local.
     Padding = 10,
-    /// A metadata change in the format before the Raft group existed. No longer read.
+    /// A metadata change in the format that predates the Raft group. No longer read.
     Metadata = 11,
     /// A record of the metadata Raft group.
     Consensus = 12,
     /// Stands for committed entries of one epoch that the cleaner has removed: see [`EntryHeader::gap`].
     Gap = 13,
-    /// The whole state of the lane, from its leader. It replaces the entries that gaps below it stand for.
+    /// The lane's full state, written by its leader. It replaces the entries that earlier gaps stand for.
     LaneCheckpoint = 14,
-    /// A transaction begins or ends in the lane.
+    /// The start or end of a transaction in the lane.
     Transaction = 15,
 }
 
@@ -141,7 +141,7 @@ impl EntryKind {
 pub struct EntryHeader {
     /// Type of the body.
     pub kind: EntryKind,
-    /// Length of the body without padding, bytes. At least 4, and below 2 GiB.
+    /// Length of the body without padding, in bytes. At least 4, and below 2 GiB.
     pub body_len: u32,
     /// Number of offsets that the entry covers: 0 for all kinds but [`EntryKind::Batch`]. A compacted batch holds fewer
     /// records, or none.
@@ -154,9 +154,9 @@ pub struct EntryHeader {
     pub lsn: Lsn,
     /// The epoch in which it was appended. Below 2^63.
     pub epoch: Epoch,
-    /// The first offset that the entry covers. In a gap: the LSN behind it.
+    /// The first offset that the entry covers. For a gap, this holds the first LSN after the gap.
     pub base_offset: Offset,
-    /// Append time, ms since 1970.
+    /// Append time in ms since 1970.
     pub append_time: i64,
     /// The lane.
     pub lane: LaneId,
@@ -166,11 +166,11 @@ pub struct EntryHeader {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum EntryError {
-    /// Fewer bytes than an entry of this size has.
+    /// Fewer bytes than an entry of this size requires.
     Incomplete { have: usize, need: usize },
     /// The checksum of the header does not match.
     HeaderCrc,
-    /// A header with a valid checksum but another magic number.
+    /// A header with a valid checksum but the wrong magic number.
     Magic,
     /// A version that is unknown to this crate.
     Version { version: u8 },
@@ -178,7 +178,7 @@ pub enum EntryError {
     Kind { kind: u8 },
     /// A reserved field is not zero.
     Reserved,
-    /// The body is shorter than its checksum or too long, or the number of offsets does not fit the kind.
+    /// The body is shorter than its checksum or too long, or the number of offsets is invalid for the entry kind.
     Counts,
     /// The padding after the body is not zero.
     Padding,
@@ -217,7 +217,7 @@ impl EntryHeader {
         put(&mut bytes, 20, self.lsn.0.to_le_bytes());
         put(&mut bytes, 28, self.append_time.to_le_bytes());
         put(&mut bytes, 36, self.lane.0.to_le_bytes());
-        // An epoch or a length beyond its range saturates, so that it cannot be read as a small one.
+        // An out-of-range epoch or length saturates, so that it cannot be misread as a small one.
         let epoch_high = u32::try_from(self.epoch.0 >> KAFKA_EPOCH_BITS).unwrap_or(u32::MAX);
         let epoch_low = (self.epoch.0 % (1 << KAFKA_EPOCH_BITS)) as u32;
         put(&mut bytes, 40, epoch_high.to_le_bytes());
@@ -303,20 +303,20 @@ impl EntryHeader {
         Ok(())
     }
 
-    /// Length of the whole entry with header and padding, bytes.
+    /// Length of the whole entry in bytes, including header and padding.
     #[inline]
     pub const fn entry_bytes(&self) -> usize {
         entry_bytes(self.body_len as usize)
     }
 
-    /// The bytes of a batch's entry that are a complete Kafka record batch, counted from the start of the entry.
+    /// The byte range of a batch entry that forms a complete Kafka record batch, relative to the start of the entry.
     #[must_use]
     pub const fn kafka_range(&self) -> Range<usize> {
         KAFKA_START..ENTRY_HEADER_BYTES + self.body_len as usize
     }
 
-    /// Whether one replica wrote this entry for itself. A local entry has the LSN of the entry after it and does not
-    /// use up an LSN. So the LSNs of all replicas agree although each replica starts its segments at other entries.
+    /// Whether one replica wrote this entry for itself. A local entry carries the next entry's LSN and does not consume
+    /// one, so LSNs agree across replicas even though each replica starts its segments at different entries.
     #[inline]
     #[must_use]
     pub const fn is_local(&self) -> bool {
@@ -338,14 +338,14 @@ impl EntryHeader {
         }
     }
 
-    /// The LSNs that the entry takes: one, none if it is local, or several if it is a gap.
+    /// The LSNs that the entry occupies: one, none if it is local, or several if it is a gap.
     #[inline]
     #[must_use]
     pub const fn lsns(&self) -> Range<Lsn> {
         self.lsn..self.next_lsn()
     }
 
-    /// Whether a read of the lane from this LSN on begins behind the entry.
+    /// Whether a read that starts at this LSN begins after the entry.
     #[inline]
     #[must_use]
     pub const fn is_before(&self, lsn: Lsn) -> bool {
@@ -368,8 +368,8 @@ fn header_crc(bytes: &[u8; ENTRY_HEADER_BYTES]) -> u32 {
     crc.value()
 }
 
-/// Iterates over consecutive entries with their padding: the payload of a fetch, or the contents of a commit. Checks
-/// header, body and padding of each. Ends after the first error.
+/// Iterates over consecutive entries with their padding: the payload of a fetch, or the contents of a write group.
+/// Checks each entry's header, body and padding. Ends after the first error.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     rest: &'a [u8],
@@ -498,7 +498,7 @@ mod tests {
         assert_eq!(decode_with(3, 0), Err(EntryError::Kind { kind: 0 }));
         assert_eq!(decode_with(3, 200), Err(EntryError::Kind { kind: 200 }));
         assert_eq!(decode_with(44, 1), Err(EntryError::Reserved));
-        // Kafka's fields: a negative length, a negative epoch, another magic byte.
+        // Kafka's fields: a negative length, a negative epoch, a wrong magic byte.
         assert_eq!(decode_with(55, 0x80), Err(EntryError::Counts));
         assert_eq!(decode_with(59, 0x80), Err(EntryError::Reserved));
         assert_eq!(decode_with(63, 1), Err(EntryError::Magic));

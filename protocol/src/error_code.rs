@@ -1,13 +1,13 @@
 //! Error codes: why a request failed, as a number on the wire.
 //!
-//! An error is *definite* if the request had no effect and never will have one. After any other error the outcome is
+//! An error is definite if the request had no effect and never will have one. After any other error the outcome is
 //! unknown, and the client must say so to its user (I5).
 
 use std::fmt;
 
 macro_rules! error_codes {
     ($( $(#[$doc:meta])* $name:ident = $number:literal, $definite:ident, $retry:ident; )*) => {
-        /// Why a request failed. The numbers are those of the wire and are never reused.
+        /// Why a request failed. The numbers are used on the wire and are never reused.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u16)]
         pub enum ErrorCode {
@@ -38,7 +38,7 @@ macro_rules! error_codes {
                 match self { $( Self::$name => error_codes!(@ $definite), )* }
             }
 
-            /// Whether the same request may succeed later, or at the broker that the answer names. Retrying a produce
+            /// Whether the same request may succeed later, or at the broker named in the response. Retrying a produce
             /// after an indefinite error may store it twice, unless the producer has an id for deduplication.
             pub const fn may_retry(self) -> bool {
                 match self { $( Self::$name => error_codes!(@ $retry), )* }
@@ -53,11 +53,11 @@ macro_rules! error_codes {
 
 error_codes! {
     // Protocol and session.
-    /// The frame is intact, but its control part breaks a rule of its kind.
+    /// The frame is intact, but its control part is invalid for its frame kind.
     Malformed = 1, definite, final_;
-    /// The broker does not know this kind, version or flag. The answer names the supported protocol versions.
+    /// The broker does not know this kind, version or flag. The response lists the supported protocol versions.
     Unsupported = 2, definite, final_;
-    /// The frame exceeds the size limit. The connection is closed after this answer.
+    /// The frame exceeds the size limit. The connection is closed after this response.
     FrameTooLarge = 3, definite, final_;
     /// The first frame of the connection was not a `Hello`.
     HelloRequired = 4, definite, final_;
@@ -65,27 +65,28 @@ error_codes! {
     AuthRequired = 5, definite, final_;
     /// The credentials are wrong. Also returned for an unknown user.
     AuthFailed = 6, definite, final_;
-    /// The authenticated user has no permission. Also returned if the topic does not exist.
+    /// The authenticated user lacks the required permission. Also returned if the topic does not exist.
     AccessDenied = 7, definite, final_;
     /// The client expects another cluster, or another incarnation of this broker.
     WrongCluster = 8, definite, final_;
-    /// The answering or the requesting broker was removed from its cluster. Use another broker.
+    /// The responding or the requesting broker was removed from its cluster. Use another broker.
     BrokerRemoved = 9, definite, final_;
 
     // Topics and partitions.
     /// No topic has this name or id.
     UnknownTopic = 16, definite, final_;
-    /// The partition was deleted, or the topic has no such number.
+    /// The partition was deleted, or the topic has no partition with this number.
     UnknownPartition = 17, definite, final_;
-    /// A topic with this name exists already.
+    /// A topic with this name already exists.
     TopicExists = 18, definite, final_;
-    /// The topic name breaks a rule.
+    /// The topic name is invalid.
     InvalidTopic = 19, definite, final_;
-    /// A setting is out of its bounds.
+    /// A setting is out of range.
     InvalidConfig = 20, definite, final_;
     /// A limit on the number of topics, partitions or the like is reached.
     LimitReached = 21, definite, final_;
-    /// The change would leave records of one key in two partitions, under compaction or order by key. It can be forced.
+    /// The change would split the records of one key across two partitions, in a topic that is compacted or ordered by
+    /// key. It can be forced.
     KeysWouldMove = 22, definite, final_;
     /// The topic is protected against deletion.
     TopicProtected = 23, definite, final_;
@@ -97,8 +98,8 @@ error_codes! {
     CorruptBatch = 33, definite, retry;
     /// The batch's counts, lengths, times or enums contradict each other. Nothing was appended.
     InvalidBatch = 34, definite, final_;
-    /// The requested records are corrupt, and no other replica could repair them so far. The rest of the partition can be
-    /// read.
+    /// The requested records are corrupt, and so far no other replica has been able to repair them. The rest of the
+    /// partition can be read.
     RangeCorrupt = 35, definite, final_;
     /// The topic is compacted, and a record of the batch has no key. Nothing was appended.
     KeyRequired = 36, definite, final_;
@@ -112,7 +113,7 @@ error_codes! {
     Overloaded = 48, definite, retry;
     /// The client exceeds its quota. Retry after the suggested delay.
     QuotaExceeded = 49, definite, retry;
-    /// The disk is full. Nothing was appended; reads still work.
+    /// The disk is full. Nothing was appended. Reads still work.
     StorageFull = 50, definite, retry;
     /// The data directory had failed before this request arrived. Nothing was appended.
     StorageUnavailable = 51, definite, retry;
@@ -120,9 +121,9 @@ error_codes! {
     StorageFailed = 52, indefinite, final_;
     /// The deadline passed before the broker started to process the request.
     Expired = 53, definite, final_;
-    /// The deadline passed while the broker processed the request.
+    /// The deadline passed while the broker was processing the request.
     DeadlineExceeded = 54, indefinite, final_;
-    /// The broker is stopping and has not started to process this request.
+    /// The broker is shutting down and has not started to process this request.
     Stopping = 55, definite, retry;
     /// The broker does not know whether the request took effect.
     OutcomeUnknown = 56, indefinite, final_;
@@ -134,7 +135,7 @@ error_codes! {
     // Leadership.
     /// Another broker leads this lane: send the request there.
     NotLeader = 64, definite, retry;
-    /// The partition continues in another lane.
+    /// The partition has moved to another lane.
     Moved = 65, definite, retry;
     /// The sender's epoch or incarnation is outdated.
     Fenced = 66, definite, final_;
@@ -146,14 +147,14 @@ error_codes! {
     OutOfOrder = 80, definite, final_;
     /// The broker does not know this producer id, and the batch has a sequence other than 0 or was sent before.
     UnknownProducer = 81, definite, final_;
-    /// A batch with the same sequence but other contents was appended before.
+    /// A batch with the same sequence but different contents was appended before.
     DuplicateMismatch = 82, definite, final_;
     /// A newer epoch of this producer id has appended batches.
     ProducerFenced = 83, definite, final_;
     /// The batch is a duplicate. The broker no longer knows its offset, since the producer has sent many batches after
     /// it.
     DuplicateForgotten = 84, indefinite, final_;
-    /// The leader does not have the batch that a `ProduceQuery` names. Send the batch itself.
+    /// The leader does not have the batch that a `ProduceQuery` refers to. Send the batch itself.
     BatchMissing = 85, definite, retry;
 
     // Groups.
@@ -171,19 +172,19 @@ error_codes! {
     UnknownGroup = 101, definite, final_;
     /// The request needs a group without members.
     GroupNotEmpty = 102, definite, final_;
-    /// The member does not own a partition of its commit. Nothing was committed.
+    /// The commit includes a partition that the member does not own. Nothing was committed.
     PartitionNotOwned = 103, definite, final_;
 
     // Queues.
     /// The partition has no queue of this name.
     UnknownQueue = 128, definite, final_;
 
-    // Users, roles and rules.
-    /// The cluster has no key, and so has no users and no rules.
+    // Users, roles and ACL rules.
+    /// The cluster has no cluster key, so it has no users or ACL rules.
     SecurityDisabled = 160, definite, final_;
     /// No user has this name.
     UnknownUser = 161, definite, final_;
-    /// A user with this name exists already.
+    /// A user with this name already exists.
     UserExists = 162, definite, final_;
     /// The change would leave the role `admin` without a member that can log in.
     LastAdmin = 163, definite, final_;
@@ -193,17 +194,17 @@ error_codes! {
     UpgradeRequired = 176, definite, final_;
     /// The coordinator does not know this transactional id, or this producer id.
     UnknownTransactionalId = 177, definite, final_;
-    /// The request does not fit the state of the transaction.
+    /// The request is not valid in the transaction's current state.
     InvalidTransactionState = 178, definite, final_;
-    /// The transaction was aborted, for example after its timeout. Nothing of it takes effect.
+    /// The transaction was aborted, for example after its timeout. None of it takes effect.
     TransactionAborted = 179, definite, final_;
-    /// The previous transaction of this id has not ended in all lanes, or the coordinator does not answer.
+    /// The previous transaction of this id has not ended in all lanes, or the coordinator is not responding.
     TransactionBusy = 180, definite, retry;
-    /// The parts of a write to a transaction lie in different lanes.
+    /// The parts of a transactional write belong to different lanes.
     NotOneLane = 181, definite, final_;
     /// The lease of a job has ended, so a transaction cannot accept it.
     LeaseEnded = 182, definite, final_;
-    /// The producer has used a newer connection since, so this request may be a delayed one.
+    /// The producer has since used a newer connection, so this request may be a delayed one.
     StaleConnection = 183, definite, retry;
 
     // 104 to 127 are reserved for groups, 129 to 159 for queues.

@@ -26,7 +26,7 @@ pub const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"CLF1");
 pub const FRAME_VERSION: u8 = 1;
 
 impl FrameKind {
-    /// All kinds, by number.
+    /// All kinds, ordered by number.
     pub const ALL: &'static [Self] = &{
         let mut all = [Self::Hello; Self::COUNT];
         let mut found = 0;
@@ -41,7 +41,7 @@ impl FrameKind {
         all
     };
 
-    /// Whether only brokers send this kind, to each other.
+    /// Whether this kind is only sent between brokers.
     pub const fn is_between_brokers(self) -> bool {
         self.to_wire() >= Self::PeerHello.to_wire()
     }
@@ -58,16 +58,16 @@ impl fmt::Display for FrameKind {
     }
 }
 
-/// The fixed part in front of a frame.
+/// The fixed-size part at the start of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
     /// Type of the frame.
     pub kind: FrameKind,
-    /// Length of the control part without its padding, bytes.
+    /// Length of the control part without its padding, in bytes.
     pub control_len: u32,
-    /// Length of the payload, bytes.
+    /// Length of the payload in bytes.
     pub payload_len: u32,
-    /// Chosen by the sender of a request, and repeated in the answer.
+    /// Chosen by the sender of a request, and echoed in the response.
     pub correlation: u64,
     /// CRC32C of the control part, without its padding.
     pub control_crc: u32,
@@ -82,9 +82,9 @@ pub struct UnsupportedFrame {
     pub kind: u8,
     /// Flags from the header.
     pub flags: u16,
-    /// Correlation id, to be repeated in the answer.
+    /// Correlation id, to be echoed in the response.
     pub correlation: u64,
-    /// Bytes of the frame after its header, to be skipped. At most the cap.
+    /// Number of bytes to skip after the frame's header. At most the frame size cap.
     pub skip_bytes: u64,
 }
 
@@ -98,13 +98,13 @@ pub enum FrameError {
     /// The header is damaged, or the reader has lost the frame boundaries. Close the connection.
     #[error("frame header checksum does not match")]
     HeaderCrc,
-    /// A header with a valid checksum but another magic number. Close the connection.
+    /// A header with a valid checksum but the wrong magic number. Close the connection.
     #[error("not a Corelog frame")]
     Magic,
-    /// Unknown version, kind or flags: answer `Unsupported`, and skip the frame.
+    /// Unknown version, kind or flags: respond with `Unsupported`, and skip the frame.
     #[error("frame version {}, kind {}, flags {:#x} is not known", .0.version, .0.kind, .0.flags)]
     Unsupported(UnsupportedFrame),
-    /// Control and payload together exceed the cap. Answer, then close the connection.
+    /// Control and payload together exceed the cap. Respond, then close the connection.
     #[error("frame of kind {kind} has {bytes} bytes, above the cap of {cap}")]
     TooLarge { kind: u8, correlation: u64, bytes: u64, cap: u32 },
     /// The control part is damaged, or its padding is not zero. Close the connection.
@@ -116,7 +116,7 @@ impl FrameHeader {
     /// Builds the header of a frame with this control part.
     ///
     /// # Panics
-    /// If `control` or the payload has 4 GiB or more: no caller builds such frames.
+    /// If `control` or the payload is 4 GiB or larger. No caller builds such frames.
     #[inline]
     pub fn new(kind: FrameKind, correlation: u64, control: &[u8], payload_len: usize) -> Self {
         let narrow = |len: usize| u32::try_from(len).expect("frames are far below 4 GiB");
@@ -145,10 +145,10 @@ impl FrameHeader {
         bytes
     }
 
-    /// Reads a header from the start of `bytes`. Control and payload together may have at most `cap` bytes.
+    /// Reads a header from the start of `bytes`. Control and payload together may be at most `cap` bytes.
     ///
-    /// The checks run in this order: length, checksum, magic, cap, version, kind, flags. So no field is used before the
-    /// checksum has matched, and frames that can be skipped are reported as such.
+    /// The checks run in this order: length, checksum, magic, cap, version, kind, flags. This way, no field is used
+    /// before the checksum has been verified, and frames that can be skipped are reported as such.
     #[inline]
     pub fn decode(bytes: &[u8], cap: u32) -> Result<Self, FrameError> {
         let Some(bytes) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
@@ -200,7 +200,7 @@ impl FrameHeader {
         start..start + self.payload_len as usize
     }
 
-    /// Length of the whole frame, bytes.
+    /// Length of the whole frame in bytes.
     #[inline]
     pub const fn frame_bytes(&self) -> usize {
         self.payload_range().end
@@ -234,8 +234,8 @@ impl FrameHeader {
 }
 
 impl FrameError {
-    /// Error code to answer with before the connection is closed or the frame is skipped. `None`: read more, or close
-    /// without an answer, since the other side speaks another protocol.
+    /// Error code to respond with before closing the connection or skipping the frame. `None` means either to read
+    /// more, or to close without responding because the peer speaks a different protocol.
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Incomplete { .. } | Self::HeaderCrc | Self::Magic => None,

@@ -30,7 +30,7 @@ macro_rules! position {
             /// Returns the next position.
             ///
             /// # Panics
-            /// At `u64::MAX`, which no log reaches: a million entries per second for 584,000 years.
+            /// At `u64::MAX`, which no log reaches: it would take 584,000 years at a million entries per second.
             #[must_use]
             #[inline]
             pub const fn next(self) -> Self {
@@ -59,7 +59,7 @@ identifier! {
     Lsn(u64)
 }
 identifier! {
-    /// A leadership period of a lane, like Raft's term. Only grows. 0 means "none yet".
+    /// A leadership period of a lane, like Raft's term. Monotonically increasing. 0 means "none yet".
     Epoch(u64)
 }
 identifier! {
@@ -88,7 +88,7 @@ identifier! {
     BrokerId(u32)
 }
 identifier! {
-    /// One lifetime of a broker's data directories. Changes when they are created anew.
+    /// One lifetime of a broker's data directories. Changes when they are recreated.
     Incarnation(u64)
 }
 identifier! {
@@ -104,7 +104,7 @@ impl PartitionId {
     /// Set in the ids of state partitions, which belong to no topic and which clients cannot name.
     const QUEUE_STATE: u32 = 1 << 31;
 
-    /// The partitions of topics have lower ids.
+    /// All topic partitions have ids below this.
     pub const END: Self = Self(Self::QUEUE_STATE - 1);
 
     /// The partition in the same lane that stores the state of this partition's queues.
@@ -113,7 +113,7 @@ impl PartitionId {
         Self(self.0 | Self::QUEUE_STATE)
     }
 
-    /// The inverse of [`Self::queue_state`]. The partition of a topic stays as it is.
+    /// The inverse of [`Self::queue_state`]. A topic partition is returned unchanged.
     #[must_use]
     pub const fn without_queue_state(self) -> Self {
         Self(self.0 & !Self::QUEUE_STATE)
@@ -121,16 +121,16 @@ impl PartitionId {
 }
 
 impl ProducerId {
-    /// In a batch that is not deduplicated. Kafka's -1.
+    /// Marks a batch that is not deduplicated. Equivalent to Kafka's -1.
     pub const NONE: Self = Self(u64::MAX);
 
-    /// The greatest id of a producer.
+    /// The maximum producer id.
     pub const MAX: Self = Self(i64::MAX as u64);
 
     /// Returns a new id: 24 bits of the time, in units of 64 ms, and 39 bits of `random`.
     ///
-    /// Brokers keep the ids of the producers that they had to forget as a few ranges. The time keeps a new id out of those
-    /// ranges, so that a retry of its first batch is not taken for that of a forgotten producer.
+    /// Brokers track the ids of evicted producers as a few ranges. The time component keeps a new id out of those
+    /// ranges, so that a retry of its first batch is not mistaken for a retry from an evicted producer.
     #[must_use]
     pub const fn draw(now: Wall, random: u64) -> Self {
         const RANDOM_BITS: u32 = 39;
@@ -151,7 +151,7 @@ impl LaneId {
     /// Returns the shard that holds this lane on a broker with `shards` shards, if the broker has a replica of it. The
     /// metadata is on shard 0; the other lanes are assigned round-robin.
     ///
-    /// This holds for a cluster without pools. [`ShardLayout`](crate::pool::ShardLayout) has the whole rule.
+    /// This applies to a cluster without pools. See [`ShardLayout`](crate::pool::ShardLayout) for the general rule.
     ///
     /// # Panics
     /// If `shards` is 0.
@@ -165,8 +165,8 @@ impl LaneId {
     }
 }
 
-/// The end of a log: the last epoch, then the length, as Raft compares logs. Of two logs, the one with the greater
-/// position has every committed entry of the other. The default is the empty log.
+/// The end of a log. As in Raft, positions are compared by last epoch, then by length. Of two logs, the one with the
+/// greater position has every committed entry of the other. The default is the empty log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Position {
     /// Epoch of the last entry. 0 in an empty log.

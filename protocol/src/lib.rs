@@ -1,22 +1,22 @@
 //! Formats of everything that Corelog sends and stores: preamble, frames, control messages, batches and entries.
 //!
-//! Corelog is a message broker. Applications use its client, the crate
-//! `corelog`. This crate is for programs that speak the protocol themselves, or read a broker's files.
+//! Corelog is a message broker. Applications use its client, the `corelog` crate. This crate is for programs that speak
+//! the protocol themselves, or read a broker's files.
 //!
-//! - A connection starts with a [`preamble`] that names the wanted shard. After it come frames.
-//! - A [`frame`] is a fixed header, a small control part and a raw payload. The controls of the hot path are the fixed
-//!   structs of [`produce`]. Brokers greet each other with those of [`peer`]. All other controls are the tables of
-//!   [`message`].
-//! - The producer builds a [`batch`] of records once; it is stored and fetched unchanged. An [`entry`] header in front
-//!   of it holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
-//! - A login uses a mechanism of [`sasl`], usually [`scram`].
+//! - A connection starts with a [`preamble`] that selects the shard, followed by frames.
+//! - A [`frame`] is a fixed header, a small control part and a raw payload. On the hot path, the control parts are the
+//!   fixed-layout structs in [`produce`]. The handshake between brokers uses those in [`peer`]. All other control parts
+//!   are the tables in [`message`].
+//! - The producer builds a [`batch`] of records once; it is stored and fetched unchanged. An [`entry`] header before it
+//!   holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
+//! - A login uses a [`sasl`] mechanism, usually [`scram`].
 //!
-//! Broker and client also share the terms of [`access`] control, each [`plan`] that moves replicas, the types of [`time`],
-//! the [`backoff`] after failures, and the generator of [`random`] numbers.
+//! The broker and the client also share the [`access`] control types, the [`plan`]s for moving replicas, the [`time`]
+//! types, retry [`backoff`], and the [`random`] number generator.
 //!
-//! Invariant: this crate does no I/O, reads no clock, and never allocates by a length that it received, except within
-//! the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error.
-//! The file `WIRE.md` in this package defines the exact bytes.
+//! Invariant: this crate does no I/O, reads no clock, and never allocates based on a length that it received, except
+//! within the limits of [`compression`]. Every decoder accepts arbitrary bytes and returns a typed error. The file
+//! `WIRE.md` in this package defines the exact bytes.
 //!
 //! # Example
 //!

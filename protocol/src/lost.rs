@@ -19,8 +19,8 @@ pub const LOST_MARK: [u8; 4] = *b"LOST";
 pub const LOST_BODY_BYTES_MIN: usize = 8;
 
 impl EntryHeader {
-    /// Overwrites this entry's body with the marker of a lost body. Returns false and changes nothing if the body is
-    /// too short for the marker, or `body` has another length.
+    /// Overwrites this entry's body with the lost-body marker. Returns false and changes nothing if the body is too
+    /// short for the marker, or `body` has the wrong length.
     #[must_use]
     pub fn write_lost_body(&self, body: &mut [u8]) -> bool {
         if body.len() != self.body_len as usize || body.len() < LOST_BODY_BYTES_MIN {
@@ -79,7 +79,7 @@ mod tests {
             body[bit / 8] ^= 1 << (bit % 8);
         }
         assert!(!header.is_lost(&body[..99]));
-        // The same bytes are not a lost body if the header's checksum names them as the original.
+        // The same bytes are not a lost body if the header's checksum shows that they are the original.
         let named =
             EntryHeader { body_crc: u32::from_be_bytes(*body.first_chunk().unwrap()), ..header };
         assert!(!named.is_lost(&body) && named.check_body(&body).is_ok());

@@ -1,12 +1,12 @@
-//! The common error of all control decoders: the bytes arrived intact but break a rule of their format.
+//! The error shared by all control decoders: the bytes arrived intact but violate their format.
 
 use crate::error_code::ErrorCode;
 
-/// A control part that breaks a rule of its frame kind. Answered with [`ErrorCode::Malformed`].
+/// A control part that is invalid for its frame kind. The response is [`ErrorCode::Malformed`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed control: {reason}")]
 pub struct MalformedError {
-    /// The broken rule, for log lines.
+    /// The violated rule, for logging.
     pub reason: &'static str,
 }
 
@@ -16,7 +16,7 @@ impl MalformedError {
         Self { reason }
     }
 
-    /// Error code for the answer.
+    /// Error code for the response.
     pub const fn code(self) -> ErrorCode {
         ErrorCode::Malformed
     }

@@ -1,6 +1,6 @@
-//! The greeting between two brokers of a cluster: fixed structs that identify the other broker.
+//! The handshake between two brokers in a cluster: fixed structs that identify the other broker.
 //!
-//! The dialing broker sends [`PeerHello`] as its first frame, and the other answers with [`PeerHelloReply`]. After
+//! The dialing broker sends [`PeerHello`] as its first frame, and the other responds with [`PeerHelloReply`]. After
 //! that, messages travel only from the dialing broker to the other. Each broker dials every other one, so there is one
 //! connection per direction.
 
@@ -9,15 +9,15 @@ use crate::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use crate::layout::{put, u16_at, u32_at, u64_at};
 use crate::malformed::MalformedError;
 
-/// The newest version of the broker-to-broker protocol that this crate supports. It grows with each release that
-/// changes a message between brokers or a command of the metadata.
+/// The newest version of the broker-to-broker protocol that this crate supports. It increases with each release that
+/// changes an inter-broker message or a metadata command.
 pub const PEER_VERSION: u16 = 6;
 
 /// The oldest version that this crate supports: that of release 0.4.0.
 pub const PEER_VERSION_MIN: u16 = 6;
 
-/// The version for a link to a broker whose newest version is `other`. `None` if the two must not run together: a
-/// broker speaks at most one version before its own, so an upgrade cannot skip a version.
+/// The version to use on a link to a broker whose newest version is `other`. Returns `None` if the two must not run
+/// together. A broker supports at most one version before its own, so an upgrade cannot skip a version.
 pub fn common_peer_version(other: u16) -> Option<u16> {
     (PEER_VERSION_MIN..=PEER_VERSION + 1).contains(&other).then(|| other.min(PEER_VERSION))
 }
@@ -27,22 +27,22 @@ pub fn common_peer_version(other: u16) -> Option<u16> {
 pub struct PeerIdentity {
     /// Cluster of the broker. Brokers of other clusters are rejected.
     pub cluster: ClusterId,
-    /// Number of the broker in the cluster, never 0.
+    /// The broker's id in the cluster. Never 0.
     pub broker: BrokerId,
     /// Incarnation of its data directories.
     pub incarnation: Incarnation,
-    /// Random number of the process, drawn when it started.
+    /// Random number that identifies the process, chosen at startup.
     pub life: u64,
     /// The shard that opened or accepted the connection.
     pub shard: ShardId,
     /// Number of shards of the broker. At least 1.
     pub shards: u16,
-    /// Age of its data directories. It grows soon after each start and regularly while the broker runs, but only when
-    /// the other brokers know the previous value. So a restored old copy of the directories can be recognized. 0: not
-    /// reported.
+    /// Age counter of its data directories, which makes it possible to detect that an old copy of them was restored. It
+    /// increases soon after each startup and regularly while the broker runs, but only once the other brokers know the
+    /// previous value. 0 if not reported.
     pub age: u32,
-    /// Version of the metadata at which this incarnation took the place of another one. A broker with older metadata
-    /// believes it. 0: it is the first incarnation of its number, or does not know.
+    /// The metadata version at which this incarnation replaced another one. A broker with older metadata trusts this
+    /// value. 0 if this is the first incarnation with its broker id, or if the version is unknown.
     pub admitted_at: u64,
 }
 
@@ -53,20 +53,20 @@ pub struct PeerHello {
     pub version: u16,
     /// The dialing broker.
     pub from: PeerIdentity,
-    /// Whether the dialing broker has data, or asks for the place of another incarnation.
+    /// Whether the dialing broker has data, or asks to replace another incarnation.
     pub claim: PeerClaim,
 }
 
-/// The dialing broker's statement about its data directories. Brokers before version 6 cannot read one. So a broker calls
-/// itself empty only after a rejection.
+/// What the dialing broker claims about its data directories. Brokers before version 6 cannot parse a claim, so a
+/// broker only declares itself empty after it has been rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PeerClaim {
-    /// The broker states nothing.
+    /// The broker makes no claim.
     #[default]
     None,
-    /// The broker's data directories are empty, and it asks to copy the data of its number.
+    /// The broker's data directories are empty, and it asks to copy the data that belongs to its broker id.
     Empty,
-    /// The same, and the operator gives up the records that only the former directories had.
+    /// Like `Empty`, and the operator accepts losing the records that only the former directories had.
     EmptyAcceptingLoss,
     /// The broker has the metadata of a cluster with version 3 or later. The receiver must not start a new one.
     HasData,
@@ -76,31 +76,31 @@ impl PeerClaim {
     const ALL: [Self; 4] = [Self::None, Self::Empty, Self::EmptyAcceptingLoss, Self::HasData];
 }
 
-/// Answer of the dialed broker.
+/// The dialed broker's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerHelloReply {
     /// The version for this connection: the newest that both support.
     pub version: u16,
     /// The dialed broker.
     pub from: PeerIdentity,
-    /// Whether the dialed broker's metadata contain the dialing one.
+    /// Whether the dialed broker's metadata contains the dialing broker.
     pub relation: PeerRelation,
 }
 
-/// How a broker sees another one, by its own metadata.
+/// How a broker sees another one, according to its own metadata.
 ///
 /// Two separate groups of brokers can have the same cluster id: a broker that has run alone, and the brokers that were
 /// set up to start a cluster with it. Such groups must not exchange metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PeerRelation {
-    /// The metadata contain the other broker. Also sent when the relation is not reported.
+    /// The metadata contains the other broker. Also sent when the relation is not reported.
     #[default]
     Known,
-    /// This broker starts a new cluster together with the other one.
+    /// This broker is starting a new cluster together with the other one.
     Founder,
-    /// This broker has metadata, and they do not contain the other one.
+    /// This broker has metadata, which does not contain the other broker.
     UnknownBroker,
-    /// This broker has no metadata yet. It joins a cluster, and any member may send them.
+    /// This broker has no metadata yet. It is joining a cluster, and any member may send it the metadata.
     Joining,
     /// This broker has no metadata yet. It would start a new cluster with the other one, or join an existing one.
     Undecided,
@@ -111,7 +111,8 @@ impl PeerRelation {
         [Self::Known, Self::Founder, Self::UnknownBroker, Self::Joining, Self::Undecided];
 
     /// Whether two brokers with these views of each other can belong to one cluster. If both have metadata, the broker
-    /// that is behind may not know the other yet. But never both: a joining broker receives the list of all members.
+    /// that is behind may not know the other yet. But at least one of them knows the other, because a joining broker
+    /// receives the list of all members.
     pub fn agrees_with(self, other: Self) -> bool {
         !matches!(
             (self, other),
@@ -198,7 +199,8 @@ impl PeerHello {
     /// Reads a control part.
     ///
     /// # Errors
-    /// If it has another length, version 0, broker 0, an unknown claim, or a shard number that its broker does not have.
+    /// If it has the wrong length, version 0, broker 0, an unknown claim, or a shard number that its broker does not
+    /// have.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let (version, from, claim) = decode(control)?;
         let claim =

@@ -1,7 +1,7 @@
-//! Pools of reserved cores, and the rule that gives each lane its shard on a broker.
+//! Pools of reserved cores, and the rule that assigns each lane to a shard on a broker.
 //!
-//! A *pool* is a name for some of a broker's last shards. All other shards are *ordinary*, and so
-//! are the lanes that belong to no pool. Brokers and clients compute shards with [`ShardLayout`].
+//! Pools occupy a broker's last shards. The remaining shards, and the lanes that belong to no pool, are called
+//! ordinary. Brokers and clients compute shards with [`ShardLayout`].
 //!
 //! ```text
 //! 3 shards, the last one in the pool "fast"
@@ -10,8 +10,8 @@
 //! shard     0  1  0  1  2     0  1
 //! ```
 //!
-//! A lane's shard depends only on the broker's settings, and on facts that are fixed when the lane
-//! is created. So an open log never changes its thread.
+//! A lane's shard depends only on the broker's settings, and on facts that are fixed when the lane is created, so an
+//! open log never moves to another thread.
 
 use std::fmt;
 use std::ops::Range;
@@ -23,15 +23,15 @@ use crate::ids::{LaneId, ShardId};
 pub const POOL_CONFIG: &str = "pool";
 /// Maximum number of pools of a broker.
 pub const POOLS_MAX: usize = 16;
-/// Maximum number of existing lanes that a broker gives to its pools.
+/// Maximum number of existing lanes that a broker can assign to its pools.
 pub const GIVEN_LANES_MAX: usize = 64;
-/// A broker leads at most so many ordinary lanes by default, until its partitions call for more.
-/// Each lane flushes for itself, so further ones would make a light load dearer.
+/// By default, a broker leads at most this many ordinary lanes until its partition count calls for more. Each lane
+/// fsyncs separately, so more lanes would make a light load more expensive.
 pub const FIRST_LANES_MAX: u16 = 8;
 
 const NAME_BYTES_MAX: usize = 32;
 
-/// The name of a pool: 1 to 32 characters of `[a-z0-9_-]`.
+/// The name of a pool: 1 to 32 characters from `[a-z0-9_-]`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PoolName([u8; NAME_BYTES_MAX]);
 
@@ -82,34 +82,34 @@ pub struct Pool {
     pub name: PoolName,
     /// Number of reserved shards, at least 1.
     pub shards: u16,
-    /// Lanes that were not made for a pool, and run on these shards with their present topics.
+    /// Lanes that were not created for a pool, but run on these shards with their existing topics.
     pub lanes: Vec<LaneId>,
     /// The data directory that is reserved for the pool's lanes.
     pub disk: Option<u16>,
 }
 
 impl Pool {
-    /// A pool without given lanes, and without a data directory of its own.
+    /// A pool with no assigned lanes and no dedicated data directory.
     #[must_use]
     pub fn new(name: PoolName, shards: u16) -> Self {
         Self { name, shards, lanes: Vec::new(), disk: None }
     }
 }
 
-/// Decides which new partitions a lane takes.
+/// Determines which new partitions are placed in a lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LanePurpose {
-    /// The lane takes the topics without a pool.
+    /// The lane holds topics that have no pool.
     #[default]
     Ordinary,
-    /// The lane takes the topics of this pool. That never changes.
+    /// The lane was created for this pool's topics. This never changes.
     MadeFor(PoolName),
-    /// A broker lists the lane in [`Pool::lanes`]. It takes no new topics until no broker does.
+    /// A broker lists the lane in [`Pool::lanes`]. The lane gets no new topics as long as any broker lists it.
     GivenTo(PoolName),
 }
 
 impl LanePurpose {
-    /// The purpose of the lanes that take a topic with this config.
+    /// The purpose of the lanes that can hold a topic with this config.
     #[must_use]
     pub fn of_topic(pool: Option<PoolName>) -> Self {
         pool.map_or(Self::Ordinary, Self::MadeFor)
@@ -131,13 +131,13 @@ impl LanePurpose {
     }
 }
 
-/// The facts besides its number that decide a lane's shard. The default fits a cluster without pools.
+/// The properties, other than its number, that determine a lane's shard. The default suits a cluster without pools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LaneClass {
     /// The lane's relation to a pool.
     pub purpose: LanePurpose,
-    /// Number of earlier lanes that differ in [`LanePurpose::made_for`]. The round-robin skips them,
-    /// so that they leave no shard without a lane.
+    /// Number of earlier lanes that differ in [`LanePurpose::made_for`]. The round-robin skips them, so that they do
+    /// not cause a shard to be left without a lane.
     pub skipped: u32,
 }
 
@@ -149,7 +149,7 @@ pub struct ShardLayout<'a> {
 }
 
 impl<'a> ShardLayout<'a> {
-    /// `shards` includes those of the pools. Values from outside must pass [`Self::check`].
+    /// `shards` includes the pools' shards. Untrusted values must pass [`Self::check`].
     #[must_use]
     pub fn new(shards: u16, pools: &'a [Pool]) -> Self {
         Self { shards, pools }
@@ -161,10 +161,10 @@ impl<'a> ShardLayout<'a> {
         Self::new(shards, &[])
     }
 
-    /// Checks that the pools fit the shards and each other.
+    /// Checks that the pools are consistent with the shard count and with each other.
     ///
     /// # Errors
-    /// The broken rule, for the operator.
+    /// A message for the operator that states the violated rule.
     pub fn check(self) -> Result<(), &'static str> {
         let pools = self.pools.iter();
         let lanes = pools.clone().flat_map(|pool| &pool.lanes);
@@ -191,20 +191,20 @@ impl<'a> ShardLayout<'a> {
         Ok(())
     }
 
-    /// Number of the shards outside all pools.
+    /// Number of shards outside all pools.
     #[must_use]
     pub fn ordinary_shards(self) -> u16 {
         self.pools.iter().fold(self.shards, |left, pool| left.saturating_sub(pool.shards))
     }
 
-    /// Number of a pool's shards, or with `None` of the ordinary ones. 0 if the broker lacks the pool.
+    /// Number of shards in a pool, or of ordinary shards for `None`. 0 if the broker lacks the pool.
     #[must_use]
     pub fn shard_count(self, pool: Option<PoolName>) -> u16 {
         let Some(name) = pool else { return self.ordinary_shards() };
         self.pools.iter().find(|pool| pool.name == name).map_or(0, |pool| pool.shards)
     }
 
-    /// `None` for an ordinary shard.
+    /// Returns the shard's pool, or `None` for an ordinary shard.
     #[must_use]
     pub fn pool_of(self, shard: ShardId) -> Option<PoolName> {
         self.ranges().find(|(_, range)| range.contains(&shard.0)).map(|(pool, _)| pool.name)

@@ -1,7 +1,7 @@
-//! The preamble: the first 16 bytes of a connection, or of its plaintext if it has TLS. They name the shard that shall serve the
-//! connection.
+//! The preamble: the first 16 bytes of a connection, or of its plaintext if it uses TLS. It names the shard that should
+//! serve the connection.
 //!
-//! The broker reads these bytes, and then passes the connection to the wanted shard.
+//! The broker reads these bytes, and then hands the connection to the requested shard.
 
 use crate::checksum::crc32c;
 use crate::ids::ShardId;
@@ -16,27 +16,27 @@ pub const PREAMBLE_MAGIC: [u8; 4] = *b"CRLG";
 /// The version of the preamble that this crate writes and reads.
 pub const PREAMBLE_VERSION: u16 = 1;
 
-/// First byte of a TLS handshake record. A broker without a cluster key serves no TLS.
+/// First byte of a TLS handshake record. A broker without a cluster key does not support TLS.
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The preamble of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Preamble {
-    /// The wanted shard. [`ShardId::ANY`] and numbers that do not exist (any more) mean "any shard".
+    /// The requested shard. [`ShardId::ANY`] and numbers that do not or no longer exist mean "any shard".
     pub shard: ShardId,
 }
 
-/// Why bytes are not a valid preamble. The connection is closed without an answer.
+/// Why bytes are not a valid preamble. The connection is closed without a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the fields' names say it")]
 pub enum PreambleError {
-    /// Fewer bytes than a preamble has.
+    /// The input is shorter than a preamble.
     #[error("{have} of {PREAMBLE_BYTES} preamble bytes")]
     Incomplete { have: usize },
-    /// A TLS handshake where a preamble is due: this broker has no cluster key, and serves no TLS.
+    /// A TLS handshake arrived instead of a preamble, but this broker has no cluster key and so does not support TLS.
     #[error("a TLS hello without a preamble")]
     Tls,
-    /// Another protocol.
+    /// The peer speaks a different protocol.
     #[error("not a Corelog preamble")]
     Magic,
     /// The checksum does not match.
@@ -62,7 +62,7 @@ impl Preamble {
         bytes
     }
 
-    /// Reads the first 16 of `bytes`. A TLS handshake is recognized by its first byte alone.
+    /// Reads the first 16 bytes of `bytes`. A TLS handshake is recognized by its first byte alone.
     pub fn decode(bytes: &[u8]) -> Result<Self, PreambleError> {
         if bytes.first() == Some(&TLS_HANDSHAKE) {
             return Err(PreambleError::Tls);

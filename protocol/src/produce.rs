@@ -1,8 +1,8 @@
 //! Control parts of the hot path, `Produce` and `ProduceAck`: fixed structs that decode in a few nanoseconds.
 //!
-//! They equal the flatbuffers structs of `schema/produce.fbs`, which have a fixed layout and need no verifier. A test
-//! compares this code with the generated one. The payload of a `Produce` is exactly one [batch](crate::batch); a
-//! `ProduceAck` has none.
+//! They are identical to the flatbuffers structs in `schema/produce.fbs`, which have a fixed layout and need no
+//! verifier. A test compares this code with the generated code. The payload of a `Produce` is exactly one
+//! [batch](crate::batch); a `ProduceAck` has none.
 
 use crate::batch::{BATCH_HEADER_BYTES, PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
 use crate::durability::Durability;
@@ -16,15 +16,16 @@ use crate::malformed::MalformedError;
 pub struct Produce {
     /// The partition to append to.
     pub partition: PartitionId,
-    /// Time limit for the broker, ms from receipt. 0: no limit.
+    /// Timeout on the broker, in ms from receipt. 0 means no limit.
     pub timeout_ms: u32,
     /// Durability that the batch must reach before it is acknowledged.
     pub durability: Durability,
-    /// Whether the acknowledgment shall contain stage times.
+    /// Whether the acknowledgment should contain stage times.
     pub want_stages: bool,
-    /// Records may have delay headers. The broker opens the batch, and refuses delays that cannot work.
+    /// Whether records may have delay headers. If so, the broker inspects the records and refuses delays that cannot be
+    /// honored.
     pub check_delays: bool,
-    /// The client has sent this batch before and has received no answer.
+    /// Whether the client has sent this batch before without receiving a response.
     pub sent_before: bool,
     /// Epoch and sequence of the earlier attempt, if they differ from those of the batch. Only with `sent_before`.
     pub former: Option<PreviousSequence>,
@@ -37,7 +38,7 @@ pub struct PreviousSequence {
     pub epoch: u16,
     /// Sequence of the first record.
     pub sequence: u32,
-    /// The batch may also be in the log under a still older epoch.
+    /// Whether the batch may also be in the log under an even older epoch.
     pub has_older: bool,
 }
 
@@ -56,7 +57,7 @@ impl Produce {
     /// Length of the control part. A multiple of 8, so it has no padding.
     pub const CONTROL_BYTES: usize = 16;
 
-    /// A first attempt, without a time limit, stage times or a check of delays.
+    /// A first attempt, with no timeout, stage times or delay check.
     #[must_use]
     pub const fn new(partition: PartitionId, durability: Durability) -> Self {
         Self {
@@ -70,7 +71,7 @@ impl Produce {
         }
     }
 
-    /// Length of header and control part together. The batch follows.
+    /// Combined length of the header and control part. The batch follows them.
     pub const HEAD_BYTES: usize = FRAME_HEADER_BYTES + Self::CONTROL_BYTES;
 
     /// Returns the encoded control part.
@@ -91,7 +92,7 @@ impl Produce {
         bytes
     }
 
-    /// Returns header and control part of a frame with a batch of `batch_len` bytes.
+    /// Returns the header and control part of a frame with a batch of `batch_len` bytes.
     #[inline]
     pub fn encode_head(&self, correlation: u64, batch_len: usize) -> [u8; Self::HEAD_BYTES] {
         self.head_of(FrameKind::Produce, correlation, batch_len)
@@ -155,26 +156,26 @@ impl Produce {
     }
 }
 
-/// Time that a produce request spent in each stage, ns. Each stage starts where the previous one ends. Values saturate
-/// at 4.29 s. Stages that were not passed are 0.
+/// Time that a produce request spent in each stage, in ns. Each stage starts where the previous one ends. Values
+/// saturate at 4.29 s. Stages that the request did not go through are 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StageTimes {
-    /// First to last byte of the frame received.
+    /// From receiving the frame's first byte to receiving its last.
     pub socket_ns: u32,
     /// Waiting to be processed.
     pub queue_ns: u32,
-    /// Checks, and copying into the commit.
+    /// Validation, and copying into the write group.
     pub append_ns: u32,
     /// Ends when the write has completed.
     pub write_ns: u32,
-    /// Ends when the flush has completed.
+    /// Ends when the fsync has completed.
     pub flush_ns: u32,
-    /// Only with several replicas: ends when the batch was sent to enough followers for a quorum. 0 if that was
+    /// Replicated lanes only. Ends when the batch has been sent to enough followers for a quorum. 0 if that happened
     /// earlier.
     pub replicate_ns: u32,
-    /// Only with several replicas: ends when a quorum has acknowledged.
+    /// Replicated lanes only. Ends when a quorum has acknowledged.
     pub quorum_ns: u32,
-    /// Ends when the acknowledgment was passed to the socket.
+    /// Ends when the acknowledgment has been passed to the socket.
     pub reply_ns: u32,
 }
 
@@ -221,7 +222,7 @@ pub struct ProduceAck {
     pub base_offset: Offset,
     /// The epoch in which it was appended.
     pub epoch: Epoch,
-    /// Append time, ms since 1970.
+    /// Append time in ms since 1970.
     pub append_time: i64,
     /// The partition of the batch.
     pub partition: PartitionId,
@@ -398,7 +399,7 @@ mod tests {
         };
         let bytes = sound.encode();
         assert_eq!(ProduceAck::decode(&bytes), Ok(sound));
-        // Stage times without their flag, level, flags, reserved.
+        // Invalid cases: stage times without their flag, a bad level, bad flags, and nonzero reserved bytes.
         for (at, value) in [(32, 1), (63, 1), (64, 5), (65, 2), (66, 1), (67, 1), (68, 1), (71, 1)]
         {
             let mut bytes = bytes;

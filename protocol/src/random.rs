@@ -1,21 +1,21 @@
-//! Deterministic pseudo-random numbers from a given seed: from the operating system in a real process, from the
-//! simulator in a simulated one. SplitMix64 (Steele, Lea and Flood, OOPSLA 2014): good enough for nonces and jitter,
-//! not for secrets.
+//! Deterministic pseudo-random numbers from a seed, which comes from the operating system in a real process and from
+//! the simulator in a simulated one. The algorithm is SplitMix64 (Steele, Lea and Flood, OOPSLA 2014), which is good
+//! enough for nonces and jitter but not for secrets.
 
-/// A generator of pseudo-random numbers.
+/// A pseudo-random number generator.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: u64,
 }
 
 impl Random {
-    /// Creates a generator. Equal seeds give equal numbers.
+    /// Creates a generator. The same seed produces the same sequence.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// Returns a uniform number.
+    /// Returns a uniformly distributed number.
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
@@ -24,7 +24,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Returns a uniform number in `0..bound`. The bias is below `bound / 2^64`.
+    /// Returns a uniformly distributed number in `0..bound`. The bias is below `bound / 2^64`.
     ///
     /// # Panics
     /// If `bound` is 0.

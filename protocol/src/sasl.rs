@@ -1,18 +1,19 @@
-//! The SASL mechanisms of a login, and the messages of those that need only one: PLAIN and OAUTHBEARER. SCRAM is in
-//! [`scram`]. The native protocol and Kafka's carry the same bytes.
+//! The SASL login mechanisms, and the messages of the single-message mechanisms PLAIN and OAUTHBEARER. SCRAM is in
+//! [`scram`]. The native protocol and the Kafka protocol carry the same bytes.
 //!
-//! SASL lets a client name an *authorization id*: another user to act as. Corelog accepts only the client's own name there.
+//! SASL lets a client specify an authorization id, which is another user to act as. Corelog only accepts the client's
+//! own name there.
 
 use crate::scram;
 
 /// A way to log in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mechanism {
-    /// A proof of the password.
+    /// Proof of knowledge of the password.
     Scram(scram::Mechanism),
-    /// The password itself (RFC 4616). Only under TLS.
+    /// The password itself (RFC 4616). Only over TLS.
     Plain,
-    /// A signed token (RFC 7628). Only under TLS.
+    /// A signed token (RFC 7628). Only over TLS.
     OauthBearer,
 }
 
@@ -42,7 +43,7 @@ impl Mechanism {
     }
 }
 
-/// Why a message of PLAIN or OAUTHBEARER is refused.
+/// Why a PLAIN or OAUTHBEARER message is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SaslError {
     /// The message does not have the form that its mechanism defines.
@@ -53,7 +54,7 @@ pub enum SaslError {
     AuthorizationId,
 }
 
-/// The message of PLAIN.
+/// A PLAIN message.
 #[derive(Clone, Copy)]
 pub struct Plain<'a> {
     /// The user's name.
@@ -87,7 +88,7 @@ impl<'a> Plain<'a> {
     }
 }
 
-/// The message of OAUTHBEARER.
+/// An OAUTHBEARER message.
 #[derive(Clone)]
 pub struct Bearer<'a> {
     /// If present, it must equal the token's subject. Only the verifier of the token can check that.
@@ -131,7 +132,7 @@ pub(crate) struct Gs2Header<'a> {
 }
 
 impl<'a> Gs2Header<'a> {
-    /// `None` also for a client that insists on channel binding, which no offered mechanism has.
+    /// Also returns `None` if the client requires channel binding, which none of the offered mechanisms supports.
     pub fn parse(message: &'a str) -> Option<Self> {
         let after_flag = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"))?;
         let (attribute, rest) = after_flag.split_once(',')?;
@@ -148,7 +149,7 @@ pub(crate) fn escape_name(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
-/// Reverses [`escape_name`]. `None` if the name is empty, or has another `=`.
+/// Reverses [`escape_name`]. Returns `None` if the name is empty, or contains any other `=`.
 pub(crate) fn unescape_name(escaped: &str) -> Option<String> {
     let name = escaped.replace("=2C", ",").replace("=3D", "=");
     (!name.is_empty() && escape_name(&name) == escaped).then_some(name)

@@ -21,7 +21,7 @@ impl Secret {
         let mut mac = Hmac::<Sha256>::new_from_slice(self.0.expose_secret())
             .expect("HMAC takes a key of any length");
         for part in parts {
-            // The length keeps "ab", "c" apart from "a", "bc".
+            // The length prefix distinguishes "ab", "c" from "a", "bc".
             mac.update(&(part.len() as u64).to_le_bytes());
             mac.update(part);
         }

@@ -1,10 +1,12 @@
-//! Types of time. Only the drivers of broker and client read a clock; every other module gets the time as an argument.
+//! Time types. Only the broker's and the client's drivers read a clock. Every other module gets the time as an
+//! argument.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// Nanoseconds on a monotonic clock. The zero point is arbitrary, so values of two processes cannot be compared.
+/// Nanoseconds on a monotonic clock. The zero point is arbitrary, so values from different processes cannot be
+/// compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Monotonic(pub u64);
 
@@ -25,7 +27,7 @@ pub struct Now {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Nanos(pub u64);
 
-/// The time of the wall clock, exact to the millisecond, with only one reading of that clock per millisecond.
+/// A cached wall clock that is exact to the millisecond, but reads the real clock only once per millisecond.
 #[derive(Default, Debug)]
 pub struct WallCache {
     wall: Wall,
@@ -72,7 +74,7 @@ impl Nanos {
         self.0 / 1_000_000
     }
 
-    /// Converts to the type of the standard library.
+    /// Converts to the standard library's type.
     #[must_use]
     pub const fn as_duration(self) -> Duration {
         Duration::from_nanos(self.0)
@@ -89,8 +91,8 @@ impl Monotonic {
         Self(self.0.saturating_add(nanos))
     }
 
-    /// Nanoseconds since `earlier`. 0 if `earlier` is later: a completion may carry a time slightly before that of the
-    /// step that handles it.
+    /// Nanoseconds since `earlier`. Returns 0 if `earlier` is later, because a completion may carry a time slightly
+    /// before that of the step that handles it.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -1,5 +1,5 @@
-//! Tests that decoders never allocate by a declared length. Lengths such as 0, 1, cap + 1, 2^31 - 1 and 2^32 - 1 give
-//! typed errors, and the allocator is not called.
+//! Tests that decoders never allocate based on a declared length. Lengths such as 0, 1, cap + 1, 2^31 - 1 and 2^32 - 1
+//! give typed errors, and the allocator is not called.
 
 mod support;
 
@@ -28,16 +28,16 @@ thread_local! {
 /// An allocator that counts the bytes requested by this thread.
 struct Counting;
 
-// SAFETY: every call goes to the system's allocator unchanged.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATED.set(ALLOCATED.get() + layout.size() as u64);
-        // SAFETY: the caller's promise, passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise, passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

@@ -13,12 +13,12 @@ type Files<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Version 1 writes "no limit" as a number near 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-/// The limits of a process. A limit that cannot be read counts as none.
+/// The limits of a process. A limit that cannot be read is treated as unlimited.
 #[derive(Clone, Debug, Default)]
 pub struct Cgroup {
-    /// Seconds of processor time per second.
+    /// Seconds of CPU time per second.
     pub quota_cores: Option<f64>,
-    /// Share of the periods in which the quota ran out, 0 to 1.
+    /// Fraction of periods in which the quota ran out, from 0 to 1.
     pub throttled_share: Option<f64>,
     /// The cores that the group may use.
     pub cpuset: Option<Vec<usize>>,
@@ -88,7 +88,7 @@ impl Cgroup {
         self.memory_bytes.into_iter().chain(self.host_memory_bytes).min()
     }
 
-    /// Returns the part of the processor time and of the memory that each of so many brokers in one process gets.
+    /// Returns each broker's share of CPU time and memory when `brokers` brokers run in one process.
     #[must_use]
     pub fn divided_by(self, brokers: usize) -> Self {
         let brokers = brokers.max(1);
@@ -101,7 +101,8 @@ impl Cgroup {
     }
 }
 
-/// Returns the folder of the process's group, then those of its ancestors. `controller` has its name of version 1.
+/// Returns the folder of the process's group, then those of its ancestors. `controller` is the cgroup v1 controller
+/// name.
 fn folders(files: Files<'_>, mounts: &[MountInfo], controller: &str) -> Option<Vec<String>> {
     let groups = ProcessCGroups::from_buf_read(files("proc/self/cgroup")?.as_bytes()).ok()?.0;
     let own = groups.iter().find(|group| group.controllers.iter().any(|name| name == controller));

@@ -1,4 +1,4 @@
-//! Recognizes a data directory that is deleted together with its container.
+//! Recognizes a data directory that will be deleted together with its container.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ pub fn check_directory(directory: &Path) -> Option<Finding> {
 
 fn transient_place(directory: &Path, mountinfo: &str) -> Option<&'static str> {
     let mounts = mountinfo.lines().filter_map(|line| MountInfo::from_line(line).ok());
-    // Of two mounts at one point, the later one hides the earlier.
+    // If two mounts share a mount point, the later one hides the earlier.
     let mount = mounts
         .filter(|mount| directory.starts_with(&mount.mount_point))
         .max_by_key(|mount| mount.mount_point.as_os_str().len())?;

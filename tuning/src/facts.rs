@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity, sched_setaffinity};
 
-/// Most cores that Linux supports.
+/// Maximum number of cores that Linux supports.
 const CORES_MAX: usize = 8192;
 
 /// Block size with which direct I/O is tested.
@@ -19,13 +19,13 @@ const BLOCK_BYTES: usize = 4096;
 pub struct HostFacts {
     /// Release of the kernel, as `uname -r` prints it.
     pub kernel: String,
-    /// Soft limit of locked memory. `u64::MAX`: unlimited.
+    /// Soft limit on locked memory. `u64::MAX` means unlimited.
     pub memlock_bytes: u64,
-    /// The process has CAP_IPC_LOCK, so the limit of locked memory does not apply.
+    /// Whether the process has CAP_IPC_LOCK, in which case the locked memory limit does not apply.
     pub may_lock_any: bool,
     /// Cores that this process may use, in ascending order.
     pub cores: Vec<usize>,
-    /// Hard limit of open files, to which a broker raises its soft limit.
+    /// Hard limit on open files, to which a broker raises its soft limit.
     pub open_files_max: u64,
 }
 
@@ -55,9 +55,9 @@ pub struct DirectoryFacts {
     pub file_system: String,
     /// Free space for unprivileged users.
     pub free_bytes: u64,
-    /// Logical block size of the device. 0: unknown.
+    /// Logical block size of the device. 0 if unknown.
     pub logical_block_bytes: u64,
-    /// Physical block size of the device. 0: unknown.
+    /// Physical block size of the device. 0 if unknown.
     pub physical_block_bytes: u64,
     /// Why direct I/O does not work here. `None` if it works.
     pub direct_io_error: Option<String>,
@@ -88,7 +88,7 @@ impl DirectoryFacts {
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                     facts.direct_io_error = Some("fallocate is refused".into());
                 }
-                // A full disk is reported by its free bytes.
+                // A full disk is already reported through its free space.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {}
                 Err(error) => return Err(error),
             }
@@ -111,7 +111,7 @@ pub fn allowed_cores() -> Vec<usize> {
     (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
 }
 
-/// Restricts the calling thread to these cores. Threads and processes that it starts later inherit them.
+/// Restricts the calling thread to these cores. Threads and processes that it starts later inherit the restriction.
 ///
 /// # Errors
 /// If a core is above 1023, or none of the cores is online and in the cpuset of the process.
@@ -124,7 +124,7 @@ pub fn pin_thread(cores: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Formats a list of cores for people, as `0-3,8`.
+/// Formats a list of cores in human-readable form, such as `0-3,8`.
 pub fn core_list(cores: &[usize]) -> String {
     let runs = cores.chunk_by(|core, next| core + 1 == *next).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -149,7 +149,7 @@ fn file_system(path: &Path) -> io::Result<String> {
 
 fn block_sizes(device: u64) -> (u64, u64) {
     let base = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    // A partition has no `queue` folder. That of its device is one level up.
+    // A partition has no `queue` folder, but its device has one a level up.
     let read = |name: &str| {
         ["queue", "../queue"]
             .iter()
@@ -160,7 +160,7 @@ fn block_sizes(device: u64) -> (u64, u64) {
     (read("logical_block_size"), read("physical_block_size"))
 }
 
-/// Reserves and writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.
+/// Allocates and writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.
 fn try_direct_write(folder: &Path) -> io::Result<()> {
     let open = |flags| fs::OpenOptions::new().write(true).custom_flags(flags).open(folder);
     let (mut file, named) = match open(libc::O_TMPFILE | libc::O_DIRECT) {

@@ -1,4 +1,4 @@
-//! The two backends of the broker's I/O, and whether this host allows io_uring.
+//! The broker's two I/O backends, and whether this host allows io_uring.
 
 use std::{fmt, io};
 
@@ -6,13 +6,13 @@ use io_uring::{IoUring, Probe, opcode};
 
 use crate::{Finding, HostFacts, Topic};
 
-/// Minimum limit of locked memory with which glommio creates its rings, also with CAP_IPC_LOCK.
+/// Minimum locked memory limit that glommio requires to create its rings, even with CAP_IPC_LOCK.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
 const MEMLOCK_CURE: &str = "set `ulimit -l unlimited`, `LimitMEMLOCK=infinity` in the service file, \
      or `--ulimit memlock=-1` for a container";
 
-/// How a shard reaches disks and sockets.
+/// How a shard performs disk and socket I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoBackend {
     /// The faster one.
@@ -48,7 +48,7 @@ pub fn try_io_uring() -> io::Result<()> {
     let ring = IoUring::new(2)?;
     let mut operations = Probe::new();
     ring.submitter().register_probe(&mut operations)?;
-    // `linkat` came with Linux 5.15, and serves only as a marker. A check of the version would miss backports.
+    // `linkat` was added in Linux 5.15, and only serves as a feature marker. A version check would miss backports.
     if !operations.is_supported(opcode::LinkAt::CODE) {
         return Err(io::Error::other("the kernel lacks the operations of Linux 5.15"));
     }
@@ -68,7 +68,7 @@ pub fn try_io_uring() -> io::Result<()> {
 /// Checks that this process can use io_uring.
 ///
 /// # Errors
-/// The finding has the reason and the cure.
+/// The returned problem gives the cause and the fix.
 pub fn check_io_uring() -> Result<(), Finding> {
     try_io_uring().map_err(|error| Finding::of_io_uring_error(&error))?;
 
@@ -83,7 +83,7 @@ pub fn check_io_uring() -> Result<(), Finding> {
     Ok(())
 }
 
-/// Returns the cure for an error of [`try_io_uring`], if the host allows io_uring but lacks something for it.
+/// Returns the fix for an error from [`try_io_uring`], if the host allows io_uring but lacks a resource that it needs.
 pub fn cure_of_shortage(error: &io::Error) -> Option<&'static str> {
     match error.raw_os_error()? {
         libc::ENOMEM => Some(MEMLOCK_CURE),
@@ -95,7 +95,7 @@ pub fn cure_of_shortage(error: &io::Error) -> Option<&'static str> {
 }
 
 impl Finding {
-    /// Explains an error from the creation of a ring.
+    /// Explains an error from creating a ring.
     pub fn of_io_uring_error(error: &io::Error) -> Self {
         let cure = cure_of_shortage(error).unwrap_or(
             "give a container Corelog's profile, with `--security-opt seccomp=broker/deploy/seccomp.json`; \

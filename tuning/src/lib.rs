@@ -1,7 +1,8 @@
 //! Checks whether a host meets the requirements of the Corelog broker.
 //!
-//! Start reading at [`inspect`]. It returns facts and findings, and removes every file that it creates. The broker
-//! calls it at start and does not start if a finding is a refusal. `corelog-tune inspect` checks the same, and more.
+//! Start reading at [`inspect`]. It returns facts and problems, and removes every file that it creates. The broker
+//! calls it at startup, and refuses to start if any problem is fatal. `corelog-tune inspect` runs the same checks, and
+//! more.
 
 #![warn(missing_docs)]
 
@@ -27,28 +28,28 @@ pub use sizing::{SHARD_BYTES_BASE, SHARD_BYTES_MIN, Sizing, default_shard_bytes}
 pub struct Wanted {
     /// Data directories. They must exist.
     pub directories: Vec<PathBuf>,
-    /// Number of shards. 0: see [`Sizing`].
+    /// Number of shards. 0 selects the default: see [`Sizing`].
     pub shards: usize,
-    /// Cores for the shards. Empty: the cores that the process may use.
+    /// Cores for the shards. If empty, all cores that the process may use.
     pub cores: Vec<usize>,
-    /// Memory budget of one shard, bytes. 0: see [`Sizing`].
+    /// Memory budget of one shard, in bytes. 0 selects the default: see [`Sizing`].
     pub shard_bytes: u64,
-    /// Registered I/O memory of one shard, bytes.
+    /// Registered I/O memory of one shard, in bytes.
     pub io_bytes: u64,
     /// Whether the shards run on io_uring, which counts their I/O memory as locked.
     pub uses_io_uring: bool,
-    /// Descriptors that the broker may have open, if that is limited.
+    /// Maximum number of file descriptors that the broker may have open, if limited.
     pub open_files_max: Option<u64>,
-    /// Free space that each data directory must have, bytes.
+    /// Free space that each data directory must have, in bytes.
     pub free_bytes_min: u64,
 }
 
-/// Subject of a finding.
+/// What a problem is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     /// The kernel's support for io_uring.
     IoUring,
-    /// The limit of locked memory.
+    /// The locked memory limit.
     Memlock,
     /// Direct I/O in a data directory.
     DirectIo,
@@ -56,18 +57,18 @@ pub enum Topic {
     FreeSpace,
     /// The cores that the process may use.
     Cores,
-    /// The cgroup's limits on processor time and memory.
+    /// The cgroup's limits on CPU time and memory.
     Cgroup,
     /// Existence, permissions and lifetime of a data directory.
     Directory,
 }
 
-/// A problem of the host: one sentence that includes the fix.
+/// A problem with the host, described in one sentence that includes the fix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The requirement that is not met.
     pub topic: Topic,
-    /// True if the broker cannot run on this host. Otherwise it runs, and warns.
+    /// True if the broker cannot run on this host. Otherwise it runs with a warning.
     pub refusal: bool,
     /// The problem and its fix, for the operator.
     pub sentence: String,
@@ -83,7 +84,7 @@ impl Topic {
     }
 }
 
-/// Facts about the host, and the findings that follow from them.
+/// Facts about the host, and the problems that follow from them.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// Facts about the kernel and this process.
@@ -97,7 +98,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the first finding that prevents the broker from running.
+    /// Returns the first problem that prevents the broker from running.
     pub fn refusal(&self) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.refusal)
     }

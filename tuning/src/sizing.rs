@@ -1,34 +1,37 @@
-//! Chooses the number of shards and their memory where the settings leave that open, and compares the result with the
-//! cores of the process and the limits of its host and cgroup.
+//! Chooses the number of shards and their memory unless the settings specify them, and checks the result against the
+//! process's cores and its host and cgroup limits.
 
 use crate::{Cgroup, Finding, Topic, Wanted, core_list};
 
-/// Budget from which a shard's buffers and caches have their full size. A larger one holds more groups and clients.
+/// The budget at which a shard's buffers and caches reach their full size. A larger budget holds more groups and
+/// clients.
 pub const SHARD_BYTES_BASE: u64 = 256 << 20;
-/// Largest default budget. One core must be able to load the state in it after a failover.
+/// Maximum default budget. One core must be able to load that much state after a failover.
 const SHARD_BYTES_DEFAULT_MAX: u64 = 4 << 30;
-/// Smallest budget with which two lanes keep four commits in flight each.
+/// Minimum budget that lets two lanes each keep four write groups in flight.
 pub const SHARD_BYTES_MIN: u64 = 32 << 20;
-/// Open files for each default shard. An idle shard holds about 30, and connections may take three quarters.
+/// Open files needed per shard when choosing the default shard count. An idle shard holds about 30, and connections may
+/// take three quarters.
 const SHARD_OPEN_FILES: u64 = 256;
 
 /// The shards of a broker.
 ///
-/// By default there is one per core, but at most one per whole core of the quota: when a quota runs out, the kernel
-/// pauses all shards. Each shard also needs 256 of the open files. For their budgets, see [`default_shard_bytes`].
+/// By default there is one per core, but at most one per whole core of the CPU quota, because when the quota runs out,
+/// the kernel pauses all shards. Each shard also needs 256 file descriptors. For their budgets, see
+/// [`default_shard_bytes`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizing {
     /// One per shard.
     pub cores: Vec<usize>,
-    /// False if the process has only a share of its cores, by a quota, and the settings name none. Pinned shards of
-    /// all containers on the host would then crowd onto its first cores.
+    /// False if a CPU quota gives the process only a fraction of its cores and the settings specify no cores. In that
+    /// case, the pinned shards of all containers on the host would crowd onto its first cores.
     pub should_pin: bool,
     /// Memory budget of one shard.
     pub shard_bytes: u64,
 }
 
 impl Sizing {
-    /// `allowed`: the cores that the process may use. Also returns the findings about settings that do not fit.
+    /// `allowed` lists the cores that the process may use. Also returns any problems with settings that do not fit.
     pub fn new(wanted: &Wanted, allowed: &[usize], cgroup: &Cgroup) -> (Self, Vec<Finding>) {
         let cores = if wanted.cores.is_empty() { allowed } else { &wanted.cores };
         let for_budgets = cgroup.memory_bytes.map_or(u64::MAX, |bytes| bytes / 2);
@@ -66,10 +69,11 @@ impl Sizing {
     }
 }
 
-/// Returns the default budget of each of so many shards, in a broker that may use `memory_bytes`.
+/// Returns the default budget per shard, for a broker with `shards` shards that may use `memory_bytes`.
 ///
-/// The shards divide a quarter of the memory. The rest is for indexes, sockets and other programs. If that gives a shard
-/// less than [`SHARD_BYTES_BASE`], they take up to half. A budget is only a bound: a shard allocates when it has a use.
+/// The shards share a quarter of the memory. The rest is for indexes, sockets and other programs. If that gives a shard
+/// less than [`SHARD_BYTES_BASE`], they take up to half. A budget is only an upper bound, because a shard allocates on
+/// demand.
 pub fn default_shard_bytes(memory_bytes: Option<u64>, shards: u64) -> u64 {
     let Some(memory_bytes) = memory_bytes else { return SHARD_BYTES_BASE };
     let bytes_each = memory_bytes / shards.max(1);
@@ -118,7 +122,7 @@ fn check_quota(cgroup: &Cgroup, shards: usize) -> Option<Finding> {
     )))
 }
 
-/// `bytes_each`: the budget and the I/O memory of one shard.
+/// `bytes_each` is one shard's budget plus its I/O memory.
 fn check_memory(cgroup: &Cgroup, shards: usize, bytes_each: u64) -> Option<Finding> {
     let needed = bytes_each.saturating_mul(shards as u64);
     let limit = cgroup.memory_bytes.filter(|limit| *limit < needed)?;
@@ -134,7 +138,8 @@ fn check_memory(cgroup: &Cgroup, shards: usize, bytes_each: u64) -> Option<Findi
 mod tests {
     use super::*;
 
-    /// Shards, MiB of each, whether they are pinned, and the findings, on a host with eight cores.
+    /// Returns the shard count, the MiB per shard, whether the shards are pinned, and the problems, for a host with
+    /// eight cores.
     fn sized(
         wanted: &Wanted,
         quota_cores: Option<f64>,

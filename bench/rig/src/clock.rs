@@ -1,4 +1,4 @@
-//! The time of a run: nanoseconds since the first record is due.
+//! The clock of a run: nanoseconds since the first record was due.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Time 0 is this far ahead.
+    /// Creates a clock whose time 0 is this far in the future.
     pub fn starting_in(ahead: Duration) -> Self {
         Self { start: Instant::now() + ahead }
     }
 
-    /// 0 before the start.
+    /// Returns 0 before the start.
     pub fn now(&self) -> u64 {
         self.start.elapsed().as_nanos() as u64
     }

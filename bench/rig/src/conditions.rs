@@ -1,11 +1,11 @@
-//! The state of the machine during a measurement. With 10 % of steal, every system has tail latencies of tens of
-//! milliseconds, so no figure is reported without these.
+//! The state of the machine during a measurement. With 10 % steal time, any system has tail latencies of tens of
+//! milliseconds, so every result is reported together with these conditions.
 
 use std::fmt;
 
 use crate::os;
 
-/// Measures the conditions from its start to its stop.
+/// Measures the conditions from when it is started until it is stopped.
 pub struct Watch {
     start: Ticks,
 }
@@ -20,9 +20,9 @@ struct Ticks {
 /// The machine during a measurement.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
-    /// Time in which the hypervisor ran other machines, of all processors' time.
+    /// Share of total CPU time that the hypervisor spent on other virtual machines.
     pub steal_percent: f64,
-    /// Time in which the processors were busy, with any program.
+    /// Share of time in which the CPUs were busy with any program.
     pub busy_percent: f64,
     /// The load average over the last minute.
     pub load: f64,
@@ -68,7 +68,7 @@ fn load_average() -> f64 {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }
 
-/// The machine in one line: processors, kernel, I/O backend.
+/// A one-line description of the machine: CPUs, kernel and I/O backend.
 pub fn machine() -> String {
     let kernel = os::fact("/proc/sys/kernel/osrelease");
     let model = os::field("/proc/cpuinfo", "model name").unwrap_or("unknown processor".into());

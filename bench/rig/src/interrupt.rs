@@ -1,4 +1,4 @@
-//! Turns Ctrl-C into a flag, so that a command can remove its topics and files before it ends.
+//! Turns Ctrl-C into a flag, so that a command can remove its topics and files before it exits.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use signal_hook::flag;
 
 use crate::os;
 
-/// The exit code that shells give a program which Ctrl-C has ended.
+/// The exit code that shells report for a program terminated by Ctrl-C.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-/// Whether the command should end: after Ctrl-C, SIGTERM, or the end of its terminal.
+/// Whether the command should stop because of Ctrl-C, SIGTERM or a closed terminal.
 #[derive(Clone, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
@@ -21,7 +21,8 @@ pub struct Interrupt(Arc<AtomicBool>);
 pub struct Interrupted;
 
 impl Interrupt {
-    /// Lets SIGINT, SIGTERM and SIGHUP raise the interrupt. A second Ctrl-C ends the process at once.
+    /// Installs handlers so that SIGINT, SIGTERM and SIGHUP set the flag. A second Ctrl-C terminates the process
+    /// immediately.
     pub fn catch() -> io::Result<Self> {
         let raised = Arc::new(AtomicBool::new(false));
         // Handlers run in this order, so the first signal finds the flag unset.
@@ -29,7 +30,7 @@ impl Interrupt {
         flag::register(SIGINT, Arc::clone(&raised))?;
         flag::register(SIGTERM, Arc::clone(&raised))?;
 
-        // A long run under `nohup` must outlast its terminal.
+        // A long run under `nohup` must outlive its terminal.
         if !is_ignored(SIGHUP) {
             flag::register(SIGHUP, Arc::clone(&raised))?;
         }

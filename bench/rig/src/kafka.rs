@@ -1,7 +1,8 @@
-//! A blocking connection in Kafka's protocol to a single broker, and the requests that victim and loads have in common.
+//! A blocking Kafka-protocol connection to a single broker, and the requests that the victim and the loads have in
+//! common.
 //!
-//! A client library would spend more time on a load than the broker does. Here a load encodes a request once, and sends
-//! it again and again.
+//! A client library would spend more time generating a load than the broker spends serving it. Instead, a load encodes
+//! a request once and sends it repeatedly.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,15 +16,15 @@ use corelog_kafka::message::*;
 use corelog_protocol::batch::{BATCH_FORMAT, BatchBuilder, BatchView, Header, NewRecord};
 use corelog_protocol::ids::ProducerId;
 
-/// Time after which a request has failed, with all its retries.
+/// Timeout for a request, including all its retries.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
-/// Topics in one request that creates topics.
+/// Maximum number of topics created by one request.
 const CREATION_TOPICS_MAX: usize = 250;
-/// Bytes of the leader epoch and the format, between a batch's length and its native part.
+/// Size of the leader epoch and format fields, which sit between a batch's length and its native part.
 const EPOCH_AND_FORMAT_BYTES: usize = 5;
 
-/// The errors after which Kafka's clients repeat a request, without telling the application.
+/// The errors that Kafka clients retry without reporting them to the application.
 const RETRIABLE: [KafkaError; 11] = [
     KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
     KafkaError::UNKNOWN_TOPIC_ID,
@@ -107,7 +108,7 @@ impl Connection {
         Ok(Self { socket: Arc::new(socket), client_id: client_id.into(), buffer: Vec::new() })
     }
 
-    /// A handle with which another thread can end a blocked call.
+    /// A handle that lets another thread abort a blocked call.
     pub fn socket(&self) -> Weak<TcpStream> {
         Arc::downgrade(&self.socket)
     }
@@ -135,7 +136,7 @@ impl Connection {
         Ok(&self.buffer)
     }
 
-    /// Sends an encoded request once. The response may have an error.
+    /// Sends an encoded request without retrying. The response may contain an error.
     pub fn exchange<R: Call>(&mut self, request: &[u8]) -> Result<R::Response> {
         self.send(request).context(R::NAME)?;
         let decoded = decode_response::<R>(self.receive_bytes().context(R::NAME)?, R::VERSION);
@@ -144,7 +145,7 @@ impl Connection {
         Ok(response)
     }
 
-    /// Repeats a request as Kafka's clients do, until its response has no error. A closed connection is a failure.
+    /// Retries a request as Kafka clients do, until the response contains no error. Fails if the connection is closed.
     pub fn call<R: Call>(&mut self, request: &R) -> Result<R::Response> {
         let request = request.encode(&self.client_id);
         let begin = Instant::now();
@@ -160,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Creates topics, and waits until they serve. `configs` has names and values.
+    /// Creates topics, and waits until they are available. `configs` holds name-value pairs.
     pub fn create_topics(
         &mut self,
         names: &[String],
@@ -198,7 +199,7 @@ impl Connection {
         Ok(partition.context("the response to ListOffsets has no partition")?.offset)
     }
 
-    /// Fetches from partition 0, and advances `offset`. Returns the number that begins each record.
+    /// Fetches from partition 0, and advances `offset`. Returns the number at the start of each record.
     pub fn fetch_numbers(
         &mut self,
         topic: &str,
@@ -220,14 +221,14 @@ impl Connection {
     }
 }
 
-/// A record of the victim.
+/// A record written by the victim.
 pub struct Numbered {
     pub offset: i64,
-    /// `None` for the marker of a transaction.
+    /// `None` for a transaction marker.
     pub number: Option<u64>,
 }
 
-/// Decodes fetched batches. Kafka may cut the last one short, which is then left out.
+/// Decodes fetched batches. Kafka may truncate the last batch, in which case it is skipped.
 pub fn numbered_records(records: &Records) -> Result<Vec<Numbered>> {
     let mut rest = records.bytes();
     let mut found = Vec::new();
@@ -253,7 +254,7 @@ pub fn number_in(value: Option<&[u8]>) -> Result<u64> {
     Ok(u64::from_le_bytes(*bytes))
 }
 
-/// A batch of equal records.
+/// A batch of identical records.
 pub fn batch_of(count: u32, value: &[u8], headers: &[Header<'_>]) -> Result<BatchBuilder> {
     let timestamp = UNIX_EPOCH.elapsed()?.as_millis() as i64;
     let record = NewRecord { timestamp, key: None, value: Some(value), headers };
@@ -266,7 +267,7 @@ pub fn batch_of(count: u32, value: &[u8], headers: &[Header<'_>]) -> Result<Batc
     Ok(builder)
 }
 
-/// Gives a batch its producer and its sequence number.
+/// Sets a batch's producer and sequence number.
 pub fn stamp(
     batch: &mut BatchBuilder,
     producer: &InitProducerIdResponse,
@@ -295,7 +296,7 @@ pub fn produce(topic: &str, partitions: impl Iterator<Item = i32>, batch: &[u8])
     ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data: vec![topic] }
 }
 
-/// Asks for 1 MiB of each of these partitions.
+/// Requests 1 MiB from each of these partitions.
 pub fn fetched_topic(
     topic: &str,
     partitions: impl Iterator<Item = i32>,
@@ -331,7 +332,7 @@ pub fn commit(
     OffsetCommitRequest { group_id: group.into(), topics: vec![topic], ..Default::default() }
 }
 
-/// A new member id. Kafka demands that of a share group in the form of a UUID: 22 letters of Base64.
+/// Generates a member id. For share groups, Kafka requires a UUID, written as 22 Base64 characters.
 pub fn new_member_id() -> String {
     format!("{:021}A", crate::unix_nanos())
 }

@@ -1,21 +1,21 @@
-//! Distributions of latencies, in nanoseconds.
+//! Latency distributions, in nanoseconds.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// One day. A histogram counts longer times as this one.
+/// One day. A histogram clamps longer times to this value.
 pub const NANOS_MAX: u64 = 24 * 3_600 * 1_000_000_000;
 
-/// A histogram up to [`NANOS_MAX`], with three digits.
+/// A histogram up to [`NANOS_MAX`], with three significant digits.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Counts", into = "Counts")]
 pub struct Latencies {
     histogram: Histogram<u64>,
 }
 
-/// A histogram as it is stored: each time in ns, with the number of its samples.
+/// The stored form of a histogram: each latency in ns, with its sample count.
 #[derive(Serialize, Deserialize)]
 pub struct Counts(Vec<(u64, u64)>);
 
@@ -45,7 +45,7 @@ impl From<Counts> for Latencies {
     }
 }
 
-/// Nanoseconds.
+/// All values are in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantiles {
     pub p50: u64,
@@ -95,12 +95,12 @@ impl Latencies {
         self.histogram.len()
     }
 
-    /// Nanoseconds.
+    /// In nanoseconds.
     pub fn at(&self, quantile: f64) -> u64 {
         self.histogram.value_at_quantile(quantile)
     }
 
-    /// Nanoseconds; 0 of nothing.
+    /// In nanoseconds, or 0 if there are no samples.
     pub fn mean(&self) -> f64 {
         self.histogram.mean()
     }
@@ -110,7 +110,7 @@ impl Latencies {
     }
 }
 
-/// A time with the unit that fits: `153 µs`, `4.21 ms`.
+/// Formats a time with a suitable unit: `153 µs`, `4.21 ms`.
 pub fn show(nanos: u64) -> String {
     match nanos as f64 / 1e3 {
         micros @ ..10.0 => format!("{micros:.1} µs"),
@@ -120,7 +120,7 @@ pub fn show(nanos: u64) -> String {
     }
 }
 
-/// Of an even number of figures: the mean of the two in the middle. NaN of none.
+/// For an even count, returns the mean of the two middle values. Returns NaN if there are none.
 pub fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     let middle = figures.len() / 2;

@@ -1,12 +1,12 @@
-//! The kit for work with real brokers, which the bench and the system tests share.
+//! The toolkit for running real brokers, shared by the bench and the system tests.
 //!
 //! - [`brokers`] starts and stops processes, and [`bucket`] gives them an object store.
 //! - [`run`] sends the load of a [`scenario`] through one of the [`drivers`], and [`history`] checks every record.
 //! - [`verdict`] compares the samples of two runs.
-//! - [`faults`] kills, freezes and cuts off brokers. A test of safety begins with [`faults::prove`].
+//! - [`faults`] kills, freezes and isolates brokers. Safety tests start from [`faults::prove`].
 //! - [`load`] and [`kafka`] speak the protocols without a client library, and [`floor`] measures the bare machine.
 //!
-//! This crate is optimised in every build, so code that runs for each record belongs here. Commands and pages do not.
+//! This crate is optimized in every build, so code that runs for each record belongs here. Commands and pages do not.
 
 pub mod brokers;
 pub mod bucket;
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 
-/// Timeout against hangs. No host is so slow that a single step of a test takes this long.
+/// Timeout for detecting hangs. No single test step takes this long, even on the slowest host.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Polls a condition until it holds. Fails after [`PATIENCE`], with `awaited` in the error.
@@ -45,7 +45,7 @@ pub fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
     })
 }
 
-/// Repeats a costly attempt, such as a command, until it succeeds. Returns the last error if it seems to hang.
+/// Retries an expensive operation, such as a command, until it succeeds. Returns the last error on a timeout.
 pub fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     // The cleaner may leave dead records for five minutes (I16).
     retry(2 * PATIENCE, Duration::from_millis(250), attempt)
@@ -72,7 +72,7 @@ fn retry<T>(
     }
 }
 
-/// Time on a clock that all processes share. Also serves as a seed that differs in each run.
+/// The time on a clock that all processes share. Also serves as a seed that differs in each run.
 pub fn unix_nanos() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64
 }

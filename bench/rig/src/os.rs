@@ -1,7 +1,7 @@
-//! System calls that the standard library does not have: affinity, priorities and limits, facts about file systems and
-//! processes, signals, mounts, and epoll with timeouts in nanoseconds.
+//! System calls that the standard library lacks: affinity, priorities and limits, file system and process information,
+//! signals, mounts, and epoll with nanosecond timeouts.
 //!
-//! This file has all the `unsafe` of this crate, except for the floor's ring.
+//! This file contains all of this crate's `unsafe` code, except for the baseline's io_uring.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use rustix::process::{self, Resource, Rlimit, Signal};
 use rustix::thread::{CpuSet, sched_setaffinity, set_current_timer_slack};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
-/// The result of a system call that returns 0, or -1 and an error.
+/// Converts the result of a system call that returns 0 on success and -1 on failure.
 fn check(result: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -30,7 +30,7 @@ pub fn pin_to(cpu: usize) -> io::Result<()> {
     pin_to_any(&[cpu])
 }
 
-/// Pins the calling thread to these cores, and the threads and processes that it starts from now on.
+/// Pins the calling thread to these cores. Threads and processes that it starts later inherit the affinity.
 pub fn pin_to_any(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     for &cpu in cpus {
@@ -42,43 +42,44 @@ pub fn pin_to_any(cpus: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Lets the calling thread wake up on time. By default it may be 50 µs late.
+/// Makes the calling thread's timers precise. By default they may fire 50 µs late.
 pub fn precise_timers() {
     _ = set_current_timer_slack(NonZero::new(1));
 }
 
 /// Gives the calling thread the lowest priority.
 pub fn lowest_priority() -> io::Result<()> {
-    // On Linux, niceness belongs to a thread.
+    // On Linux, niceness is per thread.
     Ok(process::setpriority_process(None, 19)?)
 }
 
-/// Makes the calling thread give up its core as soon as an ordinary thread wakes.
+/// Makes the calling thread yield its core as soon as an ordinary thread wakes up.
 ///
-/// [`lowest_priority`] does not: such a thread finishes its time slice, and 70 of them weigh as much as an ordinary one.
+/// [`lowest_priority`] is not enough: a lowest-priority thread still finishes its time slice, and 70 of them have the
+/// same scheduler weight as one ordinary thread.
 pub fn run_only_when_idle() -> io::Result<()> {
-    // SAFETY: the struct has only integers.
+    // SAFETY: the struct contains only integers.
     let parameters: libc::sched_param = unsafe { std::mem::zeroed() };
-    // SAFETY: the call only reads the parameters. On Linux it concerns only this thread.
+    // SAFETY: the call only reads the parameters. On Linux it affects only this thread.
     check(unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &parameters) })
 }
 
-/// Gives each of this process's threads an arena of glibc's allocator. Call it before they start.
+/// Gives each thread of this process its own glibc malloc arena. Call this before the threads start.
 ///
-/// By default, threads share eight arenas for each core. A thread of [`run_only_when_idle`] can lose
-/// its core while it holds the lock of one. An ordinary thread then waits for seconds in `malloc`.
+/// By default, threads share eight arenas per core. A thread that has called [`run_only_when_idle`] can be preempted
+/// while it holds an arena's lock, and an ordinary thread then blocks in `malloc` for seconds.
 pub fn separate_malloc_arenas() {
-    // SAFETY: the call only sets a limit of the allocator, under the allocator's lock.
+    // SAFETY: the call only sets an allocator limit, under the allocator's lock.
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1_024);
     }
 }
 
-/// Raises the limit of open descriptors to `wanted`.
+/// Raises the open file limit to `wanted`.
 ///
 /// # Errors
-/// The host allows fewer.
+/// If the host does not allow that many.
 pub fn demand_open_files(wanted: u64) -> Result<()> {
     let Rlimit { current, maximum } = process::getrlimit(Resource::Nofile);
     let raise = |limit: Option<u64>| limit.map(|limit| limit.max(wanted));
@@ -100,14 +101,14 @@ pub fn device_of(path: &Path) -> io::Result<(u32, u32)> {
     Ok((libc::major(device), libc::minor(device)))
 }
 
-/// An event of a socket, with the token that it was registered with.
+/// A socket event, with the token that the socket was registered with.
 #[derive(Clone, Copy, Debug)]
 pub struct Ready {
     pub token: usize,
     pub readable: bool,
 }
 
-/// Level-triggered readiness of some sockets.
+/// Level-triggered readiness polling for a set of sockets.
 pub struct Epoll {
     descriptor: OwnedFd,
 }
@@ -121,13 +122,13 @@ impl Epoll {
         Ok(epoll::add(&self.descriptor, socket, EventData::new_u64(token as u64), EventFlags::IN)?)
     }
 
-    /// Whether to report when the socket is writable.
+    /// Sets whether to report when the socket is writable.
     pub fn want_write(&self, socket: &impl AsFd, token: usize, want: bool) -> io::Result<()> {
         let interest = if want { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
         Ok(epoll::modify(&self.descriptor, socket, EventData::new_u64(token as u64), interest)?)
     }
 
-    /// Waits until there are events, the time is over, or a signal comes. `on_ready` gets each event.
+    /// Waits until events are ready, the timeout expires or a signal arrives. Calls `on_ready` for each event.
     pub fn wait(&self, timeout: Duration, mut on_ready: impl FnMut(Ready)) -> io::Result<()> {
         let timeout = Timespec::try_from(timeout).ok();
         let mut room = [MaybeUninit::<epoll::Event>::uninit(); 64];
@@ -143,7 +144,7 @@ impl Epoll {
     }
 }
 
-/// Reads or writes a socket. `None`: the call would block, or the socket's timeout is over.
+/// Performs a socket read or write. Returns `None` if the call would block or the socket's timeout expired.
 pub fn unless_blocked<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
     match uninterrupted(call) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -151,7 +152,7 @@ pub fn unless_blocked<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<Opti
     }
 }
 
-/// Repeats a call that a signal has interrupted. SIGSTOP and SIGCONT also interrupt a read with a timeout.
+/// Retries a call that was interrupted by a signal. Even SIGSTOP and SIGCONT interrupt a read that has a timeout.
 pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -167,28 +168,28 @@ pub fn cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// The command's process gets SIGKILL when the thread that starts it ends, however it ends.
+/// Arranges for the command's process to get SIGKILL when the thread that starts it exits for any reason.
 pub fn end_with_parent(command: &mut Command) {
-    // SAFETY: the closure makes one system call with plain numbers, which is allowed between fork and exec.
+    // SAFETY: the closure makes one system call with integer arguments, which is allowed between fork and exec.
     unsafe {
         command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?))
     };
 }
 
-/// Gives the calling thread, and the processes that it starts, their own mounts. They are unmounted when the last of
-/// these ends.
+/// Gives the calling thread, and the processes that it starts, their own mount namespace. Its mounts are removed when
+/// the last of them exits.
 ///
 /// # Errors
-/// Without root.
+/// If the process is not running as root.
 pub fn keep_mounts() -> io::Result<()> {
-    // SAFETY: takes a number; no memory is passed.
+    // SAFETY: the call takes an integer and no pointers.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
     let (null, all) = (std::ptr::null(), c"/".as_ptr());
-    // SAFETY: the path ends with a zero, and the others may be null for a change of how mounts are passed on.
+    // SAFETY: the path is NUL-terminated, and the other pointers may be null when changing mount propagation.
     check(unsafe { libc::mount(null, all, null, libc::MS_REC | libc::MS_PRIVATE, null.cast()) })
 }
 
-/// Runs a program to its end. An error has the command line and the program's message.
+/// Runs a program to completion. The error includes the command line and the program's error message.
 pub fn run(command: &mut Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{command:?}"))?;
     let message = String::from_utf8_lossy(&output.stderr);
@@ -201,37 +202,37 @@ pub fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().unwrap_or_else(|_| bail!("a thread of the bench panicked"))
 }
 
-/// The text of a file in `/proc` or `/sys`, without surrounding white space; empty if it cannot be read.
+/// Reads a file in `/proc` or `/sys` and trims whitespace. Returns an empty string if the file cannot be read.
 pub fn fact(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// The value in the first line `name: value` of such a file.
+/// The value from the first matching `name: value` line of a `/proc` or `/sys` file.
 pub fn field(path: &str, name: &str) -> Option<String> {
     let text = fact(path);
     let (_, value) = text.lines().find_map(|line| line.strip_prefix(name)?.split_once(':'))?;
     Some(value.trim().to_owned())
 }
 
-/// A [`field`] with a size in kB, as bytes; 0 if there is none.
+/// Reads a [`field`] that holds a size in kB, and returns it in bytes, or 0 if it is missing.
 pub fn field_bytes(path: &str, name: &str) -> u64 {
     let kib = field(path, name).and_then(|value| value.strip_suffix(" kB")?.parse().ok());
     kib.unwrap_or(0_u64) * 1024
 }
 
-/// Processors of the machine, including those that this thread may not use.
+/// Number of CPUs in the machine, including those that this thread may not use.
 pub fn processors() -> usize {
-    // SAFETY: takes a number and gives one.
+    // SAFETY: the call takes and returns only integers.
     let count = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
     count.max(1) as usize
 }
 
-/// User and system time of another process so far, seconds; 0 if it has exited.
+/// User and system time of another process so far, in seconds, or 0 if it has exited.
 pub fn cpu_seconds_of(process: u32) -> f64 {
     cpu_seconds_in(&format!("/proc/{process}/stat"))
 }
 
-/// The same for each thread of this process, by its id.
+/// User and system time of each thread of this process, in seconds, by thread id.
 pub fn cpu_seconds_by_thread() -> BTreeMap<String, f64> {
     let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let ids = threads.filter_map(|thread| thread.file_name().into_string().ok());

@@ -1,15 +1,15 @@
-//! Tables and numbers as text.
+//! Formats tables and numbers as text.
 
 use std::fmt;
 
-/// Rows of text under headings; all columns but the first are aligned to the right.
+/// A text table with headings. All columns except the first are right-aligned.
 pub struct Table {
-    /// The headings first.
+    /// The first row holds the headings.
     pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// `headings`: separated by `|`.
+    /// `headings` are separated by `|`.
     pub fn new(headings: &str) -> Self {
         Self { rows: vec![headings.split('|').map(|heading| heading.trim().to_owned()).collect()] }
     }
@@ -78,12 +78,12 @@ impl Bounds {
     }
 }
 
-/// `1,284 MB`, of 10^6 bytes each.
+/// Formats a size as `1,284 MB`, where 1 MB is 10^6 bytes.
 pub fn megabytes(bytes: u64) -> String {
     format!("{} MB", thousands(bytes as f64 / 1e6))
 }
 
-/// `1,284,000`: with a comma every three digits.
+/// Formats a number with thousands separators: `1,284,000`.
 pub fn thousands(number: f64) -> String {
     let digits = format!("{:.0}", number.abs());
     let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Brokers under the same bare load, measured in turns over several rounds. Figures are medians.
+//! Measures several brokers under the same bare load, alternating between them for several rounds, and reports medians.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,15 +27,15 @@ pub struct Subject {
 /// One measurement.
 pub struct Sample {
     pub outcome: Outcome,
-    /// Growth of the brokers' counters, by name.
+    /// Increase in the brokers' counters, by name.
     pub counters: BTreeMap<String, u64>,
 }
 
 impl Sample {
-    /// Growth of a counter.
+    /// Increase in a counter.
     ///
     /// # Panics
-    /// The counter does not exist.
+    /// If the counter does not exist.
     pub fn grown(&self, counter: &str) -> u64 {
         self.counters[counter]
     }
@@ -50,12 +50,12 @@ impl Samples {
         median(self.0.iter().map(of).collect())
     }
 
-    /// Nanoseconds.
+    /// In nanoseconds.
     pub fn p50(&self) -> f64 {
         self.median(|sample| sample.outcome.latencies.at(0.5) as f64)
     }
 
-    /// Nanoseconds.
+    /// In nanoseconds.
     pub fn p99(&self) -> f64 {
         self.median(|sample| sample.outcome.latencies.at(0.99) as f64)
     }
@@ -65,13 +65,13 @@ impl Samples {
     }
 }
 
-/// A time in nanoseconds, as text.
+/// Formats a time given in nanoseconds.
 pub fn time(nanos: f64) -> String {
     show(nanos as u64)
 }
 
 impl Subject {
-    /// Creates the topic on brokers that run.
+    /// Creates the topic on running brokers.
     pub fn new(brokers: Brokers, partitions: u32) -> Result<Self> {
         let (addresses, level) = (brokers.addresses(), Durability::QuorumDurable);
         let target = Target::create(&addresses, TOPIC, partitions, level)?;
@@ -98,7 +98,7 @@ impl Subject {
 /// A counter, summed over the brokers and their shards.
 ///
 /// # Errors
-/// Also if no broker has such a counter: 0 would look like a good result.
+/// Also fails if no broker has this counter, because 0 would look like a good result.
 pub fn counter(addresses: &[SocketAddr], name: &str) -> Result<u64> {
     let found = counters(addresses)?.remove(name);
     found.with_context(|| format!("the brokers have no counter {name}"))
@@ -116,13 +116,13 @@ pub fn counters(addresses: &[SocketAddr]) -> Result<BTreeMap<String, u64>> {
     Ok(sums)
 }
 
-/// Runs `work`, while another thread calls `look` with a sleep of `period` between the calls.
+/// Runs `work` while another thread calls `look` repeatedly, sleeping for `period` between calls.
 pub fn sampled<T>(
     period: Duration,
     mut look: impl FnMut() -> Result<()> + Send,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    // Dropping the sender ends the thread, also after a panic.
+    // Dropping the sender stops the thread, even after a panic.
     let (working, ended) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let looking = scope.spawn(move || {

@@ -19,13 +19,13 @@ pub struct Scenario {
     /// Purpose of the scenario.
     #[serde(default)]
     pub about: String,
-    /// How long records are sent; infinite: until a command ends the run.
+    /// How long records are sent. If infinite, sending continues until a command stops the run.
     pub seconds: f64,
-    /// Records of this time are sent and verified, but in no figure.
+    /// Records in this initial period are sent and verified, but excluded from the results.
     #[serde(default)]
     pub warm_up_seconds: f64,
     pub schedule: Plan,
-    /// Files of release 0.4.0 have the former name.
+    /// Files from release 0.4.0 use the former name.
     #[serde(default, alias = "messages")]
     pub records: Records,
     #[serde(default)]
@@ -40,7 +40,7 @@ pub struct Scenario {
     pub faults: Vec<Fault>,
     #[serde(default)]
     pub bounds: Bounds,
-    /// Times of a replayed trace, ns.
+    /// Send times of a replayed trace, in ns.
     #[serde(skip)]
     pub trace: Vec<u64>,
     /// The bytes of [`Records::payload`].
@@ -53,27 +53,28 @@ pub struct Scenario {
 pub struct Records {
     /// Length of a record's value.
     pub bytes: usize,
-    /// Distinct keys of each producer; 0: records have no key.
+    /// Number of distinct keys per producer, or 0 for records without a key.
     pub keys: u64,
-    /// Not `none`, which has no acknowledgment to measure.
+    /// Must not be `none`, which has no acknowledgment to measure.
     #[serde(with = "by_name")]
     pub level: Durability,
-    /// Number of producers. They send in turn, each in its own order.
+    /// Number of producers. They send round-robin, and each keeps its own record order.
     pub producers: u32,
-    /// Clients that the producers share, each with its own connections; 0: one per producer, at most 4 or one per thread.
+    /// Number of clients that the producers share, each with its own connections. 0 means one per producer, capped at 4
+    /// or at one per thread.
     pub connections: u32,
     /// How long the client may wait for more records before it sends a batch.
     pub linger_us: u64,
-    /// How long before a record is due the sender stops to sleep and spins.
+    /// How long before a record is due the sender switches from sleeping to spinning.
     pub spin_us: u64,
-    /// Threads that send. As many consumers divide the partitions, and verify them.
+    /// Number of sender threads. The same number of consumers divide up the partitions and verify them.
     pub threads: u32,
     #[serde(with = "by_name")]
     pub compression: Compression,
-    /// The source of the values' bytes. `None`: they are random.
+    /// The source of the value bytes. If `None`, they are random.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<Payload>,
-    /// Settings of the driver's client library, by the names that they have there.
+    /// Settings for the driver's client library, using that library's names.
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub client: toml::Table,
 }
@@ -83,11 +84,11 @@ pub struct Records {
 pub enum Payload {
     /// The values are consecutive pieces of this file.
     File { file: String },
-    /// The run sends `variants` values. Each begins with a share of random bytes, and ends in zeros.
+    /// The run sends `variants` distinct values. Each starts with the given share of random bytes, followed by zeros.
     Mixed { random_share: f64, variants: u32 },
 }
 
-/// Stores a durability level or a compression by its name in the client.
+/// Serializes a durability level or a compression codec under the name that the client uses.
 mod by_name {
     use std::fmt::Display;
     use std::str::FromStr;
@@ -112,12 +113,12 @@ pub struct Topics {
     pub count: u32,
     /// Partitions of each topic.
     pub partitions: u32,
-    /// Retention of each partition; 0: unlimited.
+    /// Retention per partition, or 0 for unlimited.
     pub retention_mib: u64,
-    /// Retention by age. `None`: unlimited.
+    /// Retention by age, or `None` for unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<u32>,
-    /// The pool of reserved cores that serves the topics. The brokers or their layout must have it.
+    /// The pool of reserved cores that serves the topics. The brokers or their layout must define it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
 }
@@ -125,20 +126,21 @@ pub struct Topics {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Readers {
-    /// The records are verified by the members of a group or the workers of a queue, in place of one consumer.
+    /// If set, the members of a group or the workers of a queue verify the records, instead of a single consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared: Option<SharedReading>,
-    /// Consumers that read everything from the beginning, besides the one that verifies.
+    /// Number of consumers that read everything from the beginning, in addition to the verifying consumer.
     pub catch_up: u32,
-    /// When they start.
+    /// When the catch-up consumers start.
     pub catch_up_at_seconds: f64,
-    /// Consumers that each follow all partitions during the whole run, besides the one that verifies.
+    /// Number of consumers that each tail all partitions for the whole run, in addition to the verifying consumer.
     #[serde(skip_serializing_if = "is_zero")]
     pub fan_out: u32,
     /// After the run the brokers' caches are emptied, and a new consumer reads everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
-    /// Time that every consumer spends on a record. Once the sending has ended, only that of the backlog does.
+    /// Processing time that every consumer spends on each record. Once sending has ended, it applies only to the
+    /// backlog consumer.
     #[serde(skip_serializing_if = "is_zero")]
     pub work_us: u32,
 }
@@ -147,11 +149,11 @@ fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-/// Another application on the shards outside the pools. It is in no figure of the producers, and is not verified.
+/// A noisy neighbour on the shards outside the pools. It is excluded from the producers' results, and is not verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Neighbour {
-    /// Durable records, to all shards together.
+    /// Durable records per second, across all shards.
     pub per_second: u64,
     /// Length of a record's value.
     pub bytes: usize,
@@ -159,7 +161,7 @@ pub struct Neighbour {
     pub busy_percent: u8,
 }
 
-/// Readers that share the records, each with a client of its own.
+/// Readers that share the records, each with its own client.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(
     untagged,
@@ -171,7 +173,7 @@ pub enum SharedReading {
         group: String,
         members: u32,
     },
-    /// The workers accept each record at once.
+    /// The workers accept each record immediately.
     Queue {
         queue: String,
         workers: u32,
@@ -189,24 +191,24 @@ impl SharedReading {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Brokers {
-    /// 1, or a cluster on this machine.
+    /// Number of brokers. More than 1 starts a cluster on this machine.
     pub count: usize,
-    /// Shards of each broker. 0: half of the cores (the load uses the other half), or 1 in a cluster.
+    /// Shards per broker. 0 means half of the cores (the load uses the other half), or 1 in a cluster.
     pub shards: usize,
-    /// The brokers have a cluster key. The load uses TLS, and logs in as a user with rules.
+    /// Whether the brokers have a cluster key. If so, the load uses TLS and logs in as a user with ACL rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secure: bool,
     /// Settings as in `corelogd.toml`.
     pub settings: toml::Table,
 }
 
-/// A fault that brokers suffer under load.
+/// A fault to inject into the brokers under load.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
     pub what: FaultKind,
     pub at_seconds: f64,
-    /// Time until the broker continues, or is started again. After a join: the longest time without progress.
+    /// Time until the broker is resumed or restarted. For a join, the longest time allowed without progress.
     pub for_seconds: f64,
 }
 
@@ -217,7 +219,7 @@ pub enum FaultKind {
     Freeze,
     /// SIGSTOP of a broker that does not lead the first partition, then SIGCONT.
     FreezeFollower,
-    /// SIGKILL of the leader of the first partition, then a start.
+    /// SIGKILL of the first partition's leader, then a restart.
     Kill,
     /// A new broker joins, and the cluster is balanced.
     Join,
@@ -235,13 +237,13 @@ impl FaultKind {
     }
 }
 
-/// Beyond these the report begins with DISTURBED.
+/// Noise limits. If the machine exceeds them, the report begins with DISTURBED.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bounds {
     /// Time stolen by the hypervisor.
     pub steal_percent: f64,
-    /// Processor time of other programs. Unknown for brokers that the bench did not start.
+    /// CPU time of other programs. Unknown if the bench did not start the brokers.
     pub others_percent: f64,
     /// 99th percentile of how late a sleeping thread wakes up.
     pub jitter_us: u64,
@@ -327,7 +329,8 @@ impl Scenario {
         self.streams_with(|_, topic| Stream { topic, keys, level })
     }
 
-    /// The same, for producers that are not alike. `stream`: of a producer and a topic.
+    /// The streams of all producers, for producers that differ from each other. `stream` builds the stream for a
+    /// producer and a topic.
     pub fn streams_with(&self, stream: impl Fn(u32, u32) -> Stream) -> Vec<Stream> {
         let (producers, topics) = (self.records.producers, self.topics.count);
         (0..producers * topics).map(|at| stream(at / topics, at % topics)).collect()
@@ -362,7 +365,7 @@ impl Scenario {
         Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() }
     }
 
-    /// Length of an interval of the figures over time.
+    /// Length of one interval in the time series.
     pub fn interval_seconds(&self) -> f64 {
         match self.seconds {
             ..20.0 => 0.25,
@@ -371,7 +374,7 @@ impl Scenario {
         }
     }
 
-    /// Checks bounds, and how settings relate. The error names the key.
+    /// Validates each setting's range and the constraints between settings. The error names the key.
     pub fn check(&self) -> Result<()> {
         let within = |key: &str, value: f64, low: f64, high: f64| {
             let is_within = (low..=high).contains(&value);
@@ -407,7 +410,7 @@ impl Scenario {
         let streams = u64::from(self.records.producers) * u64::from(self.topics.count);
         within("records.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;
 
-        // A run inflicts one fault at a time.
+        // A run injects one fault at a time.
         let mut previous_end = 0.0;
         for fault in &self.faults {
             within("faults.at_seconds", fault.at_seconds, 0.0, self.seconds)?;

@@ -10,7 +10,7 @@ const SECOND: f64 = 1e9;
 /// Intended send times, ascending.
 pub type Schedule = Box<dyn Iterator<Item = u64> + Send>;
 
-/// The section `[schedule]` of a scenario.
+/// The `[schedule]` section of a scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Plan {
@@ -20,7 +20,7 @@ pub enum Plan {
     Poisson { per_second: f64 },
     /// Rises from one rate to another in equal steps.
     Step { from_per_second: f64, to_per_second: f64, steps: u32 },
-    /// A constant rate, and for a while a multiple of it. With `every_seconds`, the spike is repeated.
+    /// A constant rate that temporarily rises to a multiple of itself. With `every_seconds`, the spike repeats.
     Spike {
         per_second: f64,
         times: f64,
@@ -31,7 +31,7 @@ pub enum Plan {
     },
     /// Times from a file: one per line, in seconds since the start.
     Trace { file: String },
-    /// Closed loop: a fixed number of records in flight, so each answer triggers the next record. A slow broker gets
+    /// Closed loop: a fixed number of records in flight, so each response triggers the next record. A slow broker gets
     /// less load, so no latency is reported.
     Closed { in_flight: u32 },
 }
@@ -41,7 +41,7 @@ impl Plan {
         !matches!(self, Self::Closed { .. })
     }
 
-    /// The schedule of an open loop; `None` for a closed one. `times`: of a trace.
+    /// Returns the schedule of an open loop, or `None` for a closed loop. `times` holds the send times of a trace.
     pub fn schedule(&self, seconds: f64, seed: u64, times: &[u64]) -> Option<Schedule> {
         let end = (seconds * SECOND) as u64;
         let schedule: Schedule = match *self {
@@ -82,7 +82,7 @@ impl Plan {
         scaled
     }
 
-    /// Checks bounds. The error names the key.
+    /// Validates the ranges of the settings. The error names the key.
     pub fn check(&self) -> Result<()> {
         let positive = |field: &str, value: f64| match value > 0.0 && value.is_finite() {
             true => Ok(()),
@@ -117,12 +117,12 @@ impl Plan {
     }
 }
 
-/// A sequence of constant rates. `pieces`: end and rate per second of each, in order. Each time is computed from the
-/// start of its piece, so that rounding errors do not add up.
+/// A sequence of constant rates. `pieces` gives each piece's end time and rate per second, in order. Each send time is
+/// computed from the start of its piece, so that rounding errors do not accumulate.
 fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
     let mut next_start = 0;
-    // The share of an interval that is left until the next record. Without it, each piece would
-    // begin with a record, and many short pieces would exceed their rate.
+    // The fraction of an interval that remains until the next record. Without it, each piece would begin with a record,
+    // and a series of short pieces would exceed its rate.
     let mut next_phase = 0.0;
     Box::new(pieces.into_iter().flat_map(move |(end, per_second)| {
         let start = std::mem::replace(&mut next_start, end);
@@ -136,7 +136,7 @@ fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
     }))
 }
 
-/// Independent arrivals, as of many users: the time between two of them is exponentially distributed.
+/// Independent arrivals, as if from many users: the time between arrivals is exponentially distributed.
 fn poisson(per_second: f64, seed: u64) -> Schedule {
     let (mut random, mut now) = (Random::new(seed), 0.0);
     Box::new(std::iter::repeat_with(move || {
@@ -157,7 +157,7 @@ pub fn parse_trace(text: &str) -> Result<Vec<u64>> {
         let Ok(seconds @ 0.0..f64::INFINITY) = line.parse::<f64>() else {
             bail!("line {number}: `{line}` is no time in seconds");
         };
-        // Rounded, so that a written trace is read as the same times.
+        // Round, so that a trace that was written out reads back with the same times.
         let time = (seconds * SECOND).round() as u64;
         let is_in_order = times.last().is_none_or(|last| *last <= time);
         ensure!(is_in_order, "line {number}: {line} is earlier than the line before");

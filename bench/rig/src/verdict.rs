@@ -1,77 +1,78 @@
 //! Decides whether side B is worse than side A.
 //!
-//! A figure is computed from *all* samples of a side, so a stall counts with every record that it
-//! has delayed. Neighboring samples are not independent, though. So the interval of confidence comes
-//! from resampling whole *blocks*: the turns of a comparison, or the intervals of a stored run.
+//! Each metric is computed from all samples of a side, so a stall counts once for every record that it delayed.
+//! Adjacent samples are not independent, however, so the confidence interval comes from resampling whole blocks. A
+//! block is one measurement of a comparison, or one interval of a stored run.
 //!
-//! One stall of the host can make that interval very wide, whatever the other blocks show. So paired
-//! blocks also give an interval for the median of their ratios, which one stall barely moves.
+//! A single host stall can make that confidence interval very wide, whatever the other blocks show. For paired blocks
+//! we therefore also compute an interval for the median of their ratios, which one stall barely moves.
 //!
-//! Sources: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986).
-//! The interval of a median from ranks, W. R. Thompson, Annals of Mathematical Statistics 7 (1936).
+//! Sources: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986). The rank-based
+//! confidence interval for a median, W. R. Thompson, Annals of Mathematical Statistics 7 (1936).
 
 use corelog_protocol::random::Random;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 const DRAWS: usize = 2_000;
-/// Share of the draws beyond each end of the interval.
+/// Fraction of the bootstrap draws beyond each end of the confidence interval.
 const TAIL: f64 = 0.025;
 pub const BLOCKS_MIN: usize = 3;
-/// Fewest pairs that give an interval of 95 % for their median. The whole range of five gives 94 %.
+/// Minimum number of pairs for a 95 % confidence interval of their median. The full range of five pairs gives only
+/// 94 %.
 const PAIRS_MIN: usize = 6;
-/// A machine is *disturbed* by steal, other programs or late wake-ups. Then only a doubling counts.
+/// On a noisy machine (steal time, other programs or late wake-ups), only a doubling counts as a difference.
 const DISTURBED_THRESHOLD: f64 = 1.0;
 
-/// The samples of a stretch of time.
+/// The samples from one period of time.
 #[derive(Clone, Debug)]
 pub struct Block {
-    /// Ascending times in ns, each with the number of samples up to it.
+    /// Latencies in ns, ascending, each with the cumulative sample count.
     counts_up_to: Vec<(u64, u64)>,
     per_second: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Figure {
-    /// A quantile of the times, such as 0.99.
+    /// A latency quantile, such as 0.99.
     Quantile(f64),
     Throughput,
 }
 
-/// How the blocks of the two sides belong together.
+/// How the blocks of the two sides correspond to each other.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pairing {
-    /// Blocks with the same index were measured in turns, or have the same part of a schedule.
+    /// Blocks with the same index were measured back to back, or cover the same part of a schedule.
     Paired,
     Independent,
 }
 
-/// B divided by A, with its interval of 95 %.
+/// B divided by A, with its 95 % confidence interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ratio {
     pub low: f64,
     pub middle: f64,
     pub high: f64,
-    /// `None` if the blocks are not paired, or too few.
+    /// `None` if the blocks are not paired, or there are too few.
     pub median_pair: Option<MedianPair>,
 }
 
-/// The interval of 95 % for the median of the ratios of single pairs of blocks.
+/// The 95 % confidence interval for the median of the per-pair ratios.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MedianPair {
     pub low: f64,
     pub high: f64,
 }
 
-/// How B is, compared with A. The verdict on several figures is the greatest of theirs.
+/// How B compares with A. The overall verdict for several metrics is the maximum of their verdicts.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Verdict {
-    /// No difference is shown, and the measured one is at most twice the threshold.
-    /// The median pair shows no difference either.
+    /// There is no significant difference, and the measured difference is at most twice the threshold. The median pair
+    /// shows no difference either.
     Same,
     Better,
     Unknown,
@@ -95,7 +96,8 @@ impl Block {
 }
 
 impl Figure {
-    /// The figure of all these blocks together: nanoseconds, or records per second. 0 without samples.
+    /// Computes the metric over all these blocks, in nanoseconds or records per second. Returns 0 if there are no
+    /// samples.
     pub fn of<'a>(self, blocks: impl ExactSizeIterator<Item = &'a Block> + Clone) -> f64 {
         let Self::Quantile(quantile) = self else {
             let count = blocks.len().max(1) as f64;
@@ -105,7 +107,7 @@ impl Figure {
         let count_up_to = |nanos| blocks.clone().map(|block| block.count_up_to(nanos)).sum::<u64>();
         let rank = (quantile * count_up_to(u64::MAX) as f64).ceil() as u64;
 
-        // A search for the lowest time with that rank is cheaper than merging the histograms.
+        // Searching for the lowest latency with that rank is cheaper than merging the histograms.
         let slowest = blocks.clone().filter_map(|block| block.counts_up_to.last());
         let mut times = 0..slowest.map(|(time, _)| *time).max().unwrap_or(0);
         while !times.is_empty() {
@@ -121,10 +123,10 @@ impl Figure {
 }
 
 impl Ratio {
-    /// `None` if a side has no samples, or fewer than [`BLOCKS_MIN`] blocks.
+    /// Returns `None` if a side has no samples, or fewer than [`BLOCKS_MIN`] blocks.
     ///
     /// # Panics
-    /// Paired sides have different numbers of blocks.
+    /// If paired sides have different numbers of blocks.
     pub fn new(figure: Figure, a: &[Block], b: &[Block], pairing: Pairing) -> Option<Self> {
         assert!(pairing == Pairing::Independent || a.len() == b.len());
         let count = a.len().min(b.len());
@@ -143,9 +145,9 @@ impl Ratio {
         let low = *draws.get(cut)?;
         let high = *draws.iter().nth_back(cut)?;
 
-        // Few blocks underestimate their variance. So the interval grows as Student's t does.
-        // The polynomial fits the ratio of its 97.5 % quantile to that of the normal distribution.
-        // The root is Bessel's correction, which resampling lacks.
+        // A small number of blocks underestimates the variance, so widen the interval according to Student's
+        // t-distribution. The polynomial approximates the ratio of its 97.5 % quantile to that of the normal
+        // distribution. The square root is Bessel's correction, which resampling lacks.
         let freedom = count as f64 - 1.0;
         let growth =
             (1.0 + 1.21 / freedom + 2.4 / freedom.powi(2)) * (count as f64 / freedom).sqrt();
@@ -158,9 +160,9 @@ impl Ratio {
         })
     }
 
-    /// A side is worse if the difference exceeds `threshold`, and its whole interval exceeds half
-    /// of that. With 0.05, a ratio of times must be above 1.05, and its low end above 1.025.
-    /// In place of that low end, the median pair's may be above 1.05.
+    /// A side is worse if the difference exceeds `threshold` and its whole confidence interval exceeds half the
+    /// threshold. For example, with 0.05, a latency ratio must be above 1.05 and its lower bound above 1.025. The
+    /// second condition is also met if the median pair's lower bound is above 1.05.
     pub fn verdict(self, figure: Figure, threshold: f64, is_disturbed: bool) -> Verdict {
         let threshold = if is_disturbed { threshold.max(DISTURBED_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };
@@ -170,9 +172,10 @@ impl Ratio {
             ratio.middle > 1.0 + threshold && is_confirmed
         };
 
-        // A single stall can multiply a tail, and leave the interval open. That is never "the same".
+        // A single stall can multiply a tail latency and leave the interval inconclusive. That must never count as "the
+        // same".
         let is_large = self.middle.max(1.0 / self.middle) > 1.0 + 2.0 * threshold;
-        // A stall of the better side can also make the overall figures equal.
+        // A stall on the better side can also make the overall values equal.
         let may_be_hidden =
             self.median_pair_exceeds(threshold) || self.inverse().median_pair_exceeds(threshold);
 
@@ -209,8 +212,8 @@ impl MedianPair {
         }
         ratios.sort_by(f64::total_cmp);
 
-        // The number of ratios below the true median is binomial, with the mean n / 2 and the
-        // deviation √n / 2. The 1 is the continuity correction of the normal approximation.
+        // The number of ratios below the true median is binomial, with mean n / 2 and standard deviation √n / 2. The 1
+        // is the continuity correction of the normal approximation.
         let count = ratios.len() as f64;
         let cut = ((count - 1.0 - 1.96 * count.sqrt()) / 2.0) as usize;
         Some(Self { low: *ratios.get(cut)?, high: *ratios.iter().nth_back(cut)? })
@@ -221,7 +224,7 @@ impl MedianPair {
     }
 }
 
-/// The figure of many random choices of blocks, with replacement.
+/// Computes the metric for many random selections of blocks, drawn with replacement.
 fn resample(figure: Figure, blocks: &[Block], seed: u64) -> impl Iterator<Item = f64> {
     let mut random = Random::new(seed);
     (0..DRAWS).map(move |_| {
@@ -238,11 +241,11 @@ mod tests {
     const MEDIAN: Figure = Figure::Quantile(0.5);
     const P99: Figure = Figure::Quantile(0.99);
 
-    /// Response times of a real broker at 1,000 records a second. A line is an interval of 250 ms,
-    /// with its times in µs.
+    /// Response times of a real broker at 1,000 records per second. Each line holds the times of one 250 ms interval,
+    /// in µs.
     const RECORDED: &str = include_str!("../testdata/response-times.txt");
 
-    /// Draws 30 turns from the recording. `change` gets the number of a turn, and its times in ns.
+    /// Draws 30 measurements from the recording. `change` receives each measurement's index and its times in ns.
     fn turns(random: &mut Random, change: impl Fn(usize, &mut [u64])) -> Vec<Block> {
         let lines: Vec<_> = RECORDED.lines().collect();
         let turn = |number| {
@@ -264,7 +267,7 @@ mod tests {
         Ratio::new(figure, a, b, Pairing::Paired).unwrap().verdict(figure, threshold, false)
     }
 
-    /// Counts a verdict in 20 comparisons of the recording with a changed one.
+    /// Counts how often a verdict occurs in 20 comparisons of the recording with a modified version of it.
     fn count(wanted: Verdict, figure: Figure, change: impl Fn(usize, &mut [u64])) -> usize {
         let mut random = Random::new(1);
         let attempt =
@@ -305,7 +308,7 @@ mod tests {
         let mut random = Random::new(1);
         let p99 = P99.of(turns(&mut random, |_, _| {}).iter()) as u64;
 
-        // A turn has 750 records, so 225 of a side lie beyond its p99. B's p99 is tripled.
+        // A measurement has 750 records, so 225 records per side are above its p99. B's p99 is tripled.
         let b = turns(&mut random, |_, times| times[..30].fill(3 * p99));
         let mut stalled_once = |records: usize, nanos: u64| {
             turns(&mut random, |number, times| {
@@ -315,12 +318,12 @@ mod tests {
             })
         };
 
-        // This stall stays beyond A's p99, except in the draws that have its turn twice.
+        // This stall stays above A's p99, except in draws that pick its measurement twice.
         let a = stalled_once(150, 100 * p99);
         assert!(Ratio::new(P99, &a, &b, Pairing::Paired).unwrap().low < 1.0);
         assert_eq!(verdict(P99, &a, &b), Verdict::Worse);
 
-        // This stall gives A the p99 of B.
+        // This stall gives A the same p99 as B.
         let a = stalled_once(750, 3 * p99);
         assert_eq!(verdict(P99, &a, &b), Verdict::Unknown);
         assert_eq!(verdict(P99, &b, &a), Verdict::Unknown);

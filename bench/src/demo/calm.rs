@@ -1,7 +1,7 @@
-//! The calm part of the demo: the latency of durable records and the highest rate, on one broker and on three.
+//! The fault-free part of the demo: durable record latency and peak throughput, on one broker and on three.
 //!
-//! The comparison is like for like. The floor and each broker have one core, and the same bare client sends them the
-//! same frames from the same core. They are measured in turns, so that a disturbance of the machine affects all of them.
+//! The comparison is like for like. The baseline and each broker have one core, and the same bare client sends them the
+//! same frames from the same core. They are measured alternately, so that machine noise affects all of them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,19 +20,20 @@ use corelog_rig::{floor, load};
 use super::screen::Screen;
 use super::{BROKERS, PER_SECOND};
 
-/// 4 MiB in flight: enough to keep a lane's writes going while earlier ones are flushed.
+/// 4 MiB in flight is enough to keep a lane writing while earlier writes are being fsynced.
 const BATCHES: Shape = Shape {
     records_per_batch: 64,
     record_bytes: 1024,
     ..Shape::closed("4 connections x 16 in flight, 64 x 1 KiB", 4, 16)
 };
 
-/// Each record is sent when it is due, whatever is still in flight. On a host that cannot keep up, the latency grows.
+/// Each record is sent when it is due, regardless of what is still in flight. If the host cannot keep up, latency
+/// grows.
 const SCHEDULED: Shape = Shape::open("records on a schedule", 4, PER_SECOND);
 const LONE: Shape = Shape { name: "one record at a time", ..Shape::ONE_AT_A_TIME };
 
 const REPEATS_MAX: usize = 5;
-/// Usual time until all brokers know a new leader.
+/// Typical time until all brokers know about a new leader.
 const ELECTION_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
@@ -40,7 +41,7 @@ pub struct Length {
     rounds: u64,
     /// Length of one measurement.
     seconds: f64,
-    /// On a fast disk, a measurement of the rate is shortened so that it writes about this much.
+    /// On a fast disk, a throughput measurement is shortened so that it writes about this much.
     bytes_max: u64,
 }
 
@@ -49,7 +50,7 @@ impl Length {
     pub const QUICK: Self = Self { rounds: 1, seconds: 0.2, bytes_max: 32 << 20 };
 }
 
-/// One figure of the machine alone, of one broker, and of three brokers on the same disk.
+/// One metric, measured for the baseline, for one broker, and for three brokers on the same disk.
 #[derive(Clone, Copy, Debug)]
 pub struct Compared {
     pub machine: f64,
@@ -57,7 +58,7 @@ pub struct Compared {
     pub three: f64,
 }
 
-/// A figure is 0 if no answer came within the measured time.
+/// A value is 0 if no response arrived within the measured period.
 #[derive(Clone, Copy, Debug)]
 pub struct Latency {
     pub p50_nanos: Compared,
@@ -69,7 +70,7 @@ pub struct Latency {
 pub struct Figures {
     pub lone: Latency,
     pub scheduled: Latency,
-    /// Bytes of the records' values, each counted once.
+    /// Bytes of record values, each counted once.
     pub bytes_per_second: Compared,
     pub steal_percent: f64,
 }
@@ -87,7 +88,7 @@ impl Compared {
 
 /// Creates `folder` for the data, and removes it afterwards.
 pub fn measure(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
-    // The start, and nine measurements in each round.
+    // One step for startup, and nine measurements per round.
     screen.begin_part(1 + length.rounds * 9);
     screen.step("starting one broker, and a cluster of three");
     std::fs::create_dir_all(folder)?;
@@ -100,7 +101,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     let mut options = Options { file_bytes: 32 << 20, ..Options::seconds(length.seconds) };
     disk::prepare(folder, options.file_bytes)?;
     let (one, three) = (start(folder, 1)?, start(folder, BROKERS)?);
-    // The brokers share the user's locked memory, so some may have fallen back although the host has io_uring.
+    // The brokers share the user's locked-memory limit, so some may have fallen back to threads even though the host
+    // has io_uring.
     let addresses = [one.brokers.addresses(), three.brokers.addresses()].concat();
     let actual = io::backend_of(&addresses, &Profile::default());
     if options.backend == IoBackend::IoUring && actual == Some(IoBackend::Threads) {
@@ -132,7 +134,7 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     };
 
     let watch = Watch::start();
-    // Latencies come first: the disk may still be busy for a while after a large load.
+    // Measure latency first, because the disk may stay busy for a while after a heavy load.
     let lone = latency(&LONE)?;
     let scheduled = latency(&SCHEDULED)?;
 
@@ -156,8 +158,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     })
 }
 
-/// Repeats a measurement that has failed, at the current leader. The bare client follows no change of leaders, which a
-/// broker that starts late, or a stall of the machine, can cause.
+/// Retries a failed measurement against the current leader. The bare client does not follow leader changes, which can
+/// be caused by a broker that starts late or by a machine stall.
 fn send_to_leader(subject: &Subject, send: impl Fn(&Target) -> Result<Outcome>) -> Result<Outcome> {
     let Target { partitions, level, .. } = &subject.target;
     let addresses = subject.brokers.addresses();
@@ -172,7 +174,7 @@ fn send_to_leader(subject: &Subject, send: impl Fn(&Target) -> Result<Outcome>) 
     attempt()
 }
 
-/// Starts brokers of one shard, with a topic of one partition.
+/// Starts single-shard brokers, with a single-partition topic.
 fn start(folder: &Path, count: usize) -> Result<Subject> {
     let mut config = base_config(1);
     config.log.lanes_per_shard = 1;

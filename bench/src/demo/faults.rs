@@ -1,4 +1,4 @@
-//! The faults of the demo: one broker is killed and comes back, another one is killed, then all are.
+//! The demo's faults: one broker is killed and restarted, then another one is killed, and finally all of them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,16 +19,16 @@ use super::screen::Screen;
 
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
-/// Some 50 ms of the load. The counters of the brokers are not read at the same time, so a broker that lacks no more
-/// has caught up. The next kill proves that nothing is missing.
+/// About 50 ms of load. The brokers' counters are not read simultaneously, so a broker that is behind by no more than
+/// this counts as caught up. The next kill proves that nothing is missing.
 const CAUGHT_UP_BYTES: u64 = 128 << 10;
 
-/// Each topic has one level.
+/// Each topic has a single durability level.
 fn level((topic, _): Partition) -> Durability {
     Durability::ALL[topic as usize]
 }
 
-/// Inflicts all faults, and prints a line for each. `load`: the time under load, besides the outages.
+/// Injects all faults, and prints a line for each. `load` is the time under load, excluding outages.
 ///
 /// Returns the number of requests that reached the wrong core.
 pub fn inflict(
@@ -57,7 +57,8 @@ impl FaultSequence<'_> {
         self.wait("three brokers", load / 4);
         let busiest = self.leader_of_busiest_lane()?;
         self.kill(busiest, &format!("broker {busiest}, the busiest leader"))?;
-        // Read after the new leaders took over: bytes copied during that change do not count as missed.
+        // Read this after the new leaders have taken over, so that bytes replicated during the failover do not count as
+        // missed.
         let before = self.copied_by_others(busiest)?;
         self.wait("two of three brokers", load / 4);
 
@@ -100,7 +101,7 @@ impl FaultSequence<'_> {
         self.screen.say(&format!("   {fault:<32}{effect:<32}{millis:>6} ms"));
     }
 
-    /// Partitions of topics with an acknowledged level.
+    /// The partitions of the topics whose durability level has acknowledgments.
     fn acknowledging(&self) -> Result<Vec<(Partition, PartitionPlace)>> {
         let partitions = self.driver.partitions()?.into_iter();
         Ok(partitions.filter(|(partition, _)| level(*partition).is_acknowledged()).collect())
@@ -118,8 +119,8 @@ impl FaultSequence<'_> {
         busiest.map(|((_, leader), _)| leader).context("no lane has a leader")
     }
 
-    /// Kills a broker, and waits until all partitions that it led have other leaders. Prints the longest time between
-    /// two acknowledgments of one of them.
+    /// Kills a broker, and waits until all partitions that it led have new leaders. Prints the longest time that one of
+    /// them went without an acknowledgment.
     fn kill(&mut self, broker: BrokerId, fault: &str) -> Result<()> {
         self.screen.show(&format!("broker {broker} killed"));
         self.forwarded += self.forwarded()?;
@@ -146,12 +147,13 @@ impl FaultSequence<'_> {
         wait_for_service(self.run, self.brokers, &partitions).map(drop)
     }
 
-    /// Waits until the broker has copied as many bytes as its peers have since it was killed. Each lane has one leader
-    /// and two followers, so all brokers copy the same amount.
+    /// Waits until the broker has replicated as many bytes as its peers have since it was killed. Each lane has one
+    /// leader and two followers, so all brokers replicate the same amount.
     fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         loop {
-            // The load goes on. In the other order, the peers would gain all that arrives between the two readings.
+            // Read the peers first, because the load is still running. Otherwise their count would include everything
+            // that arrives between the two reads.
             let missed = self.copied_by_others(broker)?.saturating_sub(before);
             let own = self.counter(broker, "copy_bytes_in")?;
             if own > 0 && own + CAUGHT_UP_BYTES >= missed {
@@ -170,7 +172,7 @@ impl FaultSequence<'_> {
         others.filter(|id| *id != broker).map(|id| self.counter(id, "copy_bytes_in")).sum()
     }
 
-    /// Requests that reached the wrong core of a broker that runs.
+    /// Number of requests that reached the wrong core, on the running brokers.
     fn forwarded(&self) -> Result<u64> {
         let running = self.brokers.members().into_iter();
         let running = running.filter(|at| self.brokers.process(*at).is_some());

@@ -1,4 +1,4 @@
-//! `demo --keep`: starts the cluster again with its web console and Kafka ports, and runs the shop until an interrupt.
+//! `demo --keep`: restarts the cluster with its web console and Kafka ports, and runs the shop until interrupted.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::shop;
 /// How long the restarted brokers may take to serve a request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// `brokers`: the stopped cluster of the kills.
+/// `brokers` is the stopped cluster from the fault phase.
 pub fn run(brokers: &mut Brokers, interrupt: &Interrupt) -> Result<()> {
     let consoles = Network::loopback(brokers.members().len())?;
     for at in brokers.members() {
@@ -24,7 +24,7 @@ pub fn run(brokers: &mut Brokers, interrupt: &Interrupt) -> Result<()> {
     brokers.start_all()?;
     let client = brokers.admin_client()?;
     let admin = client.admin().timeout(REQUEST_TIME_MAX);
-    // The records of the proof are random bytes, which would only hide the shop's.
+    // The verification records are random bytes, which would only obscure the shop's records.
     for topic in admin.list_topics()?.iter().filter(|topic| topic.name.starts_with("bench-")) {
         admin.delete_topic(&topic.name)?;
     }

@@ -1,10 +1,10 @@
-//! `demo`: the first impression of Corelog, on one screen.
+//! `demo`: a first look at Corelog that fits on one screen.
 //!
-//! 1. [`calm`] measures the latency of durable records and the highest rate, beside what the machine allows.
+//! 1. [`calm`] measures durable record latency and peak throughput, compared with the machine's baseline.
 //! 2. [`faults`] kills brokers of a cluster under open-loop load at every durability level.
 //! 3. Every byte, order and offset is checked, and [`text`] prints the proof.
 //!
-//! With `--keep` the cluster then runs on ([`keep`]), with the traffic of a small [`shop`].
+//! With `--keep` the cluster then keeps running ([`keep`]), with traffic from a small [`shop`].
 
 mod calm;
 mod faults;
@@ -33,10 +33,10 @@ use screen::Screen;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Take a third of the time. The figures are rougher
+    /// Run in a third of the time, with less precise results
     #[arg(long)]
     quick: bool,
-    /// Leave the cluster running with sample traffic, for the web console and Kafka's clients. Ctrl-C ends it
+    /// Leave the cluster running with sample traffic, for the web console and Kafka clients. Ctrl-C stops it
     #[arg(long)]
     keep: bool,
 }
@@ -48,7 +48,7 @@ const BROKERS: usize = 3;
 /// The demo fails if its three parts take longer.
 const TIME_MAX: Duration = Duration::from_secs(180);
 
-/// Returns whether everything was proved.
+/// Returns whether all checks passed.
 pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let (calm, load) = match arguments.quick {
         true => (calm::Length::QUICK, Duration::from_secs(5)),
@@ -64,7 +64,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     screen.say("\n1. Calm. Each record is flushed to the disk before it is acknowledged.");
     screen.say(&text::calm(&calm::measure(&folder.join("calm"), calm, &screen)?));
 
-    // All brokers share the processors and the disk, so more shards would only wait for each other.
+    // All brokers share the CPUs and the disk, so more shards would only contend with each other.
     let mut config = base_config(all_cores().len().min(2));
     config.log.lanes_per_shard = 1;
     let mut brokers = Brokers::new(Program::Linked, &folder.join("brokers"), BROKERS, &config)?;
@@ -78,7 +78,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     Ok(is_proved)
 }
 
-/// Parts 2 and 3. The brokers are stopped afterwards. `load`: the time under load, besides the outages.
+/// Runs parts 2 and 3, and leaves the brokers stopped. `load` is the time under load, excluding outages.
 fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Result<bool> {
     let rate = thousands(PER_SECOND);
     screen.say(&format!("\n2. Kills. Three brokers take {rate} records/s, and get SIGKILL."));
@@ -88,8 +88,8 @@ fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Res
     let mut scenario = Scenario::new(Plan::Constant { per_second: PER_SECOND }, f64::INFINITY);
     scenario.records =
         Records { bytes: RECORD_BYTES, producers: 2, connections: 1, ..Records::default() };
-    // A topic for each level, with and without keys. In one topic the levels would wait for each other, since a batch
-    // has one level and a partition keeps the order.
+    // One topic per level, with and without keys. In a shared topic the levels would wait for each other, because a
+    // batch has a single level and a partition preserves order.
     scenario.topics =
         Topics { count: Durability::ALL.len() as u32, partitions: 6, ..Topics::default() };
     let streams = scenario.streams_with(|producer, topic| Stream {

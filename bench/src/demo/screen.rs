@@ -1,5 +1,5 @@
-//! The demo's terminal: finished lines, and one line of progress below them. A watchdog ends the demo at Ctrl-C or
-//! after its time limit, and removes its files.
+//! The demo's terminal output: finished lines, with a progress line below them. On Ctrl-C or after the time limit, a
+//! watchdog removes the demo's files and exits.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -9,7 +9,7 @@ use std::{fs, process, thread};
 use corelog_rig::interrupt::{EXIT_INTERRUPTED, Interrupt};
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// How often a waiting thread looks for an interrupt.
+/// How often a waiting thread checks for an interrupt.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Screen {
@@ -17,13 +17,13 @@ pub struct Screen {
     bar: ProgressBar,
     folder: PathBuf,
     interrupt: Interrupt,
-    /// The watchdog ends when this is dropped.
+    /// Dropping this stops the watchdog.
     _watchdog: Sender<()>,
 }
 
 impl Screen {
-    /// Starts the watchdog, which runs until the screen is dropped. At an interrupt or after `time_max`, it removes
-    /// `folder` and ends the process.
+    /// Starts the watchdog, which runs until the screen is dropped. On an interrupt or after `time_max`, it removes
+    /// `folder` and exits the process.
     pub fn open(folder: &Path, time_max: Duration, interrupt: &Interrupt) -> Self {
         let style = ProgressStyle::with_template("   {bar:20} {wide_msg}");
         let bar = ProgressBar::new(1).with_style(style.expect("the template is valid"));
@@ -49,18 +49,18 @@ impl Screen {
         screen
     }
 
-    /// Prints lines that stay.
+    /// Prints permanent lines above the progress bar.
     pub fn say(&self, text: &str) {
         self.bar.suspend(|| println!("{text}"));
     }
 
-    /// Empties the bar, for a part of this length in any unit.
+    /// Resets the progress bar for a part of the given length, in any unit.
     pub fn begin_part(&self, length: u64) {
         self.bar.set_position(0);
         self.bar.set_length(length);
     }
 
-    /// Replaces the text beside the bar.
+    /// Replaces the text next to the progress bar.
     pub fn show(&self, text: &str) {
         self.bar.set_message(text.to_owned());
     }
@@ -69,7 +69,7 @@ impl Screen {
         self.bar.inc(length);
     }
 
-    /// Shows the next step of a part whose length is its number of steps.
+    /// Advances the bar by one step, in a part whose length is measured in steps.
     pub fn step(&self, text: &str) {
         self.advance(1);
         self.show(text);
@@ -83,16 +83,16 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         self.end_progress();
-        // The watchdog removes the files first. The errors that this causes must not replace the exit code.
+        // The watchdog removes the files before it exits. The resulting errors must not replace its exit code.
         if self.interrupt.is_raised() {
             exit(&self.folder, EXIT_INTERRUPTED);
         }
     }
 }
 
-/// Removes the folder, and ends the process with its brokers.
+/// Removes the folder and exits, which also kills the brokers.
 fn exit(folder: &Path, code: u8) -> ! {
-    // The brokers still run, and may create a file in a folder that was just emptied.
+    // The brokers are still running, and may create a file in a folder that was just emptied.
     for _ in 0..10 {
         if fs::remove_dir_all(folder).is_ok() {
             break;

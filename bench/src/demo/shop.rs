@@ -7,8 +7,8 @@
 //!                                        └─▶ mails (queue) ─▶ worker ─▶ mails.dead
 //! ```
 //!
-//! The user may delete a topic or reset a group in the console. So an error ends no part of the shop: the part
-//! reports it, and starts again.
+//! The user may delete a topic or reset a group in the console. An error therefore never stops a part of the shop: the
+//! part reports the error and restarts.
 
 use std::f64::consts::TAU;
 use std::thread::sleep;
@@ -30,11 +30,11 @@ const PAYMENTS: &str = "payments";
 const STOCK: &str = "stock";
 const MAILS: &str = "mails";
 
-/// Keeps the disk space level, however long the shop runs.
+/// Keeps disk usage bounded, however long the shop runs.
 const RETENTION: Duration = Duration::from_secs(2 * 3600);
-/// The number of visitors rises and falls in this time, so that graphs have a shape.
+/// Period with which the number of visitors rises and falls, so that the graphs are not flat.
 const WAVE: Duration = Duration::from_secs(180);
-/// The group `analytics` catches up once in this time.
+/// How often the `analytics` group catches up.
 const ANALYTICS_PAUSE: Duration = Duration::from_secs(15);
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
@@ -65,10 +65,10 @@ pub fn create_topics(admin: &Admin) -> Result<()> {
     Ok(())
 }
 
-/// A part of the shop. It returns at an interrupt, or with an error.
+/// A part of the shop. It runs until it is interrupted or fails.
 type Part = fn(&Client, &Interrupt) -> Result<()>;
 
-/// Runs all parts until the interrupt.
+/// Runs all parts until interrupted.
 pub fn run(client: &Client, interrupt: &Interrupt) {
     let parts: [(&str, Part); 5] = [
         ("visitors", visit),
@@ -98,7 +98,7 @@ fn pause(time: Duration, interrupt: &Interrupt) {
     }
 }
 
-/// Sends an event as JSON, and waits for its acknowledgment. `trace`: the same for all events of one visit.
+/// Sends an event as JSON, and waits for its acknowledgment. All events of one visit share the same `trace`.
 fn publish(producer: &Producer, topic: &str, key: &str, trace: &str, event: &Value) -> Result<()> {
     let headers = [("content-type", "application/json"), ("trace-id", trace)]
         .map(|(name, value)| Header { name, value: Some(value.as_bytes()) });
@@ -156,7 +156,8 @@ fn visit(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The mail address in an order. Two early orders of each 150 have a bad one, so that dead letters appear at once.
+/// The email address for an order. Two of the first orders in every 150 get a bad address, so that dead letters appear
+/// right away.
 fn address(customer: u64, order: u64) -> String {
     let name = NAMES[customer as usize % NAMES.len()];
     match order % 150 {
@@ -166,7 +167,7 @@ fn address(customer: u64, order: u64) -> String {
     }
 }
 
-/// A member of the group `billing`: charges each order, and queues its receipt.
+/// A member of the `billing` group, which charges each order and queues its receipt.
 fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let commits = Commits::Every(Duration::from_secs(1));
     let mut member = client
@@ -196,7 +197,7 @@ fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The member of the group `analytics`: reads for two seconds, and pauses.
+/// The member of the `analytics` group, which reads for two seconds and then pauses.
 fn analyze(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let mut member =
         client.join(GroupConfig::new("analytics", [PAGE_VIEWS]).assume_done_on_next_recv())?;
@@ -210,7 +211,8 @@ fn analyze(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The worker of the queue. A malformed address becomes a dead letter at once, an unreachable one after three deliveries.
+/// The queue's worker. A malformed address becomes a dead letter immediately, and an unreachable one after three
+/// deliveries.
 fn deliver_mails(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let (first, longest) = (Duration::from_secs(1), Duration::from_secs(5));
     let config = QueueConfig::new(MAILS).deliveries_max(3).backoff(first, longest);

@@ -8,7 +8,7 @@ use corelog_rig::rounds::time;
 use super::PER_SECOND;
 use super::calm::{Compared, Figures, Latency};
 
-/// Above this, the figures say more about the hypervisor than about the broker.
+/// Above this, the results say more about the hypervisor than about the broker.
 const STEAL_PERCENT_MAX: f64 = 3.0;
 
 pub fn calm(figures: &Figures) -> String {
@@ -46,7 +46,7 @@ pub fn calm(figures: &Figures) -> String {
     lines.join("\n")
 }
 
-/// Median and p99 of one side, and the ratio of its median to the floor's.
+/// Median and p99 of one side, and the ratio of its median to the baseline's.
 fn latency_cells(latency: Latency, side: fn(Compared) -> f64) -> String {
     let median = side(latency.p50_nanos);
     if median == 0.0 {

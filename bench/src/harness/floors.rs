@@ -1,5 +1,5 @@
-//! The floor of a run, measured just before it: the best that the machine can do, piece by piece, and the bare loop
-//! under the same load. Reports give every figure as a ratio to one of these.
+//! The baseline of a run, measured just before it: the best that each component of the machine can do, and the bare
+//! loop under the same load. Reports give every result as a ratio to one of these.
 
 use std::hint::black_box;
 use std::io::{Read, Write};
@@ -20,19 +20,19 @@ use serde::{Deserialize, Serialize};
 
 use super::target::Session;
 
-/// The bare loop writes all its requests before it reads an answer. If the answers filled the socket's buffers, both of
-/// its ends would wait for ever.
+/// The bare loop writes all its requests before it reads a response. If the responses filled the socket buffers, both
+/// ends would deadlock.
 const IN_FLIGHT_MAX: usize = 16_384;
 
 /// Times in nanoseconds, rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Floor {
-    /// Write and flush of one block.
+    /// Latency of writing and fsyncing one block.
     pub commit: Quantiles,
     pub sequential_write: f64,
-    /// 100 B over the loopback and back.
+    /// Round trip of 100 B over loopback.
     pub round_trip: Quantiles,
-    /// Over the loopback.
+    /// Streaming bandwidth over loopback.
     pub stream: f64,
     /// Time until a sleeping thread on another core runs.
     pub wake_up: Quantiles,
@@ -40,7 +40,7 @@ pub struct Floor {
     pub copy: f64,
     /// The bare loop under the scenario's load.
     pub same_load: BareLoop,
-    /// Records of this size per second that the bare loop can take, one to a batch.
+    /// Records of this size per second that the bare loop can handle, with one record per batch.
     pub capacity: f64,
 }
 
@@ -50,21 +50,21 @@ pub struct BareLoop {
     pub load: String,
     pub per_second: f64,
     pub latency: Quantiles,
-    /// Quantile and nanoseconds.
+    /// Pairs of quantile and latency in ns.
     pub curve: Vec<(f64, u64)>,
 }
 
-/// `seconds`: length of each measurement.
+/// `seconds` is the length of each measurement.
 pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<Floor> {
     ensure!(
         (0.001..=3_600.0).contains(&seconds),
         "--floor-seconds is {seconds}: choose a value from 0.001 to 3600"
     );
 
-    // This driver only checks the addresses and the client settings, before the slow measurements.
+    // Create a driver only to validate the addresses and client settings before the slow measurements.
     session.driver(scenario)?;
 
-    // The broker is idle meanwhile. Ctrl-C takes effect between the long measurements.
+    // The broker is idle during these measurements. Ctrl-C takes effect between the long ones.
     let folder = session.folder();
     let options = options(session, seconds);
     let device = floor::disk::run(folder, &options)?;
@@ -112,7 +112,7 @@ pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
 fn options(session: &Session, seconds: f64) -> Options {
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;
-    // A scenario may set its brokers to threads although the host has io_uring.
+    // A scenario may configure its brokers to use threads even though the host has io_uring.
     if session.io_backend == Some(IoBackend::Threads) {
         options.backend = IoBackend::Threads;
     }
@@ -123,7 +123,8 @@ fn mode(scenario: &Scenario) -> Mode {
     if scenario.records.level.is_durable() { Mode::Durable } else { Mode::Memory }
 }
 
-/// The scenario's load for the bare loop. A schedule that changes is replaced by its base rate, a trace by its mean.
+/// Translates the scenario's load for the bare loop. A varying schedule is replaced by its base rate, and a trace by
+/// its mean rate.
 fn shape(scenario: &Scenario) -> Shape {
     let pace = match &scenario.schedule {
         Plan::Closed { in_flight } => Pace::InFlight((*in_flight as usize).clamp(1, IN_FLIGHT_MAX)),
@@ -153,7 +154,7 @@ fn describe(shape: &Shape, mode: Mode) -> String {
     format!("{pace} of {} B, one to a batch, {}", shape.record_bytes, mode.name())
 }
 
-/// Quantiles ever closer to 1, and their values.
+/// Quantiles that approach 1, and their values.
 pub fn curve(latencies: &Latencies) -> Vec<(f64, u64)> {
     let count = latencies.count();
     let mut points: Vec<(f64, u64)> = (0..=100)
@@ -227,7 +228,8 @@ fn wake_up(window: Duration, options: &Options) -> Result<Latencies> {
     })
 }
 
-/// Bytes per second of some work on 64 KiB in the cache, where a batch is after it was received.
+/// Measures the throughput of `work`, in bytes per second, on 64 KiB that is in the CPU cache, like a batch that was
+/// just received.
 fn rate_of(window: Duration, work: impl Fn(&[u8], &mut [u8]) -> u64) -> f64 {
     let bytes: Vec<u8> = (0..64 << 10).map(|index| (index * 31) as u8).collect();
     let mut target = vec![0; bytes.len()];

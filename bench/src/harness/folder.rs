@@ -1,4 +1,4 @@
-//! The folder of a result: `result.json`, `samples.json`, `scenario.toml` with its files, HDR logs, `report.html`.
+//! A result folder: `result.json`, `samples.json`, `scenario.toml` with its files, HDR logs and `report.html`.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ const SCENARIO: &str = "scenario.toml";
 const TRACE: &str = "trace.txt";
 const PAYLOAD: &str = "payload.bin";
 
-/// The contents of such a folder.
+/// The contents of a result folder.
 pub struct Stored {
     pub outcome: Outcome,
     pub samples: Samples,
@@ -26,7 +26,7 @@ pub struct Stored {
 impl Stored {
     /// Writes the folder, and prints the report.
     pub fn publish(&self, folder: &Path) -> Result<()> {
-        // Neither a folder that cannot be written nor a closed output may cost the whole run.
+        // Attempt both, so that neither an unwritable folder nor a closed stdout loses the whole run.
         let written = self.write(folder);
         println!("{}", text::render(&self.outcome));
         written.with_context(|| format!("cannot write {}", folder.display()))?;
@@ -38,7 +38,7 @@ impl Stored {
         let mut outcome = self.outcome.clone();
         fs::create_dir_all(folder)?;
 
-        // The scenario names copies of its files. So the folder can be moved, and tells no path.
+        // Point the scenario at copies of its files, so that the folder can be moved and reveals no local paths.
         let scenario = &mut outcome.scenario;
         if let Plan::Trace { file } = &mut scenario.schedule {
             TRACE.clone_into(file);
@@ -78,7 +78,7 @@ impl Stored {
     }
 }
 
-/// Writes a result as JSON, and its page.
+/// Writes a result as JSON and as an HTML page.
 pub fn write_report(folder: &Path, name: &str, json: &impl Serialize, page: &str) -> Result<()> {
     fs::create_dir_all(folder)?;
     let json = serde_json::to_string_pretty(json)?;

@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::outcome::Outcome;
 
-/// The exit code of a command that could not do its work. Wrong options have it too.
+/// The exit code of a command that could not do its work. Also used for invalid options.
 pub const EXIT_ERROR: u8 = 2;
 
-/// The result of several checks is the greatest of theirs.
+/// The overall status of several checks is the maximum of their statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
@@ -43,7 +43,7 @@ impl From<Status> for ExitCode {
     }
 }
 
-/// A bound of latencies, such as `p99 < 2ms` or `reader p99 < 50ms`.
+/// A latency bound, such as `p99 < 2ms` or `reader p99 < 50ms`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Objective {
     pub kind: LatencyKind,
@@ -51,10 +51,10 @@ pub struct Objective {
     pub nanos: u64,
 }
 
-/// Both latencies begin when their record is due.
+/// Both latencies are measured from when the record was due.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum LatencyKind {
-    /// Time until the producer has the answer.
+    /// Time until the producer receives the response.
     Response,
     /// Time until the verifying consumer has the record.
     EndToEnd,
@@ -100,7 +100,8 @@ impl fmt::Display for Objective {
 
 #[derive(Args, Default)]
 pub struct Gate {
-    /// Bound of latencies: "p99 < 5ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record. May be repeated
+    /// Latency bound: "p99 < 5ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record. May
+    /// be repeated
     #[arg(long = "objective", value_name = "BOUND")]
     objectives: Vec<Objective>,
 }
@@ -128,17 +129,17 @@ impl Gate {
         !self.objectives.is_empty()
     }
 
-    /// Refuses objectives that this kind of load cannot judge.
+    /// Rejects objectives that cannot be evaluated with this kind of load.
     pub fn admit(&self, scenario: &Scenario) -> anyhow::Result<()> {
         self.objectives.iter().try_for_each(|objective| objective.admit(scenario))
     }
 
-    /// The checks besides the verification, which every run has.
+    /// Evaluates the checks other than record verification, which every run has.
     pub fn judge(&self, outcome: &Outcome, totals: &Totals) -> Vec<Check> {
         let mut checks: Vec<_> =
             self.objectives.iter().map(|objective| objective.judge(outcome, totals)).collect();
 
-        // A scenario with faults may have refused or unanswered records, unless it has an objective.
+        // A scenario with faults may have rejected or unacknowledged records, unless it has an objective.
         let failed = outcome.verdict.refused + outcome.verdict.open;
         if failed > 0 && (outcome.scenario.faults.is_empty() || self.has_objectives()) {
             let finding =
@@ -150,15 +151,15 @@ impl Gate {
 }
 
 impl Objective {
-    /// Refuses a load that cannot judge this objective.
+    /// Rejects a load with which this objective cannot be evaluated.
     pub fn admit(self, scenario: &Scenario) -> anyhow::Result<()> {
         ensure!(
             scenario.schedule.is_open(),
             "--objective needs a rate: a closed loop has no response times"
         );
 
-        // A slow consumer stops its work when the sending ends. So no record seems later than the
-        // run is long, and a short run would pass a consumer that can never keep up.
+        // A slow consumer stops simulating work when sending ends, so no measured latency can exceed the length of the
+        // run. A short run would therefore pass a consumer that can never keep up.
         let has_slow_consumer = self.kind == LatencyKind::EndToEnd && scenario.readers.work_us > 0;
         let nanos_min = self.nanos.saturating_mul(10);
         ensure!(
@@ -177,13 +178,13 @@ impl Objective {
         }
     }
 
-    /// With fewer samples, none lies beyond the quantile.
+    /// The minimum number of samples for at least one to be above the quantile.
     pub fn samples_min(self) -> u64 {
         (1.0 / (1.0 - self.quantile)).round() as u64
     }
 
-    /// A disturbed machine may double a response time. Its longest stall adds to that only in the
-    /// tail, since it delays few records.
+    /// Whether noise can explain the measured latency. A noisy machine may double a response time. Its longest stall
+    /// adds to that only for tail quantiles, because a stall delays few records.
     pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
         let stall_ns = if self.quantile >= 0.9 { machine.jitter_max_ns } else { 0 };
         reached_ns < 2 * self.nanos + stall_ns
@@ -258,7 +259,7 @@ mod tests {
         }
     }
 
-    /// The status of `p99 < 5ms` for so many records with this response time.
+    /// The status of `p99 < 5ms` for `count` records with this response time.
     fn status(count: usize, millis: u64, change: fn(&mut Outcome)) -> Status {
         let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
         let mut outcome = Outcome::read(stored.as_ref()).unwrap();

@@ -1,4 +1,4 @@
-//! Interval logs for the tools of HdrHistogram: one file for each kind of time.
+//! Interval logs for HdrHistogram tools, with one file for each kind of latency.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -11,7 +11,7 @@ use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
 
-/// Writes `NAME.hlog`. `began`: seconds since 1970.
+/// Writes `NAME.hlog`. `began` is in seconds since the Unix epoch.
 pub fn write(
     folder: &Path,
     name: &str,

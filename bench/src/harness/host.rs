@@ -1,4 +1,4 @@
-//! Facts about the machine, which every result needs. Without host names and paths.
+//! Information about the machine, which every result includes. It contains no host names or paths.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub struct Host {
     pub memory_gib: f64,
     /// Frequency governor of the first core; `none` if there is none.
     pub governor: String,
-    /// The kernel's mitigations of processor vulnerabilities.
+    /// The kernel's mitigations for CPU vulnerabilities.
     pub mitigations: Vec<String>,
     pub hypervisor: bool,
     pub file_system: String,
@@ -26,7 +26,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// `folder`: for the data.
+    /// `folder` is the data folder.
     pub fn look(folder: &Path) -> Self {
         let line = |name| os::field("/proc/cpuinfo", name);
         let memory = os::field_bytes("/proc/meminfo", "MemTotal") as f64;
@@ -52,7 +52,7 @@ impl Host {
         }
     }
 
-    /// In one line.
+    /// Returns a one-line description.
     pub fn describe(&self) -> String {
         format!(
             "{} x {}, {:.0} GiB, Linux {}, {} on {}",

@@ -1,6 +1,6 @@
-//! One load from several machines. The benches share only a start time, and `merge` adds their results.
+//! Generates one load from several machines. The benches share only a start time, and `merge` combines their results.
 //!
-//! Each bench has topics of its own, and reads its own records. So no latency is taken between two clocks.
+//! Each bench has its own topics and reads its own records, so no latency is measured across two clocks.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -14,24 +14,25 @@ use super::folder::Stored;
 use super::gate::{Check, Gate, Status};
 use super::results_folder;
 
-/// The options of `run` for a common load.
+/// The `run` options for a load shared between machines.
 #[derive(Args, Default)]
 #[command(next_help_heading = "Several machines")]
 pub struct Together {
-    /// Send the first record at this time: UTC as in 2027-01-31T12:00:00Z, or seconds since 1970
+    /// Send the first record at this time: UTC as in 2027-01-31T12:00:00Z, or seconds since the Unix epoch
     #[arg(long, value_name = "TIME", requires = "running", value_parser = parse_time)]
     pub start_at: Option<SystemTime>,
-    /// This bench is one of so many, as in 2/3. Each sends the whole rate. `merge` then names a missing one
+    /// This bench's position among several, such as 2/3. Each sends at the full rate, and `merge` reports any that is
+    /// missing
     #[arg(long, value_name = "N/ALL", requires = "start_at")]
     part: Option<Part>,
 }
 
-/// Marks a result as a part of a common load.
+/// Marks a result as part of a shared load.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Membership {
     start: String,
     part: Option<Part>,
-    /// Tells a copy of this result from another result.
+    /// Distinguishes a copy of this result from a different result.
     nonce: u64,
 }
 
@@ -85,8 +86,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         folders.iter().map(|folder| Stored::read(folder)).collect::<Result<Vec<_>>>()?;
     check_parts(folders, &parts)?;
 
-    // The parts' objectives are not applied to the sum. Without a new objective, a part that has
-    // not passed must keep the sum from passing.
+    // The parts' objectives are not applied to the merged result. Unless a new objective is given, the merged result
+    // must not pass if any part did not.
     let has_not_passed =
         |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
     let failed_part =
@@ -116,7 +117,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     Ok(sum.outcome.status())
 }
 
-/// Names a folder that is foreign or repeated, or a part that is missing.
+/// Fails if a folder belongs to a different load or is given twice, or if a part is missing.
 fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
     let mut known: Vec<(&Path, &Membership)> = Vec::new();
     for (folder, Stored { outcome, .. }) in folders.iter().zip(parts) {

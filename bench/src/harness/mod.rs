@@ -1,10 +1,10 @@
-//! The load test harness: runs scenarios against a broker and reports their figures. `bench/README.md` explains
-//! its use.
+//! The load test harness, which runs scenarios against a broker and reports the results. `bench/README.md` explains how
+//! to use it.
 //!
-//! Four rules keep its figures honest. A [schedule](corelog_rig::schedule) never waits for answers, so a slow broker gets no
-//! less load. The rig's `results` count response time from the intended send time, and keep service time apart. Its `run`
-//! verifies every record. [`floors`] measures the machine in the same run, and [`outcome`] reports first how much
-//! the machine disturbed the run.
+//! Four rules keep the results honest. A [schedule](corelog_rig::schedule) never waits for responses, so a slow broker
+//! does not get less load. The rig's `results` module measures response time from the intended send time, and tracks
+//! service time separately. Its `run` module verifies every record. [`floors`] measures the machine's baseline in the
+//! same run, and [`outcome`] reports up front how noisy the machine was.
 
 mod beside_kafka;
 mod compare;
@@ -47,38 +47,38 @@ pub enum Command {
     /// Send a load, verify every record, and write a report
     ///
     /// Describe the load with options, as in `corelog-bench run --rate 10000 --size 1KiB --partitions 12`, or name a
-    /// scenario. With both, the options replace those keys of the scenario.
+    /// scenario. With both, the options override the scenario's keys.
     ///
-    /// Exits with 0 if the run has passed, and with 1 if records were lost or refused, or an objective was missed. 3 means
-    /// that the machine or the bench may have missed it, and 2 that the run could not be made.
+    /// Exits with 0 if the run passed, and with 1 if records were lost or rejected or an objective was missed. Exits
+    /// with 3 if the machine or the bench may be to blame for the miss, and with 2 if the run could not be carried out.
     Run(Box<RunArguments>),
-    /// Run scenarios briefly, without floor and report, and print their figures as JSON
+    /// Run scenarios briefly, without a baseline or a report, and print their results as JSON
     #[command(hide = true)]
     Trial(trial::Arguments),
     /// Find the highest rate that meets an objective
     Sweep(Box<sweep::Arguments>),
-    /// Say whether B is worse than A: two brokers in turns, or stored results
+    /// Check whether B is worse than A, by alternating between two brokers or from stored results
     ///
-    /// Exits with 0 if B is the same or better, with 1 if it is worse or records were lost or refused, and with 3 if
-    /// that is unknown. 2 means that the comparison could not be made.
+    /// Exits with 0 if B is the same or better, and with 1 if it is worse or records were lost or rejected. Exits with
+    /// 3 if the result is inconclusive, and with 2 if the comparison could not be carried out.
     Compare(Box<compare::Arguments>),
     /// Run a scenario against Corelog's native port, its Kafka port and your Kafka, and write one report
     BesideKafka(beside_kafka::Arguments),
     /// Draw stored results of `beside-kafka` as one chart
     Chart(beside_kafka::chart::Arguments),
-    /// Make one report from the runs of several machines
+    /// Merge the runs of several machines into one report
     Merge(merge::Arguments),
-    /// Write the report of a stored result again
+    /// Regenerate the report of a stored result
     Page {
         /// Folder of the result
         result: PathBuf,
-        /// File for the page (default: report.html in that folder)
+        /// Output file for the page (default: report.html in that folder)
         #[arg(long)]
         out: Option<PathBuf>,
     },
     /// List the shipped scenarios
     Scenarios {
-        /// Print this one as TOML, as a start for your own
+        /// Print this scenario as TOML, as a starting point for your own
         name: Option<String>,
     },
     /// Run the broker that is linked into the bench
@@ -91,19 +91,19 @@ pub enum Command {
 
 #[derive(Args)]
 pub struct RunArguments {
-    /// TOML file, name of a shipped scenario, or a workload file of OpenMessaging
+    /// TOML file, name of a shipped scenario, or an OpenMessaging workload file
     scenario: Option<String>,
     #[command(flatten)]
     gate: Gate,
-    /// Print the scenario as a TOML file, and run nothing
+    /// Print the scenario as a TOML file instead of running it
     #[arg(long)]
     print_scenario: bool,
     #[command(flatten)]
     target: Target,
-    /// Run this many times as long as the scenario says
+    /// Multiply the scenario's duration by this factor
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Length of each measurement of the floor
+    /// Length of each baseline measurement
     #[arg(long, default_value_t = 1.0)]
     floor_seconds: f64,
     /// Folder for the result (default: bench-results/NAME, or bench-results/run without a scenario)
@@ -184,8 +184,8 @@ fn stem(name: &str) -> String {
     Path::new(name).file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Measures the floor, runs the scenario, prints its report, and writes the result into `out`.
-/// After Ctrl-C it does that for the part that has run, and then fails.
+/// Measures the baseline, runs the scenario, prints its report, and writes the result to `out`. After Ctrl-C it reports
+/// on the part that has run, and then fails.
 fn run_once(
     mut scenario: Scenario,
     target: &Target,
@@ -198,7 +198,7 @@ fn run_once(
         !target.is_running() || scenario.faults.is_empty(),
         "`faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
     );
-    // Refuse a start in the past before any time is spent on the floor.
+    // Reject a start time in the past before spending any time on the baseline.
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 
     let mut session = Session::start(target, &scenario)?;

@@ -1,4 +1,4 @@
-//! The stored result of a run: everything that a report contains, and no name of a host or a folder.
+//! The stored result of a run. It has everything that a report shows, and no host or folder names.
 
 use std::fs;
 use std::path::Path;
@@ -22,17 +22,19 @@ use super::host::Host;
 use super::merge::Membership;
 use super::target::{Origin, Session};
 
-/// Version of the file. Other versions are refused.
+/// Version of the file format. Other versions are rejected.
 const FORMAT: u32 = 1;
 
-/// More than fifteen fields: they are the keys of `result.json`, which programs and stored results rely on.
+/// This struct has more than fifteen fields because they are the keys of `result.json`, which programs and stored
+/// results rely on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     pub format: u32,
-    /// First line of every report: whether the machine disturbed the run, and how.
+    /// First line of every report: whether the machine was noisy, and in what way.
     pub first_line: String,
     pub is_disturbed: bool,
-    /// Ctrl-C has ended the run. Its overdue records were never sent, so the slowest times may be missing.
+    /// Whether Ctrl-C stopped the run. If so, its overdue records were never sent, and the highest latencies may be
+    /// missing.
     #[serde(default)]
     pub is_interrupted: bool,
     pub is_open_loop: bool,
@@ -62,7 +64,7 @@ pub struct Outcome {
     pub ratios: Vec<Ratio>,
     #[serde(default)]
     pub checks: Vec<Check>,
-    /// Sentences about the making of this result: that it was interrupted, or merged.
+    /// Notes on how this result was produced, such as that it was interrupted or merged.
     #[serde(default)]
     pub notes: Vec<String>,
     pub membership: Option<Membership>,
@@ -79,7 +81,7 @@ pub struct Checked {
     pub open: u64,
     pub read: u64,
     pub anomalies_found: u64,
-    /// The first ones.
+    /// The first few anomalies.
     pub anomalies: Vec<String>,
 }
 
@@ -88,12 +90,13 @@ pub struct Figures {
     pub due: u64,
     pub acknowledged: u64,
     pub failed: u64,
-    /// Due and never sent, since the broker did not keep up. Their waiting time is in the response time.
+    /// Records that were due but never sent, because the broker did not keep up. Their wait is included in the response
+    /// time.
     pub unsent: u64,
     pub first_failure: Option<String>,
     pub per_second: f64,
     pub megabytes_per_second: f64,
-    /// Processor time of the brokers per million records.
+    /// The brokers' CPU time per million records.
     pub cpu_seconds_per_million: Option<f64>,
     /// See [`Measured::disk_read_per_byte`].
     pub disk_read_per_byte: Option<f64>,
@@ -117,7 +120,7 @@ pub struct Spread {
     pub p99: u64,
     pub p999: u64,
     pub max: u64,
-    /// Quantile and nanoseconds.
+    /// Pairs of quantile and latency in ns.
     pub curve: Vec<(f64, u64)>,
 }
 
@@ -159,13 +162,13 @@ pub struct Shard {
     pub records_per_commit: f64,
 }
 
-/// A figure of the run and its ratio to the floor.
+/// A metric of the run and its ratio to the baseline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ratio {
     pub what: String,
     pub value: String,
     pub floor: String,
-    /// Description of the floor.
+    /// Description of the baseline.
     pub of: String,
     pub ratio: f64,
 }
@@ -259,7 +262,7 @@ impl Outcome {
         })
     }
 
-    /// Adds the result of another machine. `sum` has the samples of both.
+    /// Merges in the result of another machine. `sum` holds the samples of both.
     pub fn add(&mut self, other: Self, sum: &Samples) {
         self.figures = figures(&self.scenario, sum);
         self.intervals = intervals(sum, self.is_open_loop);
@@ -268,7 +271,7 @@ impl Outcome {
         self.catch_up.extend(other.catch_up);
         self.fan_out.extend(other.fan_out);
 
-        // One disturbed or saturated bench spoils the sum.
+        // One noisy or saturated bench spoils the merged result.
         let own = self.conditions;
         if other.is_disturbed && !self.is_disturbed {
             self.is_disturbed = true;
@@ -280,7 +283,8 @@ impl Outcome {
         self.conditions.busiest_thread_percent =
             own.busiest_thread_percent.max(other.conditions.busiest_thread_percent);
 
-        // These describe a single bench. The shards' rates stay, since they count the load of all.
+        // These fields describe a single bench. The shards' rates are kept, because they already include the load from
+        // all benches.
         self.floor = None;
         self.ratios.clear();
         self.backlog = None;
@@ -292,23 +296,24 @@ impl Outcome {
         checks.fold(Status::passed_if(self.is_clean()), Status::max)
     }
 
-    /// Whether every record was verified, at least half were acknowledged, and every reader was complete.
+    /// Whether every record was verified, at least half were acknowledged, and every reader finished.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean
     }
 
     pub fn interval_seconds(&self) -> f64 {
-        // An interrupted run has kept the intervals of its planned length.
+        // An interrupted run keeps the interval length that was chosen for its planned duration.
         self.intervals.get(1).map_or(self.scenario.interval_seconds(), |second| second.at_seconds)
     }
 
-    /// The intervals during which the schedule ran from start to end. Later ones have only the last answers.
+    /// The intervals that the schedule covered completely. Later ones contain only the final responses.
     pub fn complete_intervals(&self) -> &[Interval] {
         let count = (self.scenario.seconds / self.interval_seconds()) as usize;
         &self.intervals[..count.max(1).min(self.intervals.len())]
     }
 
-    /// The longest wait of a record that was due while a fault lasted, or in the interval of its start or end, in ns.
+    /// The longest wait, in ns, of any record that was due during a fault, including the intervals in which the fault
+    /// started and ended.
     pub fn pause(&self, fault: &Fault) -> Option<u64> {
         let starts =
             fault.at_seconds - self.interval_seconds()..=fault.at_seconds + fault.for_seconds;
@@ -316,7 +321,7 @@ impl Outcome {
         let pause = during
             .filter_map(|interval| Some(interval.response.or(interval.service)?.max))
             .max()?;
-        // The histograms of intervals round up more than that of the whole run.
+        // The per-interval histograms round up more than the histogram of the whole run.
         Some(pause.min(self.figures.response.as_ref().unwrap_or(&self.figures.service).max))
     }
 
@@ -330,12 +335,12 @@ impl Outcome {
     }
 }
 
-/// Whether the machine was outside of the scenario's bounds.
+/// Whether the machine exceeded the scenario's noise limits.
 pub fn is_disturbed(scenario: &Scenario, machine: &Machine) -> bool {
     machine.disturbance(&scenario.bounds).is_some()
 }
 
-/// The first line of a report: whether the run was disturbed.
+/// The first line of a report, which says whether the run was noisy.
 fn first_line(scenario: &Scenario, machine: &Machine) -> String {
     let &Machine { steal_percent: steal, others_percent: others, jitter_p99_ns: jitter, .. } =
         machine;
@@ -364,7 +369,7 @@ fn first_line(scenario: &Scenario, machine: &Machine) -> String {
 fn fingerprint(scenario: &Scenario, settings: &str) -> String {
     let mut named = scenario.clone();
     if let Plan::Trace { file } = &mut named.schedule {
-        // The trace counts by its times, wherever the file is.
+        // Hash the trace's times, so that the file's location does not matter.
         let times = scenario.trace.iter().flat_map(|time| time.to_le_bytes());
         *file = format!("{:08x}", checksum::crc32c(&times.collect::<Vec<u8>>()));
     }
@@ -375,7 +380,7 @@ fn fingerprint(scenario: &Scenario, settings: &str) -> String {
     format!("{:08x}", checksum::crc32c(text.as_bytes()))
 }
 
-/// The figures that follow from the samples alone.
+/// The metrics that can be derived from the samples alone.
 fn figures(scenario: &Scenario, samples: &Samples) -> Figures {
     let totals = &samples.totals;
     let is_open = scenario.schedule.is_open();
@@ -430,7 +435,7 @@ fn checked(measured: &Measured) -> Checked {
 
 /// Describes a run in which most sent records failed. Records that an overloaded run never sent do not count.
 ///
-/// This counts acknowledgments, because the drivers of other protocols report a refusal as an unknown outcome.
+/// This counts acknowledgments, because the drivers of other protocols report a rejection as an unknown outcome.
 fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
     if acknowledged == 0 {
         return Some("nothing was acknowledged, so nothing was verified".into());
@@ -486,7 +491,7 @@ fn shards(measured: &Measured) -> Vec<Shard> {
 }
 
 fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
-    // A refusal needs no flush, so a broker that refuses every record would beat the floor.
+    // A rejection needs no fsync, so a broker that rejects every record would beat the baseline.
     if figures.acknowledged == 0 {
         return Vec::new();
     }
@@ -507,7 +512,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
     };
     let mut ratios = Vec::new();
     let (level, round_trip) = (scenario.records.level, floor.round_trip.p50);
-    // The bare loop has no followers. They flush at the same time as their leader, but one round trip away.
+    // The bare loop has no followers. Followers fsync in parallel with their leader, but add one round trip.
     let (replication, plus) = match scenario.broker.count > 1 && level.is_quorum() {
         true => (round_trip, ", plus one round trip to a follower"),
         false => (0, ""),
@@ -517,7 +522,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
     let replicated = format!("{same_load}{plus}");
     if let Some(response) = &figures.response {
         ratios.push(time("response time p50", response.p50, bare.p50 + replication, &replicated));
-        // The tail of a run with faults shows their pauses, which the floor does not have.
+        // The tail latency of a run with faults includes their pauses, which the baseline does not have.
         if scenario.faults.is_empty() {
             ratios.extend([
                 time("response time p99", response.p99, bare.p99 + replication, &replicated),
@@ -535,7 +540,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         let of = "the same and half a round trip, p50";
         ratios.push(time("producer to reader p50", end_to_end.p50, least + round_trip / 2, of));
     }
-    // A rate that the schedule has set says nothing about the broker.
+    // A rate that was fixed by the schedule says nothing about the broker.
     if scenario.schedule.is_open() && figures.unsent == 0 {
         return ratios;
     }

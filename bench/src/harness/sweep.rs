@@ -1,5 +1,5 @@
-//! Finds the highest rate that meets an objective, by bisection. Each trial has a constant rate and new topics; the
-//! brokers stay the same.
+//! Finds the highest rate that meets an objective, by bisection. Each trial uses a constant rate and new topics on the
+//! same brokers.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use super::target::{Session, Target};
 use super::{floors, folder, page, results_folder, stem};
 
 const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
-/// A broker has kept up if its last answer is late by at most this share of the trial.
+/// A broker has kept up if its last response is late by at most this fraction of the trial.
 const LATE_SHARE_MAX: f64 = 0.03;
 
 #[derive(Args)]
@@ -32,7 +32,7 @@ const LATE_SHARE_MAX: f64 = 0.03;
 pub struct Arguments {
     /// As for `run`. Its schedule and its faults are not used
     scenario: Option<String>,
-    /// Bound of latencies: "p99 < 2ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record
+    /// Latency bound: "p99 < 2ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record
     #[arg(long, value_name = "BOUND")]
     objective: Objective,
     /// Lowest rate, per second
@@ -41,12 +41,12 @@ pub struct Arguments {
     /// Highest rate, per second
     #[arg(long, default_value_t = 2_000_000.0)]
     to: f64,
-    /// Precision of the result, percent
+    /// Precision of the result, in percent
     #[arg(long, default_value_t = 5.0)]
     within_percent: f64,
     #[command(flatten)]
     target: Target,
-    /// Length of each measurement of the floor
+    /// Length of each baseline measurement
     #[arg(long, default_value_t = 1.0)]
     floor_seconds: f64,
     /// Folder for the result (default: bench-results/sweep-NAME)
@@ -56,7 +56,7 @@ pub struct Arguments {
     load: LoadOptions,
 }
 
-/// One rate.
+/// The result of one trial, at one rate.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Trial {
     pub offered: f64,
@@ -66,16 +66,16 @@ pub struct Trial {
     /// Latency at the objective's quantile, in ns.
     pub reached: u64,
     pub meets: bool,
-    /// The broker did not keep up, whatever the latencies.
+    /// Whether the broker failed to keep up, regardless of latency.
     pub fell_behind: bool,
     /// A record was lost, duplicated, reordered or changed.
     pub has_anomalies: bool,
-    /// The trial was disturbed, and has missed the objective by no more than that can explain.
+    /// Whether the trial was noisy, and missed the objective by no more than the noise can explain.
     pub may_be_the_machine: bool,
     pub steal_percent: f64,
-    /// How the machine disturbed the trial, if it did.
+    /// Describes the noise during the trial, if there was any.
     pub disturbance: Option<String>,
-    /// Why the bench could not have sent more, if so.
+    /// Why the bench could not have sent more, if it was saturated.
     pub bench_limit: Option<String>,
 }
 
@@ -83,7 +83,7 @@ pub struct Trial {
 struct Report<'a> {
     objective: String,
     best_per_second: Option<f64>,
-    /// Why the result is a limit of the machine or the bench, and not of the broker.
+    /// Why the result reflects a limit of the machine or the bench rather than the broker.
     machine_to_blame: Option<&'a str>,
     trials: &'a [Trial],
     at_the_best: Option<&'a Outcome>,
@@ -112,7 +112,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         };
         let (mut trial, mut measured) = measure()?;
 
-        // A bisection never returns to a rate that has failed. No disturbance excuses a lost or refused record.
+        // Bisection never revisits a failed rate, so repeat a slow trial if it was noisy. Noise never excuses a lost or
+        // rejected record.
         let is_only_slow = !trial.meets && measured.is_clean() && measured.is_all_acknowledged();
         if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| is_only_slow) {
             eprintln!("{:>12}/s  disturbed ({disturbance}): once more", thousands(rate));
@@ -189,8 +190,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     Ok(Status::passed_if(found.is_some() && is_clean))
 }
 
-/// Doubles the rate until it fails, then halves the interval until it is `within` this share. `None`: the lowest rate
-/// fails.
+/// Doubles the rate until it fails, then bisects until the interval is `within` the given fraction. Returns `None` if
+/// the lowest rate fails.
 fn bisect(
     from: f64,
     to: f64,
@@ -215,7 +216,7 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
     let totals = &measured.samples.totals;
     let reached = objective.latencies(totals).at(objective.quantile);
 
-    // A distant broker answers the last record late too, although it has no backlog.
+    // A distant broker's last response is late too, even if the broker has no backlog.
     let seconds = scenario.seconds - scenario.warm_up_seconds;
     let late_seconds = measured.samples.seconds_of(scenario) - seconds;
     let late_seconds_max = (LATE_SHARE_MAX * seconds).max(objective.nanos as f64 / 1e9);
@@ -256,7 +257,8 @@ impl Trial {
     }
 }
 
-/// Says so if the machine has made the lowest failing rate fail. `trials`: by rate. `floor`: quantiles of the bare loop.
+/// Returns an explanation if the machine caused the lowest failing rate to fail. `trials` is sorted by rate, and
+/// `floor` holds the bare loop's quantiles.
 fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;
     if limit.bench_limit.is_some() {

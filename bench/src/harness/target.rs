@@ -1,4 +1,4 @@
-//! The brokers to measure, from the command line: started for the run, or already running.
+//! The brokers to measure, as given on the command line: either started for the run, or already running.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -28,38 +28,38 @@ use crate::place;
 #[derive(Args, Clone, Debug, Default)]
 #[command(group = ArgGroup::new("running").args(["broker", "profile"]).multiple(true))]
 pub struct Target {
-    /// Folder on the disk to use (default: under target/)
+    /// Data folder, on the disk to test (default: under target/)
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Addresses of brokers that already run (default: start brokers as the scenario says)
+    /// Addresses of running brokers (default: start brokers as the scenario specifies)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
-    /// Process ids of these brokers, if they run on this machine: to measure processor time and reads from the disk
+    /// Process ids of these brokers, if they run on this machine. Used to measure CPU time and disk reads
     #[arg(long, value_delimiter = ',', requires = "running")]
     pub pid: Vec<u32>,
-    /// Profile of a secured cluster that already runs. CORELOG_PROFILE counts only with --broker, so that no load
-    /// reaches a cluster by accident
+    /// Profile for a running, secured cluster. CORELOG_PROFILE applies only with --broker, so that no load is sent to a
+    /// cluster by accident
     #[arg(long, value_name = "FILE")]
     pub profile: Option<PathBuf>,
-    /// Leave the topics of the run on brokers that already run (default: delete them)
+    /// Keep the run's topics on brokers that were already running (default: delete them)
     #[arg(long, requires = "running")]
     pub keep_topics: bool,
     /// Start this corelogd instead of the broker that is linked into the bench
     #[arg(long, value_name = "PATH", conflicts_with = "running")]
     pub binary: Option<PathBuf>,
-    /// Start the broker on this layout of `corelog-tune plan`, and the load on its client cores
+    /// Start the broker with this layout from `corelog-tune plan`, and run the load on the layout's client cores
     #[arg(long, value_name = "FILE", conflicts_with = "running")]
     pub layout: Option<PathBuf>,
     /// Kind of broker
     #[arg(long, value_enum, default_value_t)]
     pub driver: Kind,
-    /// Environment variables of the brokers that are started.
+    /// Environment variables for the brokers that the bench starts.
     #[arg(skip)]
     pub variables: Vec<(String, String)>,
 }
 
 impl Target {
-    /// Whether the brokers already run. Otherwise the bench starts them.
+    /// Whether the brokers are already running. Otherwise the bench starts them.
     pub fn is_running(&self) -> bool {
         !self.broker.is_empty() || self.profile.is_some()
     }
@@ -84,7 +84,7 @@ impl Target {
 pub enum Kind {
     #[default]
     Corelog,
-    /// Kafka's protocol: any broker with --broker, or else Corelog's Kafka port
+    /// The Kafka protocol: any broker given with --broker, or otherwise Corelog's Kafka port
     Kafka,
     /// NATS JetStream
     Nats,
@@ -93,7 +93,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The name in a result.
+    /// The name stored in a result.
     pub fn name(self) -> &'static str {
         match self {
             Self::Corelog => "corelog",
@@ -125,26 +125,26 @@ pub enum Origin {
     /// Started from the broker that is linked into this program.
     #[default]
     Linked,
-    /// Started from another program.
+    /// Started from a separate executable.
     Binary,
     /// Already running.
     Given,
 }
 
-/// The brokers as a report describes them, without paths: reports are published.
+/// The description of the brokers in a report. It contains no paths, because reports get published.
 #[derive(Clone, Debug)]
 pub struct Label {
     pub origin: Origin,
     pub text: String,
-    /// TOML without addresses and folders.
+    /// The settings as TOML, without addresses and folders.
     pub settings: String,
 }
 
-/// Cores of a broker that runs alone, and of its load.
+/// Cores of a standalone broker and of its load.
 pub struct Cores {
     pub broker: Vec<usize>,
     pub load: Vec<usize>,
-    /// Cores for the clients of a scenario's neighbour.
+    /// Cores for the noisy neighbour's clients.
     pub neighbour: Vec<usize>,
 }
 
@@ -162,9 +162,9 @@ impl Cores {
         Self { broker: broker.to_vec(), load: load.to_vec(), neighbour: load.to_vec() }
     }
 
-    /// The load gets the client cores of the layout. Without any it gets the cores that have no shard.
-    /// If every core has a shard, the load gets all cores, or only the pools' if its topics are in a pool.
-    /// The neighbour then gets the cores of the ordinary shards.
+    /// The load gets the layout's client cores or, if there are none, the cores without a shard. If every core has a
+    /// shard, the load gets all cores, or only the pools' cores if its topics are in a pool. The noisy neighbour then
+    /// gets the cores of the ordinary shards.
     fn of_layout(layout: &str, config: &Config, is_in_pool: bool) -> Result<Self> {
         let mut broker = config.cores.clone();
         if broker.is_empty() {
@@ -193,12 +193,12 @@ impl Cores {
     }
 }
 
-/// Running brokers, for one measurement after another, each with topics of its own.
+/// Running brokers that are used for a series of measurements, each with its own topics.
 pub struct Session {
     kind: Kind,
-    /// `None`: they were already running.
+    /// `None` if the brokers were already running.
     brokers: Option<Brokers>,
-    /// Process ids of brokers that were already running, as far as they are known.
+    /// Process ids of brokers that were already running, if known.
     given_pids: Vec<u32>,
     /// As `host:port`. Kafka's clients need the names to verify certificates.
     addresses: Vec<String>,
@@ -207,14 +207,14 @@ pub struct Session {
     pub label: Label,
     /// See [`io::backend_of`]. Also `None` if the bench knows no native port.
     pub io_backend: Option<IoBackend>,
-    /// Cores of the load. Another session may have moved the calling thread since the start.
+    /// Cores of the load. Another session may have repinned the calling thread since this one started.
     load_cores: Vec<usize>,
     neighbour_cores: Vec<usize>,
     /// Seed of the next run, also part of its topic names.
     seed: u64,
     keeps_topics: bool,
     interrupt: Interrupt,
-    // Last: the brokers end before their folder is removed.
+    // Declared last, so that the brokers exit before their folder is removed.
     folder: TempDir,
 }
 
@@ -306,14 +306,15 @@ impl Session {
         })
     }
 
-    /// Takes one of several measurements. It shows no progress, and Ctrl-C is an error.
+    /// Takes one measurement of a series. Shows no progress, and treats Ctrl-C as an error.
     pub fn measure(&mut self, scenario: &Scenario) -> Result<Measured> {
         let measured = self.measure_until_interrupted(scenario, Progress::Hidden, None);
         self.interrupt.check()?;
         measured
     }
 
-    /// Measures on new topics. Brokers that were already running lose these topics again, however the run ends.
+    /// Measures on new topics. On brokers that were already running, the topics are deleted afterwards, no matter how
+    /// the run ends.
     pub fn measure_until_interrupted(
         &mut self,
         scenario: &Scenario,
@@ -329,13 +330,13 @@ impl Session {
         } else if self.brokers.is_none()
             && let Err(error) = driver.delete_topics()
         {
-            // The figures are good all the same.
+            // The results are still valid.
             eprintln!("corelog-bench: delete the topics {prefix}-* yourself: {error:#}");
         }
         measured
     }
 
-    /// Measures without showing progress, and deletes the topics afterwards, also on brokers that the bench has started.
+    /// Measures without showing progress, and deletes the topics afterwards, even on brokers that the bench started.
     pub fn measure_and_delete(&mut self, scenario: &Scenario) -> Result<Measured> {
         let driver = self.next_driver(scenario)?;
         let measured = self.run(scenario, &*driver, Progress::Hidden, None);
@@ -373,7 +374,7 @@ impl Session {
         neighbour::during(load, &site, measure)
     }
 
-    /// Whether the bench has started its brokers with this pool.
+    /// Whether the bench started its brokers with this pool.
     pub fn has_pool(&self, name: &str) -> bool {
         let mut pools = self.brokers.iter().flat_map(|brokers| &brokers.config(0).pools);
         pools.any(|pool| pool.name == name)
@@ -401,7 +402,7 @@ impl Session {
             Kind::Nats => Box::new(super::drivers::nats::Nats::connect(resolved[0])?),
             #[cfg(feature = "redis")]
             Kind::Redis => Box::new(super::drivers::redis::Redis::connect(resolved[0])?),
-            // `Kind::check` has refused the drivers that this build lacks.
+            // `Kind::check` has already rejected drivers that this build lacks.
             _ => Box::new(Corelog::connect(&resolved, &self.profile, &scenario.records)?),
         })
     }
@@ -486,7 +487,7 @@ fn start_brokers(
 fn resolve(names: &[String]) -> Result<Vec<SocketAddr>> {
     let first_address = |name: &String| {
         let found = name.to_socket_addrs().with_context(|| format!("broker {name}"))?;
-        // A broker that listens on a name prefers its IPv4 address.
+        // A broker that listens on a host name prefers its IPv4 address.
         found
             .min_by_key(SocketAddr::is_ipv6)
             .with_context(|| format!("broker {name} has no address"))

@@ -1,4 +1,5 @@
-//! A result in the terminal: first whether the machine was quiet, last whether every record was verified.
+//! Formats a result for the terminal. It starts with whether the machine was quiet, and ends with whether every record
+//! was verified.
 
 use corelog_rig::latency::show;
 use corelog_rig::report::{Table, megabytes, thousands, with_two_digits};
@@ -8,15 +9,15 @@ use corelog_rig::scenario::Fault;
 
 use super::outcome::{Outcome, Ratio, Spread, Stages};
 
-/// Name of the read amplification in all reports.
+/// The label for read amplification in all reports.
 pub const DISK_READ: &str = "bytes read from the disk per byte delivered";
 
-/// Part of every report of a closed loop.
+/// Included in every closed-loop report.
 pub const CLOSED: &str = "Closed loop: each answer triggers the next record, so a slow broker \
     gets less load. A pause is one slow answer, however many users would have waited for it. \
     Service time is no latency, and no latency is reported.";
 
-/// Part of a report with a backlog whose brokers' processes are unknown.
+/// Included in a report with a backlog if the brokers' processes are unknown.
 pub const PERHAPS_CACHED: &str =
     "Reads from the disk are unknown, so the backlog may have come from memory.";
 
@@ -52,7 +53,7 @@ pub fn render(outcome: &Outcome) -> String {
     outcome.checks.iter().fold(text, |text, check| text + &check.sentence + "\n")
 }
 
-/// The distributions of all times that the run has.
+/// All latency distributions of the run.
 pub fn times(outcome: &Outcome) -> Table {
     let figures = &outcome.figures;
     let rows = [
@@ -70,7 +71,7 @@ pub fn times(outcome: &Outcome) -> Table {
     table
 }
 
-/// The figures of the run beside those of the floor.
+/// The run's results alongside the baseline's.
 pub fn ratios(outcome: &Outcome) -> Table {
     let mut table =
         Table::new("beside the floor of the same run | result | floor | ratio | floor is");
@@ -81,7 +82,7 @@ pub fn ratios(outcome: &Outcome) -> Table {
     table
 }
 
-/// The highest values of any broker in each part of a long run.
+/// The peak values across all brokers in each period of a long run.
 pub fn resources(outcome: &Outcome) -> Table {
     let mut table = Table::new("most of any broker, until | memory | open files | disk");
     for most in &outcome.resources {
@@ -120,7 +121,7 @@ pub fn pauses(outcome: &Outcome) -> Vec<String> {
     outcome.scenario.faults.iter().filter_map(sentence).collect()
 }
 
-/// The reasons not to take the figures at their face value.
+/// Reasons not to take the results at face value.
 pub fn warnings(outcome: &Outcome) -> Vec<String> {
     [outcome.conditions.bench_limit(), unsent(outcome), unmeasured(outcome)]
         .into_iter()
@@ -140,14 +141,14 @@ fn unsent(outcome: &Outcome) -> Option<String> {
     })
 }
 
-/// A warning, if the figures contain no acknowledged record.
+/// Returns a warning if the results contain no acknowledged record.
 pub fn unmeasured(outcome: &Outcome) -> Option<String> {
     let warning = "No record after the warm-up was acknowledged, so this run has measured no \
         latency of the broker's writes.";
     (outcome.figures.acknowledged == 0).then(|| warning.to_owned())
 }
 
-/// The stages of all cores together. Percentiles cannot be added, so each is that of the core where it is highest.
+/// The stages of all cores combined. Percentiles cannot be summed, so each one is the maximum across cores.
 fn stages(cores: &[Stages]) -> Table {
     let mut table = Table::new(match cores {
         [_] => "stage | mean | p50 | p99 | share",
@@ -196,7 +197,7 @@ fn longest_stage(of: &Stages) -> Option<String> {
     ))
 }
 
-/// The results of the further readers, and the cost of reading.
+/// The results of the additional readers, and the cost of reading.
 pub fn readers(outcome: &Outcome) -> Vec<String> {
     let speed = |reader: &CatchUp| {
         format!(

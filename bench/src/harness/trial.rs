@@ -1,4 +1,4 @@
-//! One short measurement without floor and report, printed as JSON. `corelog-tune probe` reads it.
+//! One short measurement without a baseline or a report, printed as JSON for `corelog-tune probe`.
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -34,7 +34,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let cpu_before = os::cpu_seconds();
         let measured = session.measure(scenario)?;
         let load_cpu_seconds = os::cpu_seconds() - cpu_before;
-        // Records, commits and processor times include the warm-up.
+        // Records, write groups and CPU times include the warm-up.
         let records: u64 = measured.shards.iter().map(|shard| shard.records).sum();
         let commits: u64 = measured.shards.iter().map(|shard| shard.commits).sum();
         let figures = serde_json::json!({

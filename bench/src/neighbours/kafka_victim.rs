@@ -1,4 +1,4 @@
-//! The victim's activities in Kafka's protocol. They make the requests of Kafka's clients, one at a time.
+//! The victim's activities over the Kafka protocol. They send the same requests as Kafka clients, one at a time.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,9 +21,9 @@ pub const ACTIVITIES: [Activity; 6] = [
 ];
 
 const FETCH_WAIT_MS: i32 = 500;
-/// A member sends a heartbeat with one in so many operations: once a second.
+/// A member sends one heartbeat per this many operations, which is once a second.
 const OPERATIONS_PER_HEARTBEAT: u64 = 25;
-/// Kafka's numbers for the configs of a group, and for the acceptance of a record.
+/// Kafka's codes for the group config resource type, and for accepting a record.
 const GROUP_RESOURCE: i8 = 32;
 const ACCEPT: i8 = 1;
 
@@ -232,7 +232,8 @@ impl ShareMember {
     }
 }
 
-/// A new instance of the victim needs a connection, a transactional id and a group. Full tables refuse those first.
+/// A new instance of the victim needs a connection, a transactional id and a group. These are the first things to be
+/// rejected when the broker's tables are full.
 fn start_instances(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         let instance = format!("{topic}.{number}");

@@ -1,6 +1,6 @@
-//! The careless applications. Each has a client id of its own, and a thread for each of its clients.
+//! The noisy neighbours. Each has its own client id, and one thread per client.
 //!
-//! The broker may slow a load down or refuse it. Its clients then go on, and connect again if they must.
+//! The broker may throttle or reject a load. Its clients then keep going, and reconnect if necessary.
 
 use std::fmt;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -22,18 +22,18 @@ use super::target::Target;
 
 /// The topic with old records. Each cold reader has one of its partitions.
 const BACKLOG: &str = "backlog";
-/// The same records once more, which only the bucket has.
+/// A second topic with the same records, stored only in the bucket.
 const ARCHIVE: &str = "archive";
 const BACKLOG_PARTITIONS: i32 = 50;
 const BACKLOG_BATCH_RECORDS: u32 = 100;
 const RECORD: [u8; 1_000] = [7; 1_000];
 const BACKLOG_BATCH_BYTES: usize = BACKLOG_BATCH_RECORDS as usize * RECORD.len();
-/// The topic of the floods of groups and ids.
+/// The topic used by the loads that flood the broker with groups and ids.
 const WIDE: &str = "wide";
 const WIDE_PARTITIONS: i32 = 200;
-/// The topic of all large or costly batches.
+/// The topic that receives all large or expensive batches.
 const SINK: &str = "sink";
-/// Pause of a client after a refusal or a closed connection.
+/// A client's backoff after a rejection or a closed connection.
 const BACKOFF: Duration = Duration::from_millis(20);
 
 /// The loads that leave state or work behind come last.
@@ -58,14 +58,14 @@ pub enum Load {
     Batches,
     /// 32 clients commit 200 offsets, each time in a new group
     Groups,
-    /// 32 clients take new transactional ids, and write to 20 partitions with new producer ids
+    /// 32 clients keep creating transactional ids, and write to 20 partitions with new producer ids
     Ids,
-    /// 8 clients join new groups with costly patterns
+    /// 8 clients join new groups with expensive subscription patterns
     Patterns,
 }
 
 impl Load {
-    /// Limit of open files for this load. It is generous, since the broker inherits it and gives the load only a share.
+    /// Open file limit for this load. It is generous, because the broker inherits it and gives the load only a share.
     pub fn open_files(self) -> u64 {
         20 * self.clients() as u64
     }
@@ -92,12 +92,12 @@ pub struct Loads {
     backlog_batches: usize,
 }
 
-/// The service that a load has got.
+/// How much service a load received.
 #[derive(Default)]
 pub struct Served {
     requests: u64,
     bytes: u64,
-    /// Refusals and closed connections.
+    /// Rejections and closed connections.
     failures: u64,
     first_failure: Option<String>,
     time: Duration,
@@ -109,14 +109,14 @@ impl Loads {
         let round_bytes = BACKLOG_PARTITIONS as usize * BACKLOG_BATCH_BYTES;
         let backlog_batches = (arguments.backlog_mb * 1_000_000 / round_bytes).max(1);
 
-        // The archive comes first, so that no other topic leaves the disk.
+        // Create the archive first, so that no other topic is evicted from disk.
         if chosen.contains(&Load::BucketReaders) {
             create_backlog(address, ARCHIVE, backlog_batches)?;
             target.move_records_to_bucket()?;
         }
 
         let mut connection = Connection::open(address, "setup")?;
-        // The first search for a coordinator creates its topic: that of groups, and that of transactions.
+        // The first coordinator lookup creates the coordinator's topic, so do one for groups and one for transactions.
         for key_type in [0, 1] {
             connection.call(&FindCoordinatorRequest {
                 key: "setup".into(),
@@ -177,7 +177,7 @@ impl Loads {
             Load::Storm => {
                 MetadataRequest { topics: None, ..Default::default() }.encode(&client_id)
             }
-            // A broker may cut a response down to what the sockets hold. The further requests then fill them.
+            // A broker may trim a response to fit the socket buffers. The additional requests then fill them up.
             Load::Frozen => {
                 fetch(vec![kafka::fetched_topic(BACKLOG, 0..BACKLOG_PARTITIONS, 0)]).repeat(8)
             }
@@ -191,7 +191,7 @@ impl Loads {
     }
 }
 
-/// Creates a topic with so many batches in each partition.
+/// Creates a topic with the given number of batches in each partition.
 fn create_backlog(address: SocketAddr, topic: &str, batches: usize) -> Result<()> {
     let mut connection = Connection::open(address, "setup")?;
     connection.create_topics(&[topic.into()], BACKLOG_PARTITIONS, &[])?;
@@ -204,7 +204,7 @@ fn create_backlog(address: SocketAddr, topic: &str, batches: usize) -> Result<()
     Ok(())
 }
 
-/// A load while it runs.
+/// A running load.
 struct Application<'a> {
     loads: &'a Loads,
     load: Load,
@@ -226,7 +226,7 @@ impl Application<'_> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends all clients, also those that wait for the broker.
+    /// Stops all clients, including those that are waiting for the broker.
     fn stop(&self) -> Served {
         let mut state = self.state();
         state.is_stopped = true;
@@ -258,7 +258,7 @@ impl Application<'_> {
         Ok(connection)
     }
 
-    /// Most loads go on until their connection fails, which `stop` brings about.
+    /// Most loads continue until their connection fails, which `stop` forces.
     fn use_connection(&self, mut connection: Connection, client: i32) -> Result<()> {
         let connection = &mut connection;
         loop {
@@ -344,7 +344,7 @@ impl Application<'_> {
         self.exchange::<R>(connection, &request.encode(&self.load.to_string()))
     }
 
-    /// Makes one request, and counts it. Returns `None` if the broker has refused it.
+    /// Sends one request, and counts it. Returns `None` if the broker rejected it.
     fn exchange<R: Call>(
         &self,
         connection: &mut Connection,

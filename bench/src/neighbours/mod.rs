@@ -1,9 +1,11 @@
-//! `neighbours`: one application, the *victim*, works alone and then beside each of several careless applications.
-//! The broker has default settings, no quota and no logins, so only their client ids tell the applications apart.
+//! `neighbours`: measures one application, the victim, first alone and then alongside each of several noisy neighbours.
+//! The broker has default settings, with no quotas and no logins, so it can distinguish the applications only by client
+//! id.
 //!
-//! `victim` measures the activities of `native_victim` and `kafka_victim`. `loads` has the careless applications.
-//! All but the native victim speak Kafka's protocol through the rig, so the same command runs against Kafka.
-//! Latencies are only reported. The command fails on errors, on lost or repeated records, and on too much memory.
+//! `victim` measures the activities defined in `native_victim` and `kafka_victim`, and `loads` has the noisy
+//! neighbours. Everything except the native victim speaks the Kafka protocol through the rig, so the same command also
+//! runs against Kafka. Latencies are reported but not enforced. The command fails on errors, lost or duplicated
+//! records, and excessive memory use.
 
 mod kafka_victim;
 mod loads;
@@ -26,31 +28,32 @@ use victim::{Outcome, Victim};
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Program of the broker (default: the broker within this program)
+    /// Broker executable (default: the broker linked into this program)
     #[arg(long)]
     broker: Option<PathBuf>,
     /// Memory budget of each shard, in MiB (default: the broker's own choice)
     #[arg(long)]
     shard_mib: Option<u32>,
-    /// Shards of the broker
+    /// Number of broker shards
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     shards: u16,
     /// Reserve the last of two or more shards as a pool with this name, and create the victim's topics in it. The loads' clients stay off its core
     #[arg(long, value_name = "NAME", conflicts_with = "kafka")]
     pool: Option<String>,
-    /// Measure this Kafka instead: one broker without topics. The command leaves its topics and groups there
+    /// Measure this Kafka broker instead. It must be a single broker without topics, and the command leaves its topics
+    /// and groups behind
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["broker", "shard_mib", "shards"])]
     kafka: Option<SocketAddr>,
-    /// Process of that Kafka, to report its memory
+    /// Process id of that Kafka broker, used to report its memory
     #[arg(long, requires = "kafka")]
     kafka_pid: Option<u32>,
     /// The loads, separated by commas (default: all)
     #[arg(long, value_delimiter = ',')]
     loads: Vec<Load>,
-    /// Length of the measurement beside each load
+    /// Length of the measurement for each load
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Idle topics
+    /// Number of idle topics
     #[arg(long, default_value_t = 10_000)]
     topics: usize,
     /// Old records for the readers and the frozen consumers, in MB
@@ -58,14 +61,15 @@ pub struct Arguments {
     backlog_mb: usize,
 }
 
-/// The victim's p99 beside a load is marked as slow above this multiple of its p99 alone, and above [`P99_NANOS_FLOOR`].
+/// The victim's p99 under a load is marked as slow if it exceeds both this multiple of its p99 alone and
+/// [`P99_NANOS_FLOOR`].
 const P99_RATIO_MAX: u64 = 3;
 const P99_NANOS_FLOOR: u64 = 10_000_000;
 
-/// Time after the victim's last record during which the broker still holds bulk producers back.
+/// How long after the victim's last record the broker keeps throttling bulk producers.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
-/// Limit of open files for a run with only small loads.
+/// Open file limit for a run with only small loads.
 const OPEN_FILES_MIN: u64 = 1_000;
 
 /// Returns whether every bound is met.
@@ -80,7 +84,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         chosen.retain(|load| *load != Load::BucketReaders || arguments.kafka.is_none());
     }
 
-    // The loads run one after another, so the largest one decides.
+    // The loads run one after another, so the largest one determines the limit.
     let open_files = chosen.iter().map(|load| load.open_files()).fold(OPEN_FILES_MIN, u64::max);
     os::demand_open_files(open_files)?;
 
@@ -88,7 +92,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
     let loads = Loads::prepare(&mut target, arguments, &chosen)?;
     let mut judge = Judge { target, bounds: Bounds::default() };
 
-    // A slow baseline would hide the harm of the loads. So the disk first settles, and Kafka compiles its code.
+    // A slow baseline would hide the impact of the loads, so first let the disk settle and Kafka's JIT warm up.
     Victim::open(&judge.target, "warm-up")?.work(length / 2)?;
 
     println!("\n== alone");

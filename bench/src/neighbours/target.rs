@@ -1,4 +1,4 @@
-//! The broker under test, and the figures of its process.
+//! The broker under test, and its process statistics.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,7 +13,7 @@ use corelog_rig::{bucket, os};
 
 use super::Arguments;
 
-/// The counter with the processor time of a shard's longest step in the last 30 to 60 s.
+/// The counter that holds the CPU time of a shard's longest step in the last 30 to 60 s.
 const LONGEST_STEP: &str = "driver_step_longest_us";
 
 pub enum Target {
@@ -25,12 +25,13 @@ pub enum Target {
 #[derive(Clone)]
 pub struct VictimPool {
     pub name: String,
-    /// The pool's core, if the victim's clients run there too: all other cores have shards and loads.
+    /// The pool's core, if the victim's clients run there too because all other cores are busy with shards and loads.
     pub client_core: Option<usize>,
 }
 
 impl Target {
-    /// Starts Corelog, unless the arguments name a Kafka. Later threads of the bench stay off the cores of the shards.
+    /// Starts Corelog, unless the arguments specify a Kafka broker. Threads that the bench starts later stay off the
+    /// shards' cores.
     pub fn start(arguments: &Arguments, folder: &Path) -> Result<Self> {
         let shards = usize::from(arguments.shards);
         if let Some(spare) = all_cores().get(shards..).filter(|cores| !cores.is_empty()) {
@@ -76,7 +77,8 @@ impl Target {
         Ok(Self::Corelog { brokers, bytes_max: idle + budget + budget / 4, pool })
     }
 
-    /// Evicts all present records to a directory. Later records are not uploaded, so that each load is measured alone.
+    /// Evicts all current records to a bucket in a local directory. Later records are not uploaded, so that each load
+    /// is measured in isolation.
     pub fn move_records_to_bucket(&mut self) -> Result<()> {
         let Self::Corelog { brokers, .. } = self else {
             bail!("the load bucket-readers cannot run on Kafka");
@@ -107,19 +109,19 @@ impl Target {
         brokers.addresses().first().copied()
     }
 
-    /// The memory that the process may take: its size when idle, and 1.25 times its budgets.
+    /// The most memory that the process may use: its idle size plus 1.25 times its budgets.
     pub fn bytes_max(&self) -> Option<u64> {
         let Self::Corelog { bytes_max, .. } = self else { return None };
         Some(*bytes_max)
     }
 
-    /// Fails if Corelog's process has ended.
+    /// Fails if the Corelog process has exited.
     pub fn check(&mut self) -> Result<()> {
         let Self::Corelog { brokers, .. } = self else { return Ok(()) };
         brokers.check()
     }
 
-    /// The highest resident memory since the last call. The kernel keeps it, so no short peak is missed.
+    /// Peak resident memory since the last call. The kernel tracks it, so even a short peak is caught.
     pub fn take_peak_bytes(&self) -> Option<u64> {
         let process = match self {
             Self::Corelog { brokers, .. } => brokers.process(0),
@@ -127,7 +129,7 @@ impl Target {
         }?;
         let bytes = os::field_bytes(&format!("/proc/{process}/status"), "VmHWM");
 
-        // Without the right to reset the peak, the next one counts from the start of the process.
+        // Without permission to reset the peak, the next reading covers the whole life of the process.
         _ = std::fs::write(format!("/proc/{process}/clear_refs"), "5");
         Some(bytes)
     }

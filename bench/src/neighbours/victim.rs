@@ -1,7 +1,7 @@
-//! Runs the victim's activities side by side, and checks what they have stored and received.
+//! Runs the victim's activities concurrently, and checks what they stored and received.
 //!
-//! An activity repeats one *operation* at a fixed rate, and ends at its first error. Each measurement has new topics,
-//! groups and connections, so a failure beside one load is not blamed on the next.
+//! An activity repeats one operation at a fixed rate, and stops at its first error. Each measurement uses new topics,
+//! groups and connections, so that a failure under one load is not blamed on the next.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -19,13 +19,14 @@ use super::{kafka_victim, native_victim};
 pub const CLIENT_ID: &str = "victim";
 pub const ADMIN_CLIENT_ID: &str = "admin";
 
-/// Does the operation with this number. Returns how many records of earlier operations it has received again.
+/// Performs the operation with the given number. Returns how many records from earlier operations were redelivered.
 pub type Operation = Box<dyn FnMut(u64) -> Result<u64> + Send>;
 
 pub struct Activity {
     pub name: &'static str,
     pub kind: Kind,
-    /// Connects to the broker. The text names the activity's topic, and also its group, queue or transactional id.
+    /// Connects to the broker. The string is the name of the activity's topic, and also of its group, queue or
+    /// transactional id.
     pub open: fn(SocketAddr, String) -> Result<Operation>,
 }
 
@@ -33,9 +34,9 @@ pub struct Activity {
 pub enum Kind {
     /// Stores one record with the operation's number.
     Produce,
-    /// Does so too, among several requests.
+    /// Also stores one record, but takes several requests.
     RoundTrip,
-    /// Stores no record. It must work, and may take any time.
+    /// Stores no record. It must succeed, but its latency does not matter.
     Command,
 }
 
@@ -49,13 +50,13 @@ impl Kind {
     }
 }
 
-/// How one activity has fared.
+/// The results of one activity.
 #[derive(Default)]
 pub struct Outcome {
     pub name: &'static str,
-    /// High latencies are marked in the report.
+    /// Whether high latencies are flagged in the report.
     pub is_timed: bool,
-    /// Operations that have succeeded. This is also the number of the next one.
+    /// Number of successful operations, which is also the number of the next one.
     pub done: u64,
     pub latencies: Latencies,
     /// Records that were stored or received a second time.
@@ -72,7 +73,7 @@ pub struct Victim {
 struct Running {
     kind: Kind,
     topic: String,
-    /// The operation, or the error that has ended the activity.
+    /// The operation, or the error that stopped the activity.
     operation: Result<Operation>,
     outcome: Outcome,
 }
@@ -105,7 +106,7 @@ impl Victim {
         let topic = format!("victim.{phase}.{}", name.replace(' ', "-"));
         let operation =
             Connection::open(self.kafka_address, CLIENT_ID).and_then(|mut connection| {
-                // Corelog flushes before it acknowledges. This config asks the same of Kafka.
+                // Corelog fsyncs before it acknowledges. This config makes Kafka do the same.
                 let mut configs = vec![("flush.messages", "1")];
                 configs.extend(self.pool.as_ref().map(|pool| ("pool", pool.name.as_str())));
                 connection.create_topics(std::slice::from_ref(&topic), 1, &configs)?;
@@ -121,8 +122,8 @@ impl Victim {
 
     /// Runs all activities for this long.
     pub fn work(&mut self, length: Duration) -> Result<()> {
-        // Pin this thread first, so that the activities' threads inherit its core. On a core that a
-        // load fills they would start late, and that would count as the broker's latency.
+        // Pin this thread first, so that the activity threads inherit its core. On a core that a load saturates they
+        // would start late, which would be counted as broker latency.
         let pool = self.pool.clone();
         on_victim_core(pool.as_ref(), || self.work_here(length))
     }
@@ -132,7 +133,7 @@ impl Victim {
         let count = self.activities.len() as u32;
         std::thread::scope(|scope| {
             for (index, running) in (0..).zip(&mut self.activities) {
-                // The activities begin at different times, so that they do not always wait for each other.
+                // Stagger the activities, so that they do not always wait for each other.
                 let first_due = begin + running.kind.period() * index / count;
                 scope.spawn(move || running.work(first_due, begin + length));
             }
@@ -163,7 +164,8 @@ impl Running {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             self.operate();
 
-            // Operations that became due meanwhile count with their wait. Otherwise a long stall would be one sample.
+            // Operations that became due in the meantime are recorded with their wait time. Otherwise a long stall
+            // would be a single sample.
             let now = Instant::now();
             while due <= now {
                 self.outcome.latencies.record(now - due);
@@ -194,7 +196,7 @@ fn on_victim_core<T>(pool: Option<&VictimPool>, work: impl FnOnce() -> T) -> Res
     Ok(result)
 }
 
-/// Calls `receive` until it returns this number. Returns how many other records came.
+/// Calls `receive` until it returns this number. Returns how many other records arrived.
 pub fn receive_until(number: u64, mut receive: impl FnMut() -> Result<Vec<u64>>) -> Result<u64> {
     let begin = Instant::now();
     let mut received = Vec::new();
@@ -222,7 +224,8 @@ fn read_back(address: SocketAddr, topic: &str) -> Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Checks the numbers in a topic, of which those below `acknowledged` must be there. Any anomaly but a duplicate is an error.
+/// Checks the numbers stored in a topic. All numbers below `acknowledged` must be present, and any anomaly other than a
+/// duplicate is an error.
 fn count_duplicates(stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
     let stream = Stream { topic: 0, keys: 0, level: Durability::QuorumDurable };
     let mut history = History::new(0, &[stream]).streaming();
@@ -230,7 +233,7 @@ fn count_duplicates(stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
         let id = history.on_send(0, 0, 0);
         history.on_reply(id, 0, Reply::Acknowledged { partition: 0, offset: None });
     }
-    // An operation that has failed may have stored its record.
+    // A failed operation may still have stored its record.
     history.on_send(0, 0, 0);
 
     let records =

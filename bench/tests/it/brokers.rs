@@ -1,5 +1,5 @@
-//! Runs against other brokers than the linked one: another program that the bench starts, a broker and a cluster that
-//! already run. And a failover: the report must name the new leader.
+//! Tests runs against brokers other than the one linked into the bench: an external program that the bench starts, and
+//! a broker or cluster that is already running. Also tests that the report names the new leader after a failover.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::machine;
 use crate::support::{BENCH, bench, fails, measuring, result, succeeds};
 
-/// Settings of brokers that are not started by the run under test.
+/// Settings for brokers that the run under test does not start itself.
 pub fn config(folder: &Path) -> Config {
     Config { shards: 1, free_bytes_min: 0, ..Config::embedded(folder.join("data")) }
 }
@@ -30,7 +30,7 @@ fn wait_until_all_lead(address: &str) {
     }
 }
 
-/// A scenario of three seconds.
+/// Creates a three-second scenario.
 fn scenario(folder: &Path, more: &str) -> String {
     let path = folder.join("short.toml");
     let text = format!(
@@ -165,7 +165,8 @@ fn frozen_follower_does_not_stop_acknowledgments() {
     let scenario = scenario(folder.path(), &format!("{fault}[broker]\ncount = 3\n"));
     let result = verified(&[&scenario], &out);
 
-    // The follower continues at 3.5 s at the earliest. Records that were due during its freeze are acknowledged before that.
+    // The follower resumes at 3.5 s at the earliest. Records that were due while it was frozen must be acknowledged
+    // before then.
     let start = |interval: &Value| interval["at_seconds"].as_f64().unwrap();
     let intervals = result["intervals"].as_array().unwrap();
     let is_served_during_freeze = intervals.windows(2).any(|pair| {

@@ -1,4 +1,4 @@
-//! The command `compare`. The tests of the rig's `verdict` judge its statistics.
+//! Tests the `compare` command. Its statistics are covered by the tests of the rig's `verdict`.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ fn recorded_run_with_one_frozen_second_is_worse() {
     fails(bench(&["compare", CALM, "nowhere"]), "nowhere is no folder of a result");
 }
 
-/// The verdict depends on the machine. That it agrees with the exit code does not.
+/// The verdict depends on the machine, but it must always agree with the exit code.
 fn compare(arguments: &[&str], out: &Path) {
     let output = measuring(arguments, out).output().unwrap();
     let json = std::fs::read(out.join("compare.json")).unwrap_or_else(|_| panic!("{output:?}"));

@@ -1,4 +1,4 @@
-//! The demo, with the cluster that `--keep` leaves running, and its end at Ctrl-C.
+//! Tests the demo, the cluster that `--keep` leaves running, and shutdown on Ctrl-C.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -28,7 +28,7 @@ impl Demo {
         Self { child, output, printed: String::new() }
     }
 
-    /// Reads up to the next line with this text, and returns the word behind the text.
+    /// Reads up to the next line that contains `text`, and returns the word after it.
     fn word_after(&mut self, text: &str) -> String {
         loop {
             let mut line = String::new();
@@ -74,7 +74,7 @@ fn demo_fits_a_screen_and_keeps_a_cluster_with_traffic_until_ctrl_c() {
     demo.word_after("in order and at its offset");
     let lines: Vec<&str> = demo.printed.lines().collect();
     assert!(lines.len() <= 30, "{}", demo.printed);
-    // The first line names the processor, whose name may be long.
+    // Skip the first line, because the CPU model in it may be long.
     assert!(lines[1..].iter().all(|line| line.chars().count() <= 80), "{}", demo.printed);
     let none = lines.iter().find(|line| line.starts_with("   none ")).unwrap();
     assert_eq!(none.split_whitespace().nth(2), Some("-"), "level none acknowledges nothing");

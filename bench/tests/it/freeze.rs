@@ -1,5 +1,5 @@
-//! The brokers are frozen for a second. Every open-loop scenario must show that second in its p99.9 and its maximum. A
-//! closed loop does not show it, and its report must say that it has no latency.
+//! Freezes the brokers for one second. Every open-loop scenario must show the freeze in its p99.9 and maximum latency.
+//! A closed loop hides the freeze, so its report must state that it has no latency figure.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::support::{bench, result, succeeds};
 
 const SECOND: f64 = 1e9;
 
-/// Runs a shipped scenario for three seconds, and freezes the brokers for the second one. Returns the result and the
+/// Runs a bundled scenario for three seconds, with the brokers frozen from 1 s to 2 s. Returns the result and the
 /// output.
 fn frozen(name: &str, folder: &Path) -> (Value, String) {
     let scenario: toml::Table = succeeds(&mut bench(&["scenarios", name])).parse().unwrap();
@@ -22,7 +22,7 @@ fn frozen(name: &str, folder: &Path) -> (Value, String) {
     (result(&out), printed)
 }
 
-/// Number of records, and of those that took at least half a second.
+/// Returns the total number of records, and the number that took at least half a second.
 fn slow(spread: &Value) -> (f64, f64) {
     let count = spread["count"].as_f64().unwrap();
     let points = spread["curve"].as_array().unwrap().iter();
@@ -45,16 +45,17 @@ fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
             open += 1;
             let response = |at: &str| figures["response"][at].as_f64().unwrap() / SECOND;
             println!("{name}: p99.9 {:.2} s, max {:.2} s", response("p999"), response("max"));
-            // The brokers also need time to elect leaders, and to catch up with the schedule: on a slow machine until
-            // the end of the run. So there is only a lower bound.
+            // The brokers also need time to elect leaders and to catch up with the schedule, which on a slow machine
+            // lasts until the end of the run. So only a lower bound can be checked.
             assert!(response("p999") >= 0.9, "{name}: p99.9 {}", response("p999"));
             assert!(response("max") >= 0.95, "{name}: max {}", response("max"));
             assert!(response("p999") <= response("max"), "{name}");
         } else {
             closed += 1;
             assert!(figures["response"].is_null(), "{name} reports a response time");
-            // Only records in flight were delayed. On any host, a caller begins at most seven waits of half a second in
-            // three seconds. The curve has ten points per nine, so this count is up to a quarter too high.
+            // Only in-flight records were delayed. On any host, a caller can start at most seven half-second waits in
+            // three seconds. The percentile curve has ten points per "nine" (90 %, 99 %, ...), so this count may be up
+            // to a quarter too high.
             let (count, slow) = slow(&figures["service"]);
             println!("{name}: {slow:.0} of {count:.0} records took half a second");
             let in_flight = result["scenario"]["schedule"]["in_flight"].as_f64().unwrap();

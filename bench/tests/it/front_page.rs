@@ -1,5 +1,5 @@
-//! The project's README: its figures are those of stored results, and its links reach every document.
-//! `broker/testing/install/readme` runs its commands.
+//! Checks that the figures in the project's README match stored results, and that every document is reachable through
+//! its links. `broker/testing/install/readme` runs its commands.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::support::{bench, succeeds};
 
-/// Each chart with its loads, in their order.
+/// Each chart and its workloads, in order.
 const CHARTS: [(&str, [&str; 5]); 2] = [
     ("chart.svg", ["rate-1000", "rate-4000", "rate-16000", "throughput", "cold-backlog"]),
     ("further.svg", ["latency", "replicated", "partitions", "fan-out", "wide-following"]),
@@ -26,7 +26,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The documents that git tracks. `None`: the test is skipped.
+/// Returns the documents that git tracks, or `None` if the test is skipped.
 fn documents() -> Option<BTreeSet<PathBuf>> {
     if !repository().join(".git").exists() {
         corelog_testhost::skip("the sources are no clone, so git cannot list the documents");
@@ -36,12 +36,12 @@ fn documents() -> Option<BTreeSet<PathBuf>> {
     Some(listed.lines().map(|path| repository().join(path)).collect())
 }
 
-/// A document without its blocks of code.
+/// Returns a document without its code blocks.
 fn prose(document: &Path) -> String {
     Regex::new(r"(?ms)^ *```.*?^ *```$").unwrap().replace_all(&read(document), "").into_owned()
 }
 
-/// A link or a picture that points into the repository.
+/// A link or image that points into the repository.
 struct Link {
     file: PathBuf,
     /// Empty if the link names no heading.
@@ -156,7 +156,7 @@ const FIRST_PAGES: [&str; 4] = [
     "broker/docs/start/what-works.md",
 ];
 
-/// The other figures of [`FIRST_PAGES`], as their sources have them.
+/// The remaining figures in [`FIRST_PAGES`], taken from their sources.
 fn facts() -> Vec<String> {
     let found = |path: &str, pattern: &str| {
         let (text, pattern) = (read(path), Regex::new(pattern).unwrap());
@@ -166,7 +166,7 @@ fn facts() -> Vec<String> {
     let defaults = corelog_broker::config::Config::default();
     vec![
         format!("Rust {}", env!("CARGO_PKG_RUST_VERSION")),
-        // The bench needs the newest kernel of all programs.
+        // Of all programs, the bench needs the newest kernel.
         format!("Linux 5.{}", found("bench/rig/Cargo.toml", r#""linux_5_(\d+)""#)),
         found("broker/docs/internals/decisions/0039-one-build-and-one-kit.md", "So (the first .*)"),
         found(".ci/targets", "(x86-64 Linux)"),

@@ -1,4 +1,4 @@
-//! Memory of topics without records. `corelog-tune plan` sizes a broker by this bound.
+//! Bounds the memory usage of empty topics. `corelog-tune plan` uses this bound to size a broker.
 
 use std::process::Stdio;
 

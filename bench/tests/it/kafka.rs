@@ -1,4 +1,4 @@
-//! The driver for Kafka's protocol, against Corelog's Kafka port. Needs the feature `kafka`.
+//! Tests the Kafka protocol driver against Corelog's Kafka port. Requires the `kafka` feature.
 
 use std::path::Path;
 

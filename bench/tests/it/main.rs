@@ -1,4 +1,4 @@
-//! Tests that run the bench as a program. `page.rs` and `slow_down.rs` beside this folder are programs of their own,
+//! Tests that run the bench binary. `page.rs` and `slow_down.rs` in the parent directory are separate test programs,
 //! since one needs chromium and the other a quiet machine.
 
 mod brokers;

@@ -1,4 +1,4 @@
-//! Two benches load one broker, and `merge` makes one report of them.
+//! Two benches generate load on one broker, and `merge` combines their results into one report.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ fn merged_report_has_all_samples_and_a_missing_or_foreign_folder_is_named() {
     let broker = Broker::start(config(folder.path())).unwrap();
     let path = |name: &str| folder.path().join(name);
 
-    // A slow host misses the common start, and tries again with a later one.
+    // A slow host may miss the common start time, so retry with a later one.
     let run_both = |lead_seconds| {
         let start = corelog_rig::unix_seconds() + lead_seconds;
         let line = format!(

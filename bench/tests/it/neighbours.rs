@@ -1,4 +1,4 @@
-//! `neighbours` at a small size.
+//! Runs `neighbours` at a small scale.
 
 use crate::machine;
 use crate::support::{bench, succeeds};

@@ -1,4 +1,4 @@
-//! A load test without a file, and the topics that it leaves on running brokers.
+//! Tests a load test without a scenario file, and which topics it leaves behind on running brokers.
 
 use std::process::Child;
 use std::time::Duration;
@@ -95,7 +95,7 @@ fn run_with_profile(driver: &str) {
     assert_eq!(result(&out)["verdict"]["read"], 100);
     assert_eq!(bench_topics(&client.admin()), kept);
 
-    // The variable alone sends no load to its cluster.
+    // Setting the variable is not enough to direct load at the profile's cluster.
     succeeds(run().env("CORELOG_PROFILE", &path));
     assert_eq!(result(&out)["origin"], "linked");
 }
@@ -158,7 +158,7 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
     let mut run = command.stdout(pipe.try_clone().unwrap()).stderr(pipe).spawn().unwrap();
     wait_for_load(&admin, &mut run);
 
-    // Ctrl-C ends all programs of a pipeline.
+    // Ctrl-C terminates every program in a pipeline.
     drop(tee);
     kill_process(Pid::from_child(&run), Signal::INT).unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(130));
@@ -186,7 +186,7 @@ fn objective_decides_the_exit_code() {
     }
     exits(2, &mut bench(&words("run --in-flight 5 --objective p99<1s")));
 
-    // The consumer pauses until the sending ends, so most records reach it late.
+    // The consumer pauses until sending has finished, so most records reach it late.
     let mut slow_consumer = measuring(&words("run --consumer-work 1s"), folder.path());
     exits(1, slow_consumer.args(["--objective", "reader p50 < 40ms"]).arg(&scenario));
     let finding = result(folder.path())["checks"][0]["sentence"].to_string();

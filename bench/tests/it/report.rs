@@ -1,9 +1,10 @@
-//! A run fills its report: every curve has points, and every core has stages. `page.rs` tests the look of the page.
+//! Checks that a run fills in its report: every curve has points, and every core has stages. `page.rs` tests how the
+//! page looks.
 
 use crate::machine;
 use crate::support::{bench, measuring, succeeds};
 
-/// Number of points of each line of a chart.
+/// Returns the number of points on each line of a chart.
 fn points(page: &str, title: &str) -> Vec<usize> {
     let head = format!("<svg viewBox=\"0 0 380 250\" role=\"img\" aria-label=\"{title}\">");
     let chart: Vec<&str> = page.split(&head).skip(1).collect();
@@ -30,7 +31,7 @@ fn a_run_fills_every_chart_of_its_page() {
         let mut points = points(&page, title);
         assert_eq!(points.len(), lines, "{title}");
 
-        // The floor is measured for a fixed time, so a busy disk gives it few samples. One sample makes two points.
+        // The baseline is measured for a fixed time, so a busy disk yields few samples. One sample produces two points.
         if title == "Percentiles" {
             assert!(points.pop() >= Some(2), "the floor has no curve");
         }
@@ -54,7 +55,7 @@ fn further_consumers_get_every_record_and_the_backlog_comes_from_the_disk() {
         return corelog_testhost::skip("the kernel does not count the reads of a process");
     }
 
-    // These 200 KB fit into the broker's cache, so they come from the disk only if the bench empties it.
+    // These 200 KB fit in the broker's cache, so they are read from disk only if the bench clears the cache.
     let text = "title = 'readers'\nseconds = 1\n[schedule]\nkind = 'constant'\nper_second = 200\n\
                 [records]\nbytes = 1000\nkeys = 100\n[topics]\npartitions = 8\n\
                 [readers]\nfan_out = 2\nbacklog = true\n\
@@ -86,6 +87,6 @@ fn run_with_a_kill_marks_the_fault_and_counts_the_work_of_the_killed_broker() {
     let cores = result["shards"].as_array().unwrap();
     let rates: Vec<f64> =
         cores.iter().map(|core| core["records_per_second"].as_f64().unwrap()).collect();
-    // The killed broker has led partitions before its counters began again at zero.
+    // The killed broker led partitions before its counters were reset to zero.
     assert!(rates.iter().all(|rate| *rate > 0.0), "{rates:?}");
 }

@@ -1,4 +1,4 @@
-//! Delays the writes or the flushes of a broker. The report must name the delayed stage as the longest one.
+//! Delays a broker's writes or fsyncs. The report must identify the delayed stage as the longest one.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ struct Reported {
     p50_ms: f64,
 }
 
-/// Sends records so rarely that none waits for the delay of another.
+/// Sends records at such a low rate that none waits for another record's delay.
 fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
     let scenario = folder.join("one-at-a-time.toml");
     let text = format!(
@@ -39,7 +39,7 @@ fn run(folder: &Path, stage: &str, delay_ms: u32) -> Reported {
 fn a_delayed_stage_is_reported_as_the_longest() {
     let Some((_machine, folder)) = machine::alone() else { return };
     for stage in ["write", "flush"] {
-        // A slow disk can hide a delay of a millisecond, and so a longer one follows.
+        // A slow disk can hide a 1 ms delay, so retry with longer ones.
         let is_named = [1, 10, 100].into_iter().any(|delay_ms| {
             let Reported { longest, p50_ms } = run(folder.path(), stage, delay_ms);
             println!("{stage}, {delay_ms} ms more: longest is {longest}; {p50_ms:.2} ms");

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 pub const BENCH: &str = env!("CARGO_BIN_EXE_corelog-bench");
 
-/// The end of a scenario that no machine disturbs.
+/// Suffix for a scenario, with bounds so wide that no machine counts as noisy.
 pub const NO_BOUNDS: &str =
     "[bounds]\nsteal_percent = 1e6\nothers_percent = 1e6\njitter_us = 1_000_000_000\n";
 
@@ -23,7 +23,7 @@ pub fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// Runs a command that must end with this exit code, and returns its output.
+/// Runs a command that must exit with `code`, and returns its output.
 pub fn exits(code: i32, command: &mut Command) -> String {
     let output = command.output().unwrap();
     let printed = String::from_utf8(output.stdout).unwrap();
@@ -32,7 +32,7 @@ pub fn exits(code: i32, command: &mut Command) -> String {
     printed
 }
 
-/// A command that measures the floor briefly, and writes its result into `out`.
+/// Builds a command that measures the baseline only briefly, and writes its result to `out`.
 pub fn measuring(arguments: &[&str], out: &Path) -> Command {
     bench(&[arguments, &["--floor-seconds", "0.1", "--out", out.to_str().unwrap()]].concat())
 }
@@ -49,7 +49,7 @@ pub fn fails(mut command: Command, message: &str) {
     assert!(!output.status.success() && errors.contains(message), "{command:?}: {errors}");
 }
 
-/// The stored result in a folder.
+/// Reads the result stored in a directory.
 pub fn result(folder: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(folder.join("result.json")).unwrap()).unwrap()
 }

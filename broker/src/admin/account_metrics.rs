@@ -1,6 +1,6 @@
 //! Exports the resources that accounts share, and their largest holders.
 //!
-//! Clients choose the names of accounts, so only a few of them get series.
+//! Clients choose the account names, so only a few accounts get their own series.
 
 use corelog_driver::monitor::Results;
 use corelog_protocol::message::AccountUse;

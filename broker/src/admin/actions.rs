@@ -1,4 +1,4 @@
-//! Decides which buttons a page shows. The shards check the rights of a change when it runs.
+//! Decides which buttons a page shows. The shards check the permissions for a change when it runs.
 
 use corelog::access::Operation::{Alter, AlterConfigs, Create, Delete, Read, Write};
 use corelog::access::ResourceKind;
@@ -9,7 +9,7 @@ use super::viewer::Viewer;
 /// Names of operations.
 pub type Actions = Vec<&'static str>;
 
-/// The thing that a page is about.
+/// The subject of a page.
 #[derive(Clone, Copy)]
 pub enum Target<'a> {
     Topics,
@@ -19,7 +19,8 @@ pub enum Target<'a> {
     Transaction(&'a str),
 }
 
-/// The names of the actions that this viewer may take. `protocol/WIRE.md` lists the rights of their requests.
+/// The names of the actions that this viewer may take. `protocol/WIRE.md` lists the permissions that their requests
+/// need.
 pub fn allowed(site: &Site, viewer: &Viewer, target: Target<'_>) -> Actions {
     let rights = viewer.rights();
     let actions = match target {

@@ -1,8 +1,8 @@
-//! The paths below `/api/`: the operations of `corelog_admin`, the console's views, and the OpenAPI document of both.
+//! The paths under `/api/`: the operations of `corelog_admin`, the console's views, and the OpenAPI document for both.
 //!
-//! An operation runs through an ordinary client that has logged in as the viewer. So the shards check its rights and
-//! audit it, as they do for the command line. A view may use this broker's caches and reports, and so checks
-//! rights itself.
+//! An operation runs through an ordinary client that has logged in as the viewer, so the shards check its permissions
+//! and audit it, just as they do for the command line. A view may use this broker's caches and reports, so it checks
+//! permissions itself.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use super::{
 
 pub const PREFIX: &str = "/api/";
 
-/// Time limit for each request of a change. It outlasts an election.
+/// Timeout for each request that a change makes. It is longer than an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one page of a list.
 const ROWS: usize = 50;
-/// Clients limit the size of an answer's headers.
+/// Clients limit the size of response headers.
 const WARNINGS_MAX: usize = 8;
 
 static VIEWS: LazyLock<Vec<View>> = LazyLock::new(|| {
@@ -145,7 +145,7 @@ fn operate(
             session = site.clients.open_for_change(viewer, CHANGE_TIMEOUT)?;
             let result = carry_out(&session, &request.body, consent);
 
-            // A change that has failed may have had an effect too.
+            // Even a failed change may have had an effect.
             site.group_list.expire();
             site.queue_list.expire();
             result?
@@ -176,14 +176,14 @@ pub struct NoQuery {}
 pub struct ListQuery {
     /// Only rows whose names contain this text.
     pub filter: String,
-    /// Number of rows before the page.
+    /// Number of rows to skip before the page.
     pub skip: usize,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "{Row}Page")]
 pub struct Page<Row> {
-    /// Number of rows in all pages.
+    /// Total number of rows across all pages.
     total: usize,
     /// At most 50.
     rows: Vec<Row>,

@@ -1,4 +1,4 @@
-//! The metrics of the bucket. They are absent while the cluster has none.
+//! The tiered storage metrics. They are absent while the cluster has no bucket.
 
 use corelog::bucket::{BucketState, BucketStatusReply};
 use corelog_health::bucket::{BucketReport, LaneUse, RequestCounts};
@@ -6,7 +6,7 @@ use corelog_health::bucket::{BucketReport, LaneUse, RequestCounts};
 use super::exposition::Exposition;
 use super::families;
 
-/// `own`: this broker's work, so that sums over brokers count nothing twice.
+/// `own` covers only this broker's work, so that sums over brokers count nothing twice.
 pub fn write(page: &mut Exposition, status: &BucketStatusReply, own: &BucketReport) {
     if status.state == BucketState::None {
         return;

@@ -1,5 +1,5 @@
-//! A value that is expensive to get from the cluster. It is loaded on demand by a thread of its own, so that an outage
-//! delays no scrape.
+//! A value that is expensive to get from the cluster. It is loaded on demand on a dedicated thread, so that an outage
+//! does not delay scrapes.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use super::lock;
 use super::server::spawn;
 
-/// Time for which a request waits for the load that it has started.
+/// How long a request waits for the load that it started.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A value is kept so many times as long as its load took, within these bounds.
+/// A value is kept this many times as long as its load took, within these bounds.
 const KEEP_FACTOR: u32 = 20;
 const KEEP_MIN: Duration = Duration::from_secs(2);
 const KEEP_MAX: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ impl<T: Send + Sync + 'static> Cached<T> {
         slot.load = if slot.load.is_running() { Load::RunningOutdated } else { Load::Due };
     }
 
-    /// Returns the result of the latest complete load. `None`: there is none, or it has failed.
+    /// Returns the result of the latest completed load, or `None` if there is none or it failed.
     pub fn get(&self, load: impl FnOnce() -> Option<T> + Send + 'static) -> Option<Arc<T>> {
         let (slot, loaded) = &*self.0;
         let mut slot = lock(slot);

@@ -1,10 +1,10 @@
 //! Ordinary clients, through which the admin port reads records, offsets and sizes of the whole cluster.
 //!
-//! Most clients live for one request. Their number is bounded, so slow requests cannot
-//! use up the broker's memory, or the threads that probes need.
+//! Most clients live for one request. Their number is bounded, so slow requests cannot exhaust the broker's memory or
+//! the threads that probes need.
 //!
-//! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the clients
-//! that fill the shared caches, and those of `Site::ask_brokers`, act for the broker itself.
+//! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the
+//! clients that fill the shared caches, and those of `Site::ask_brokers`, act for the broker itself.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
@@ -21,18 +21,19 @@ use super::lock;
 use super::viewer::Viewer;
 use crate::own_client;
 
-/// Time limit for one request to the cluster.
+/// Timeout for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
-/// A list is left incomplete after this time. In an outage, each of its rows would wait for a timeout.
+/// A list is left incomplete after this time, because during an outage each of its rows would wait for a timeout.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const CLIENTS_MAX: usize = 16;
-/// An operation occupies one of the few clients, so it must end.
+/// An operation occupies one of the few clients, so it needs a time limit.
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub struct Clients {
     own_address: SocketAddr,
     keyring: Option<Arc<Keyring>>,
-    /// Each open client holds a permit, which names its user. `None`: the broker itself, or a cluster without a key.
+    /// Each open client holds a permit, which names its user. `None` stands for the broker itself, or a cluster without
+    /// a key.
     permits: Mutex<Vec<Weak<Option<Principal>>>>,
     count_max: usize,
 }
@@ -65,14 +66,14 @@ impl Clients {
         own_client::dialable(self.own_address)
     }
 
-    /// Starts a client at this broker, with the rights of the viewer.
+    /// Starts a client connected to this broker, with the viewer's permissions.
     pub fn open_for(&self, viewer: &Viewer) -> Result<OpenClient> {
         self.start(self.own_address, self.builder_for(viewer)?, viewer.principal(), PATIENCE)
     }
 
-    /// Like [`Self::open_for`], with another time limit for requests and records.
+    /// Like [`Self::open_for`], but with a different timeout for requests and records.
     pub fn open_for_change(&self, viewer: &Viewer, patience: Duration) -> Result<OpenClient> {
-        // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
+        // A requeued job may fit within the batch limit only when compressed, as its dead letter was.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
         self.start(
             self.own_address,
@@ -90,12 +91,13 @@ impl Clients {
         })
     }
 
-    /// Starts a client at this broker, with all rights. Its results must be filtered before a viewer gets them.
+    /// Starts a client connected to this broker, with all permissions. Its results must be filtered before a viewer
+    /// gets them.
     pub fn open_as_broker(&self) -> Result<OpenClient> {
         self.open_as_broker_at(self.own_address)
     }
 
-    /// Like [`Self::open_as_broker`], at another broker.
+    /// Like [`Self::open_as_broker`], but connects to another broker.
     pub fn open_as_broker_at(&self, address: SocketAddr) -> Result<OpenClient> {
         self.start(address, self.builder(KeyHolder::Superuser, None)?, None, PATIENCE)
     }

@@ -10,23 +10,23 @@ use super::api::{ListQuery, Page};
 use super::http::HttpError;
 use super::viewer::Viewer;
 
-/// The filter finds further accounts.
+/// More accounts can be found with the filter.
 const ACCOUNTS_SHOWN: usize = 10;
 
 results! {
     struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>, accounts: Vec<Account>) {
         #[serde(flatten)]
         page: Page<Connection>,
-        /// Idler connections that only a filter finds.
+        /// Number of less active connections that are omitted and can be found only with a filter.
         omitted: usize,
-        /// The brokers that have not answered.
+        /// The brokers that did not respond.
         unreachable: Vec<u32>,
         /// The ten largest accounts that match the filter.
         accounts: Vec<Account>,
     }
 }
 
-/// Asks each reachable broker, which needs no quorum.
+/// Queries each reachable broker directly, which needs no quorum.
 pub fn list(
     site: &Arc<Site>,
     viewer: &Viewer,

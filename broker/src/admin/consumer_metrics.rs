@@ -1,5 +1,5 @@
 //! Exports the groups that this broker coordinates, and the queues whose first partition it leads. Those that are
-//! furthest behind come first, and the rest is counted.
+//! furthest behind come first, and the rest are only counted.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::http::HttpError;
 use super::queues::{QueueList, topic_names};
 use super::{Site, families, lock};
 
-/// This broker's groups and queues. The metrics and the history of the console both need them.
+/// This broker's groups and queues. Both the metrics and the console's time series need them.
 #[derive(Default)]
 pub struct OwnConsumers {
     pub groups: Vec<RankedGroup>,
@@ -22,7 +22,7 @@ pub struct OwnConsumers {
 }
 
 impl OwnConsumers {
-    /// `None`: the cluster has not answered.
+    /// Returns `None` if the cluster has not responded.
     pub fn cached(site: &Arc<Site>) -> Option<Arc<Self>> {
         let shared = Arc::clone(site);
         site.own_consumers.get(move || Self::load(&shared).ok())
@@ -33,15 +33,15 @@ impl OwnConsumers {
         let homes = homes_with_groups(&results);
         let topics = topic_names(&results, &results.reporter.queue_topics);
         drop(results);
-        // The client stays for the next load, since each login is a line of the audit log. It is replaced after a
-        // failure, whose reason may be a certificate from before a rotation of the key.
+        // Keep the client for the next load, because each login adds a line to the audit log. Replace it after a
+        // failure, which may have been caused by a certificate from before a key rotation.
         let kept = lock(&site.consumers_client).take();
         if homes.is_empty() && topics.is_empty() {
             return Ok(Self::default());
         }
         let session = kept.map_or_else(|| site.clients.open_as_broker(), Ok)?;
         let admin = &session.admin;
-        // A home that does not answer has lost its leader, and the next leader exports its groups.
+        // A coordinator partition that does not respond has lost its leader, and the next leader exports its groups.
         let by_home: Vec<_> =
             homes.into_iter().map(|home| admin.list_groups_of_home(home)).collect();
         let has_all_homes = by_home.iter().all(Result::is_ok);
@@ -70,7 +70,7 @@ impl OwnConsumers {
     }
 }
 
-/// The partitions of the topic `__groups` that this broker leads. None if it coordinates no group.
+/// The `__groups` partitions that this broker leads. Empty if it coordinates no group.
 fn homes_with_groups(results: &Results) -> Vec<u32> {
     let Results { view, reporter, .. } = results;
     let has_groups = reporter.inventories.iter().any(|it| !it.groups.is_empty());

@@ -28,7 +28,7 @@ impl Exposition {
         self
     }
 
-    /// Writes how many of `count` subjects, such as topics, get no series.
+    /// Writes how many of `count` subjects, such as topics, are omitted from the series.
     pub fn omitted(&mut self, family: Family, count: usize, count_max: usize) {
         self.family(family).sample(&[], count.saturating_sub(count_max));
     }
@@ -55,7 +55,7 @@ impl Exposition {
     }
 }
 
-/// Escapes a name from a client. The format has only three escapes, so other deceptive characters are spelled out.
+/// Escapes a client-supplied name. The format has only three escapes, so other misleading characters are spelled out.
 fn label_value(text: &str) -> String {
     let mut value = String::with_capacity(text.len());
     for letter in text.chars() {

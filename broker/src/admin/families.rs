@@ -1,5 +1,5 @@
-//! Declares the families of `/metrics`, so that the reference also lists those that a broker exports only at times.
-//! The shards' counters have their own table, in `shard_metrics.rs`.
+//! Declares the metric families of `/metrics`, so that the reference also lists those that a broker exports only some
+//! of the time. The shard counters have their own table, in `shard_metrics.rs`.
 
 #[derive(Clone, Copy, Debug)]
 pub struct Family {
@@ -18,7 +18,7 @@ impl Family {
         format!("corelog_{}", self.name.to_ascii_lowercase())
     }
 
-    /// Prometheus's type, which follows from the end of the name.
+    /// The Prometheus metric type, derived from the name's suffix.
     pub fn kind(self) -> &'static str {
         match self.name() {
             name if name.ends_with("_total") => "counter",

@@ -1,4 +1,5 @@
-//! The fuzz target of the admin port: an input is one HTTP request of a stranger. `broker/testing/fuzz` runs it.
+//! The fuzz target for the admin port. Each input is one HTTP request from an unauthenticated client.
+//! `broker/testing/fuzz` runs it.
 
 use std::io::Read;
 use std::net::Ipv4Addr;
@@ -24,7 +25,7 @@ pub fn run(input: &[u8]) -> bool {
     _ = host::check(request.host(), &["console.example".into()]);
     _ = check_origin(&request);
     _ = corelog_admin::http::from_query::<super::api::ListQuery>(&request.query);
-    // The name goes into a header of the response.
+    // The name goes into a response header.
     assert!(cookie_name(&request).bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
     let authorization = request.header("authorization").and_then(|value| value.split_once(' '));
     let basic = authorization.and_then(|(_, encoded)| Form::from_basic(encoded));
@@ -32,7 +33,7 @@ pub fn run(input: &[u8]) -> bool {
     cookie_key(&request).is_some() || basic.is_some() || form.is_ok()
 }
 
-/// The first inputs: a request with each kind of login.
+/// The seed inputs: one request for each kind of login.
 pub fn seeds() -> Vec<Vec<u8>> {
     let requests = [
         "GET /api/topics?skip=50&name=a%20b HTTP/1.1\r\nHost: [::1]:9420\r\nCookie: a=b; \

@@ -31,7 +31,7 @@ const SLOTS_PER_MINUTE: u64 = 60_000 / SLOT_MS;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GraphsQuery {
-    /// By default, all that are known.
+    /// Defaults to all available data.
     minutes: Option<u64>,
     topic: String,
     /// A queue of `topic`.
@@ -42,7 +42,7 @@ pub struct GraphsQuery {
     shard: u16,
 }
 
-/// Each list of points has one for each step, which is null if it is unknown.
+/// Each list of points has one point per step. A point is null if its value is unknown.
 #[derive(Default, Serialize, JsonSchema)]
 pub struct Graphs {
     first_ms: u64,
@@ -225,7 +225,7 @@ pub fn moment(site: &Arc<Site>, viewer: &Viewer, query: MomentQuery) -> Result<M
     let mut slow = requests.clone();
     slow.retain(|(_, request)| u64::from(request.total_us) >= over_us);
 
-    // A change shortly before may be the reason, and a finding may begin shortly after its cause.
+    // A change shortly before the slot may be the cause, and a problem may be reported shortly after its cause.
     let is_near = |time_ms: i64| (time_ms as u64 / SLOT_MS).abs_diff(slot) <= 1;
     let results = site.monitor.results()?;
     let changes = results.changes.iter().filter(|(time_ms, _)| is_near(*time_ms));

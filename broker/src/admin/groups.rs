@@ -32,8 +32,8 @@ pub fn worst_topics(group: &RankedGroup) -> Vec<(&str, Lag)> {
     topics
 }
 
-/// Whether the cluster has ever had a group. If not, a question about groups would create their internal topic.
-/// Fails without a quorum, since an empty list would be wrong.
+/// Whether the cluster has ever had a group. If not, a group query would create the internal groups topic. Fails
+/// without a quorum, because an empty list would be wrong.
 fn has_groups(site: &Site) -> Result<bool> {
     site.require_quorum()?;
     Ok(site.view()?.topic(GROUPS_TOPIC).is_some())

@@ -1,7 +1,7 @@
-//! The last hour of the cluster, in *slots* of ten seconds, built from the health reports of all brokers.
+//! Time series of the cluster's last hour, in ten-second slots, built from the health reports of all brokers.
 //!
-//! Every broker keeps a history of its own, in memory. So it needs no quorum, and outlasts the failure of other brokers.
-//! Its size is fixed: 360 points for each core, and for at most 100 topics, 100 groups and 100 queues.
+//! Every broker keeps its own time series in memory, so they need no quorum and survive the failure of other brokers.
+//! Their size is fixed: 360 data points for each core, and for at most 100 topics, 100 groups and 100 queues.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,35 +17,35 @@ pub const SLOT_MS: u64 = 10_000;
 pub const SLOTS: u64 = 360;
 /// Maximum number of topics with a series. The same limit applies to groups and to queues.
 const SERIES_MAX: usize = 100;
-/// The weight of a series is a moving average over about so many slots: five minutes.
+/// The weight of a series is a moving average over about this many slots (five minutes).
 const WEIGHT_SLOTS: f64 = 30.0;
-/// Slow requests that a slot keeps, each of another core.
+/// Maximum number of slow requests kept per slot, each from a different core.
 const REQUESTS_MAX: usize = 8;
-/// Two reports name the same request if its end differs by less.
+/// Two reports refer to the same request if their end times differ by less than this.
 const SAME_REQUEST_MS: u64 = 50;
 
-/// Unix time in ms, divided by [`SLOT_MS`]. So a slot has the same number on all brokers.
+/// Unix time in ms, divided by [`SLOT_MS`], so that a slot has the same number on all brokers.
 pub type Slot = u64;
-/// A core is known by the shard that it runs.
+/// A core is identified by the shard that it runs.
 pub type Core = (BrokerId, ShardId);
-/// The topic of a queue, and its name.
+/// A queue's topic and name.
 pub type QueueName = (TopicId, Box<str>);
 
 /// The work of one core or of all cores, in one slot. Rates are per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
 pub struct Load {
-    /// For all cores: that of the busiest one.
+    /// When aggregated over all cores, this is the value of the busiest one.
     pub busy_percent: u64,
     pub records_in: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Times of produce requests in the broker. `None`: there was no request.
+    /// Produce latency inside the broker, or `None` if there were no requests.
     pub p50_us: Option<u32>,
     pub p99_us: Option<u32>,
     pub max_us: Option<u32>,
 }
 
-/// Points by slot, oldest first. A slot without knowledge has no point.
+/// Data points by slot, oldest first. A slot for which nothing is known has no data point.
 #[derive(Debug)]
 pub struct Series<T>(VecDeque<(Slot, T)>);
 
@@ -70,14 +70,14 @@ impl<T> Series<T> {
         self.0.push_back((slot, point));
     }
 
-    /// Drops the points that are an hour older than this slot. Returns whether any are left.
+    /// Drops the data points that are an hour older than this slot. Returns whether any are left.
     fn expire(&mut self, now: Slot) -> bool {
         while self.0.pop_front_if(|(slot, _)| *slot + SLOTS <= now).is_some() {}
         !self.0.is_empty()
     }
 }
 
-/// A point by which series compete for the places of a [`Busiest`].
+/// A data point with a weight, which decides whether its series is kept in a [`Busiest`].
 pub trait Weighted {
     fn weight(&self) -> f64;
 }
@@ -115,15 +115,15 @@ impl<Name: Ord + Clone, T: Weighted> Busiest<Name, T> {
         self.0.get(name).map(|tracked| &tracked.series)
     }
 
-    /// The busiest first.
+    /// Returns the series, busiest first.
     pub fn ranked(&self) -> impl Iterator<Item = (&Name, &Series<T>)> {
         let mut all: Vec<_> = self.0.iter().collect();
         all.sort_by(|(_, left), (_, right)| right.weight.total_cmp(&left.weight));
         all.into_iter().map(|(name, tracked)| (name, &tracked.series))
     }
 
-    /// A new name takes the place of the idlest one only with twice its weight. Otherwise, names with the same load
-    /// would keep replacing each other, and none would have a history.
+    /// A new name evicts the least busy one only if it has twice its weight. Otherwise, names with the same load would
+    /// keep replacing each other, and none would build up a time series.
     fn push(&mut self, slot: Slot, mut points: BTreeMap<Name, T>) {
         self.0.retain(|name, tracked| {
             let point = points.remove(name);
@@ -164,12 +164,12 @@ pub struct History {
     meters: BTreeMap<Core, Meter>,
 }
 
-/// The slot that is not complete yet.
+/// The slot that is still being filled.
 #[derive(Debug, Default)]
 struct OpenSlot {
     slot: Slot,
     samples: u64,
-    /// The sums of the rates of all samples.
+    /// The rates, summed over all samples.
     topics: BTreeMap<TopicId, Traffic>,
     /// The latest backlogs.
     groups: BTreeMap<Box<str>, Backlog>,
@@ -183,7 +183,7 @@ struct Meter {
     first: Reading,
     last: Reading,
     slowest: Option<SlowRequest>,
-    /// End of the latest request that was reported.
+    /// End time of the latest reported request.
     latest_end_ms: u64,
     /// Requests that ended up to this time belong to an earlier slot.
     counted_until_ms: u64,
@@ -204,7 +204,7 @@ impl History {
     ) {
         let slot = now_ms / SLOT_MS;
         if slot < self.open.slot {
-            // The clock was set back, so the points would be out of order.
+            // The clock was set back, so the data points would be out of order.
             *self = Self::default();
         }
         if slot != self.open.slot {
@@ -275,7 +275,7 @@ impl History {
         self.cores.get(&core)
     }
 
-    /// An idle topic has no point.
+    /// An idle topic has no data point.
     pub fn topics(&self) -> &Busiest<TopicId, Traffic> {
         &self.topics
     }
@@ -307,7 +307,7 @@ impl Meter {
         }
         self.last = reading;
         let Some(request) = slowest else { return };
-        // A request stays in the reports for two seconds, and must not count in two slots.
+        // A request stays in the reports for two seconds, and must not be counted in two slots.
         let end_ms = wall_ms.saturating_sub(request.age_ms.into());
         if end_ms > self.counted_until_ms.saturating_add(SAME_REQUEST_MS) {
             self.latest_end_ms = self.latest_end_ms.max(end_ms);
@@ -317,7 +317,7 @@ impl Meter {
         }
     }
 
-    /// Returns the load, the buckets of produce times, and the slowest request. `None`: no new report has come.
+    /// Returns the load, the produce latency histogram and the slowest request, or `None` if no new report has arrived.
     fn close_slot(&mut self) -> Option<(Load, Vec<u64>, Option<SlowRequest>)> {
         let Reading { wall_ms: begin_ms, totals: before } =
             std::mem::replace(&mut self.first, self.last.clone());
@@ -345,7 +345,7 @@ impl Meter {
 }
 
 impl Load {
-    /// The load of two cores together. Each time is the worse of the two.
+    /// Combines the load of two cores. Each latency is the worse of the two.
     pub fn and(self, other: Self) -> Self {
         Self {
             busy_percent: self.busy_percent.max(other.busy_percent),
@@ -434,7 +434,7 @@ mod tests {
         let busy = TopicId(9_999);
         for second in (0..2 * SLOTS * 10).step_by(5) {
             let mut report = report(second, second);
-            // Ever new topics appear beside the first hundred, with the same load.
+            // New topics keep appearing in addition to the first hundred, with the same load.
             let equal = (0..100).chain(second + 10_000..second + 10_100).take(if second < 10 {
                 100
             } else {

@@ -1,5 +1,5 @@
 //! Guards against DNS rebinding. A hostile page can point its own name at this port, and the browser then lets it read
-//! the answers. Such a request carries the hostile name in its `Host` header.
+//! the responses. Such a request carries the hostile name in its `Host` header.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

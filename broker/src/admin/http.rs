@@ -1,4 +1,4 @@
-//! The part of HTTP/1.1 that the admin port needs: one request per connection. Only a POST has a body.
+//! The subset of HTTP/1.1 that the admin port needs: one request per connection, and only a POST has a body.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -18,7 +18,7 @@ const HEADERS_MAX: usize = 100;
 
 pub const JSON: &str = "application/json";
 
-/// The policy allows only the console's own files, and forbids scripts to turn text into markup.
+/// The content security policy allows only the console's own files, and forbids scripts from turning text into markup.
 const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
     Content-Security-Policy: default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     object-src 'none'; require-trusted-types-for 'script'\r\n\
@@ -50,7 +50,7 @@ pub enum HttpError {
     LoginPaused,
     #[error("the request could come from a foreign web page: {0}")]
     Forged(&'static str),
-    /// The text names the principal and the missing right.
+    /// The message names the principal and the missing permission.
     #[error("{0}")]
     Denied(String),
     #[error("this console changes nothing, because `admin.read_only` is set")]
@@ -88,21 +88,21 @@ pub enum Method {
     Post,
 }
 
-/// Has no `Debug`, since headers and body hold secrets.
+/// Does not implement `Debug`, because the headers and body contain secrets.
 pub struct Request {
     pub method: Method,
     /// Address of the browser or scraper.
     pub peer: IpAddr,
     pub path: String,
-    /// Still encoded.
+    /// The query string, still URL-encoded.
     pub query: String,
-    /// By lowercase name. Of a repeated header, the last counts.
+    /// Keyed by lowercase name. If a header is repeated, the last value wins.
     headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
 
 impl Request {
-    /// `ask_for_body` is called if the client waits for the status 100 before it sends its body.
+    /// `ask_for_body` is called if the client waits for a 100 Continue before sending its body.
     pub fn read<S: Read>(stream: &mut S, peer: IpAddr, ask_for_body: fn(&mut S)) -> Result<Self> {
         let (mut bytes, mut length) = (vec![0; HEAD_BYTES_MAX], 0);
         loop {
@@ -162,7 +162,7 @@ impl Request {
         }
     }
 
-    /// `name` is in lowercase.
+    /// `name` must be lowercase.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }
@@ -178,17 +178,17 @@ impl Request {
         pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
     }
 
-    /// The error leaves out the parser's message, which could quote a password.
+    /// The error omits the parser's message, which could quote a password.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|_| HttpError::Malformed)
     }
 }
 
-/// Has no `Debug`, since it may set a session's cookie.
+/// Does not implement `Debug`, because it may set a session cookie.
 pub struct Response {
     status: u16,
     content_type: &'static str,
-    /// Further header lines, each with its line end.
+    /// Additional header lines, each including its line ending.
     headers: String,
     body: String,
 }
@@ -206,7 +206,7 @@ impl Response {
         Self::text(303, &format!("see {location}")).with_header("Location", location)
     }
 
-    /// Adds a header. The value must have only printable ASCII.
+    /// Adds a header. The value must contain only printable ASCII.
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers += &format!("{name}: {value}\r\n");
         self
@@ -257,7 +257,7 @@ impl HttpError {
         }
     }
 
-    /// The answer of the HTTP API.
+    /// Converts the error into an HTTP API response.
     pub fn into_json(self) -> Response {
         let preview = match &self {
             Self::Operation(Error::Unconfirmed(preview)) => Some((**preview).clone()),

@@ -1,7 +1,7 @@
-//! Logins at the admin port of a cluster with a key.
+//! Logins to the admin port, for clusters with a cluster key.
 //!
-//! A browser posts its password once, and gets a cookie. Other programs send `Authorization` with each request. Every
-//! request is checked against the current metadata, so a revocation ends a session at once.
+//! A browser posts its password once and gets a cookie. Other programs send `Authorization` with each request. Every
+//! request is checked against the current metadata, so a revocation ends a session immediately.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -27,11 +27,11 @@ use super::lock;
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
 
-/// Rate of logins for an address that has failed often.
-/// An early attempt is refused, since a delay would hold one of the port's few threads.
+/// Login rate limit for an address with many failed attempts. An attempt that comes too early is refused, because
+/// delaying it would tie up one of the port's few threads.
 const SLOWDOWN: Slowdown = Slowdown { interval: Nanos::from_secs(2), delay_max: Nanos(0) };
 
-/// The mechanisms of this port, as the audit log names them.
+/// This port's authentication mechanisms, as named in the audit log.
 const PASSWORD: &str = "password";
 const BEARER: &str = "bearer";
 
@@ -39,9 +39,9 @@ pub struct Logins {
     audit: Arc<AuditLog>,
     keyring: Arc<Keyring>,
     sessions: Mutex<Sessions>,
-    /// Locked during each verification. So guesses cannot pass the throttle in parallel.
+    /// Locked during each verification, so that parallel guesses cannot bypass the throttle.
     throttle: Mutex<FailedLogins>,
-    /// Origin of the throttle's times.
+    /// Reference time for the throttle's timestamps.
     started_at: Instant,
     pace: Pace,
 }
@@ -73,12 +73,12 @@ impl Logins {
         }
     }
 
-    /// The limit on the processor time that strangers can cause: by handshakes, passwords and tokens.
+    /// Limits the CPU time that unauthenticated clients can consume with handshakes, passwords and tokens.
     pub fn pace(&self) -> &Pace {
         &self.pace
     }
 
-    /// Answers `POST /login`. No session exists yet, so there is no token to check.
+    /// Handles `POST /login`. No session exists yet, so there is no token to check.
     pub fn log_in(&self, request: &Request, view: &View) -> Result<Response> {
         let is_https =
             check_origin(request).inspect_err(|error| self.audit_forgery(request, None, error))?;
@@ -89,7 +89,7 @@ impl Logins {
         Ok(set_cookie(request, &cookie, LIFETIME.as_secs(), is_https))
     }
 
-    /// Answers `POST /logout`.
+    /// Handles `POST /logout`.
     pub fn log_out(&self, request: &Request, view: &View) -> Result<Response> {
         let key = cookie_key(request).ok_or(HttpError::LoginRequired)?;
         let session = self.session(key, view).ok_or(HttpError::LoginRequired)?;
@@ -101,7 +101,8 @@ impl Logins {
         Ok(set_cookie(request, "", 0, is_https))
     }
 
-    /// Finds the sender of a request, by its cookie or else by `Authorization`. Without either, `view` is not called.
+    /// Identifies the sender of a request by its cookie, or else by `Authorization`. If it has neither, `view` is not
+    /// called.
     pub fn identify(
         &self,
         request: &Request,
@@ -131,7 +132,8 @@ impl Logins {
         Ok(Viewer { subject, view, login: Some(login), token: session.map(|it| it.token.clone()) })
     }
 
-    /// Audits a request that is forged, or for which its sender lacks a right. Only a path that exists can be denied.
+    /// Audits a request that is forged, or whose sender lacks a permission. Only requests for existing paths can be
+    /// denied.
     pub fn audit_denial(&self, request: &Request, viewer: &Viewer, reason: &str) {
         let mechanism =
             if matches!(viewer.login, Some(Login::Token(_))) { BEARER } else { PASSWORD };
@@ -155,13 +157,13 @@ impl Logins {
         ));
     }
 
-    /// `failure`: the reason if the login has failed.
+    /// `failure` is the reason if the login failed.
     fn audit_login(&self, actor: Actor, failure: Option<&str>) {
         let result = if failure.is_some() { AuditResult::Failed } else { AuditResult::Allowed };
         self.audit.record(AuditEvent::new(actor, "login", result, failure.unwrap_or_default()));
     }
 
-    /// Returns a session unless it has expired, or its password has ended.
+    /// Returns a session unless it has expired or its password is no longer valid.
     fn session(&self, key: SessionKey, view: &View) -> Option<Arc<Session>> {
         let session = lock(&self.sessions).get(key, Instant::now())?;
         let credentials = view.access().credentials(session.principal.user_name()?)?;
@@ -193,7 +195,7 @@ impl Logins {
         }
         let credential = self.pace.run(|| matching_credential(view, user, password));
         let Some((principal, credential)) = Principal::user(user).ok().zip(credential) else {
-            // An unknown name is left out: people type passwords into that field.
+            // An unknown user name is omitted, because people type passwords into that field by mistake.
             let known = view.access().credentials(user).and(Principal::user(user).ok());
             let reason = if known.is_some() { "wrong password" } else { "unknown user" };
             self.audit_login(actor(peer, known.as_ref(), PASSWORD), Some(reason));
@@ -206,8 +208,8 @@ impl Logins {
     }
 
     fn verify_token(&self, peer: IpAddr, token: &str) -> Result<Principal> {
-        // A token cannot be guessed, and its check is short, so the throttle is left out. Otherwise the mistakes of a
-        // neighbor behind the same proxy would pause a scraper.
+        // A token cannot be guessed and is cheap to check, so it skips the throttle. Otherwise, failed logins by
+        // another client behind the same proxy would stall a scraper.
         let verdict = match self
             .pace
             .run(|| self.keyring.verify_token(token.as_bytes(), SystemTime::now()))
@@ -228,7 +230,8 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
     Actor { port: "admin", address, principal, mechanism }
 }
 
-/// Admits a change from the console's own page, or from a script. `token`: that of the request's session.
+/// Accepts a change that comes from the console's own page or from a script. `token` is the token of the request's
+/// session.
 pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<()> {
     // Browsers send `Origin` with every POST, so a request without it and without a session comes from a script.
     if token.is_none() && request.header("origin").is_none() {
@@ -238,7 +241,7 @@ pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<(
 }
 
 fn check_media_type(request: &Request) -> Result<()> {
-    // A form of another site cannot send this type.
+    // A cross-site form cannot send this content type.
     let media_type = request.header("content-type").and_then(|it| it.split(';').next());
     if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
         return Err(HttpError::Forged("`Content-Type` is not application/json"));
@@ -246,10 +249,10 @@ fn check_media_type(request: &Request) -> Result<()> {
     Ok(())
 }
 
-/// Like [`check_origin`]. A POST with the cookie of a session must also have that session's token.
+/// Like [`check_origin`], but a POST with a session cookie must also carry that session's token.
 fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool> {
     let is_https = check_origin(request)?;
-    // Compares hashes, so that the time says nothing about the token.
+    // Compare hashes, so that timing reveals nothing about the token.
     let given = request.header("x-corelog-token").map(Sha256::digest);
     match token.is_none_or(|token| given == Some(Sha256::digest(token.expose_secret()))) {
         true => Ok(is_https),
@@ -257,7 +260,7 @@ fn check_action(request: &Request, token: Option<&SecretString>) -> Result<bool>
     }
 }
 
-/// Returns the credential of the user that the password matches.
+/// Returns the user's credential that matches the password.
 fn matching_credential(view: &View, user: &str, password: &str) -> Option<CredentialId> {
     let (credentials, now) = (view.access().credentials(user), wall_now());
     for mechanism in Mechanism::ALL {
@@ -269,7 +272,7 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
             return found.map(|credential| credential.id);
         }
     }
-    // An unknown user takes as long as a wrong password.
+    // Make an unknown user take as long to reject as a wrong password.
     let salt = [0; SALT_BYTES];
     std::hint::black_box(Verifier::from_password(
         Mechanism::Sha256,
@@ -280,7 +283,7 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
     None
 }
 
-/// Refuses a POST that the page of another site may have caused. Returns whether the browser uses HTTPS, perhaps to a proxy.
+/// Refuses a POST that may be a cross-site request. Returns whether the browser uses HTTPS, possibly to a proxy.
 pub(super) fn check_origin(request: &Request) -> Result<bool> {
     check_media_type(request)?;
     match request.header("origin").and_then(|it| it.split_once("://")) {
@@ -289,7 +292,8 @@ pub(super) fn check_origin(request: &Request) -> Result<bool> {
     }
 }
 
-/// Browsers share cookies between the ports of a host. The port in the name keeps the consoles of several brokers apart.
+/// Browsers share cookies between all ports of a host, so the name includes the port to separate the consoles of
+/// different brokers.
 pub(super) fn cookie_name(request: &Request) -> String {
     let port = request.host().rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     format!("corelog-session-{}", port.unwrap_or(0))

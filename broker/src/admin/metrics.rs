@@ -1,5 +1,5 @@
-//! The page `/metrics`. A broker exports its own work, so sums over brokers count nothing twice. Only the health, the
-//! disk quotas, the state of the bucket and the numbers of brokers and topics describe the whole cluster.
+//! The `/metrics` page. Each broker exports only its own work, so a sum over brokers counts nothing twice. The only
+//! cluster-wide metrics are health, disk quotas, tiered storage state, and the broker and topic counts.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -39,7 +39,7 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
         write_audit(&mut page, site.monitor.audit().counts());
     }
     let (shards, usage) = (results.shards.clone(), Usage::copy(&results));
-    // The walk over all partitions must not delay the evaluation or the probes.
+    // The scan over all partitions must not delay the health evaluation or the probes.
     drop(results);
     usage.write(&mut page, site.settings.series_max as usize);
     shard_metrics::write(&mut page, &shard_status(&shards)?);

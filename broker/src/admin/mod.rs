@@ -1,14 +1,14 @@
-//! The admin port: probes, Prometheus metrics and the web console, over HTTP. It has threads of its own.
-//! With a cluster key, only the probes and the login page answer without a login.
+//! The admin port: probes, Prometheus metrics and the web console, over HTTP. It runs on its own threads. With a
+//! cluster key, only the probes and the login page are served without a login.
 //!
 //! | To read about | see |
 //! | --- | --- |
 //! | connections, requests, responses | `server`, `stream`, `http`; `host` for the guard against DNS rebinding |
-//! | logins, with a cluster key | `login`, `sessions`; `viewer` for the rights of a request's sender |
+//! | logins, with a cluster key | `login`, `sessions`; `viewer` for the permissions of a request's sender |
 //! | the fuzz target of the parsers | `fuzz` |
 //! | `/metrics` | `metrics`, `usage_metrics`, `shard_metrics`, `consumer_metrics`, `account_metrics`, `exposition`; `families` declares them |
 //! | the reference pages of the metrics and the HTTP API | `reference` |
-//! | the sources of all answers | `site`, `clients`, `cached` |
+//! | the data sources for all responses | `site`, `clients`, `cached` |
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
 //! | the last hour | `sampler`, `history`, `graphs` |
@@ -149,7 +149,7 @@ impl Site {
         })
     }
 
-    /// Probes need no login. So with a key they answer with one word, which names nothing.
+    /// Probes need no login, so with a cluster key they respond with a single word that reveals no names.
     fn probe_response(
         &self,
         probe: Result<Probe, NoResult>,
@@ -167,7 +167,7 @@ impl Site {
         let path = request.path.as_str();
         let viewer = match (self.identify(request), path) {
             (Err(HttpError::LoginRequired), "/") => return Ok(Response::redirect("login")),
-            // Elsewhere this header would make a browser open its own dialog over the console.
+            // On other paths, this header would make the browser open its own login dialog over the console.
             (Err(error @ (HttpError::LoginRequired | HttpError::LoginFailed)), "/metrics") => {
                 return Ok(Response::from(error)
                     .with_header("WWW-Authenticate", "Basic realm=\"Corelog\""));
@@ -198,7 +198,7 @@ impl Site {
     fn identify(&self, request: &Request) -> Result<Viewer> {
         match &self.logins {
             Some(logins) => logins.identify(request, || self.login_view()),
-            // No rule applies, so the console's files need no view, and load during the recovery too.
+            // No ACL rules apply, so the console's files need no metadata view and load even during recovery.
             None => Ok(Viewer {
                 subject: Subject::UNSECURED,
                 view: Arc::default(),
@@ -208,7 +208,7 @@ impl Site {
         }
     }
 
-    /// The current metadata, if its users and rules can be trusted. The monitor's copy may be a second old.
+    /// The current metadata, if its users and ACL rules can be trusted. The monitor's copy may be a second old.
     fn login_view(&self) -> Result<Arc<View>> {
         let view = self.monitor.current_view()?;
         // Damaged metadata may lack a revocation.
@@ -219,7 +219,7 @@ impl Site {
     }
 }
 
-/// The answer to a probe, in a short and a long form.
+/// The response to a probe, in a short and a long form.
 struct Probe {
     status: u16,
     word: &'static str,

@@ -1,4 +1,4 @@
-//! The console's data about health, brokers, lanes and the bucket. It needs no quorum.
+//! The console's data on health, brokers, lanes and tiered storage. Works without a quorum.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ use super::api::{ListQuery, NoQuery, Page};
 use super::http::Result;
 use super::viewer::Viewer;
 
-/// Topics that the page of the brokers names for each shard.
+/// Maximum number of topics that the brokers page lists per shard.
 const SHARD_TOPICS_MAX: usize = 3;
 
 results! {
@@ -40,7 +40,7 @@ results! {
 
     struct HealthChange(time_ms: i64, state: &'static str, summary: &str) {
         time_ms: i64,
-        /// The severity of a new finding, or `ended`.
+        /// The severity of a new problem, or `ended`.
         state: &'static str,
         summary: String = summary.into(),
     }
@@ -76,7 +76,7 @@ results! {
 
     struct ShardUse(pool: Option<String>, topics: Vec<String>) {
         pool: Option<String>,
-        /// The busiest topics of the last seconds, without those that the user may not describe.
+        /// The busiest topics of the last few seconds, excluding those that the user may not describe.
         topics: Vec<String>,
     }
 
@@ -89,7 +89,7 @@ results! {
     struct LaneView(traffic: Traffic, partitions: u32, busiest: Vec<BusyPartition>) {
         rates: Rates = Rates::of(traffic),
         partitions: u32,
-        /// The busiest partitions of the last seconds, without the topics that the user may not describe.
+        /// The busiest partitions of the last few seconds, excluding topics that the user may not describe.
         busiest: Vec<BusyPartition>,
     }
 
@@ -109,15 +109,16 @@ pub struct BrokerRow {
     state: &'static str,
     version: Option<Box<str>>,
     io_backend: Option<Box<str>>,
-    /// The lanes that it leads. Null without a quorum: the metadata then keeps naming leaders that have failed.
+    /// The lanes that this broker leads. Null without a quorum, because the metadata then still lists leaders that have
+    /// failed.
     leads: Option<Vec<u32>>,
     replicas: usize,
     rates: Option<Rates>,
     disks: Vec<DiskRow>,
     shards: usize,
-    /// In the order of the shards.
+    /// In shard order.
     shard_uses: Vec<ShardUse>,
-    /// For each of the last seconds, the busy percent of each shard.
+    /// The utilization of each shard in percent, for each of the last few seconds.
     busy: Vec<Option<Vec<u8>>>,
 }
 
@@ -221,7 +222,7 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 pub struct LaneQuery {
-    /// Number of the lane.
+    /// Lane number.
     lane: u32,
 }
 

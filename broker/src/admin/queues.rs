@@ -22,7 +22,7 @@ use super::clients::LIST_TIME_MAX;
 use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 
-/// The page of a queue lists so many of its oldest unfinished jobs.
+/// Maximum number of unfinished jobs, oldest first, on a queue's page.
 const JOBS_MAX: u32 = 50;
 
 results! {
@@ -40,7 +40,7 @@ results! {
     struct QueuesView(page: Page<QueueSum>, unknown: Vec<String>) {
         #[serde(flatten)]
         page: Page<QueueSum>,
-        /// The topics that gave no answer in time.
+        /// The topics for which no response arrived in time.
         unknown: Vec<String>,
     }
 
@@ -60,7 +60,7 @@ results! {
         partition: u32,
         offset: u64 = job.offset.0,
         deliveries: u32 = job.deliveries,
-        /// The rest of its lease or pause.
+        /// Time remaining in the job's lease or backoff.
         wait_ms: u64 = job.wait_ms,
         state: String = format!("{:?}", job.state).to_lowercase(),
     }
@@ -69,9 +69,9 @@ results! {
 /// The queues of some topics.
 #[derive(Debug, Default)]
 pub struct QueueList {
-    /// Sorted by the time for which the next record has been due, then by the number of waiting records, descending.
+    /// Sorted by how long the next record has been due, then by the number of waiting records, both descending.
     pub queues: Vec<QueueSum>,
-    /// The topics that gave no answer in time.
+    /// The topics for which no response arrived in time.
     pub unknown_topics: Vec<String>,
 }
 
@@ -123,7 +123,8 @@ pub fn queues(
     let shared = Arc::clone(site);
     let all = site.queue_list.get(move || {
         let results = shared.monitor.results().ok()?;
-        // Only a lane's leader reports its queues. Soon after this broker's start, some have not reported yet.
+        // Only a lane's leader reports its queues. Shortly after this broker starts, some leaders have not reported
+        // yet.
         let has_reported =
             |id| results.evaluator.brokers.get(&id).is_some_and(|broker| broker.report.is_some());
         if !results

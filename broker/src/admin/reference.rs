@@ -1,4 +1,4 @@
-//! Generates the book's references of the metrics and of the HTTP API.
+//! Generates the book's reference pages for the metrics and the HTTP API.
 
 use corelog_admin::OPERATIONS;
 use corelog_manual::reference::{assert_file, assert_part, prose, table};

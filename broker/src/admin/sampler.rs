@@ -1,5 +1,6 @@
-//! The only work of the console while it is closed: a thread that adds the health reports to the history once a second.
-//! It also supplies this broker's part of them, the backlogs of its groups and queues. And it ends idle scans.
+//! The console's only background work while nobody has it open: a thread that adds the health reports to the time
+//! series once a second. The thread also supplies this broker's group and queue backlogs for the reports, and expires
+//! idle scans.
 
 use std::io;
 use std::sync::Arc;

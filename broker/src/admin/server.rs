@@ -19,9 +19,9 @@ use super::login::Logins;
 use super::stream::Stream;
 use super::{Site, sampler};
 
-/// A further connection closes an old one, so that idle sockets cannot lock out the probes.
+/// At this limit, a new connection closes an old one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
-/// The thread of a closed connection may still wait for the cluster.
+/// The thread of a closed connection may still be waiting for the cluster.
 const THREADS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// Leaves threads for the probes while one host floods the port.
 const THREADS_PER_NETWORK_MAX: usize = THREADS_MAX - 16;
@@ -32,12 +32,12 @@ const AUTO_PORT_DISTANCE: u16 = 2_000;
 pub struct AdminPort {
     pub address: SocketAddr,
     listener: Arc<TcpListener>,
-    /// `None` without the console.
+    /// `None` if the console is disabled.
     _sampler: Option<PeriodicThread>,
 }
 
 impl AdminPort {
-    /// `broker`: the bound address for clients. Returns `None` if the port is switched off.
+    /// `broker` is the bound address for clients. Returns `None` if the port is disabled.
     pub fn open(
         config: &Config,
         broker: SocketAddr,
@@ -73,7 +73,7 @@ impl AdminPort {
 
 impl Drop for AdminPort {
     fn drop(&mut self) {
-        // Ends the pending accept with `InvalidInput`.
+        // Makes the pending accept fail with `InvalidInput`.
         _ = SockRef::from(&*self.listener).shutdown(Shutdown::Both);
     }
 }
@@ -105,7 +105,7 @@ impl Worker {
     }
 }
 
-/// If no connection is free, closes the oldest one of the network that has the most.
+/// If the connection limit is reached, closes the oldest connection of the network that has the most.
 fn make_room(workers: &mut [Worker]) {
     let open: Vec<Network> =
         workers.iter().filter(|worker| worker.is_open()).map(|worker| worker.network).collect();
@@ -113,7 +113,7 @@ fn make_room(workers: &mut [Worker]) {
         return;
     }
     let count = |network: Network| open.iter().filter(|other| **other == network).count();
-    // Of equal elements, `min_by_key` returns the first.
+    // On a tie, `min_by_key` returns the first element.
     let candidates = workers.iter_mut().filter(|worker| worker.is_open());
     if let Some(worker) = candidates.min_by_key(|worker| Reverse(count(worker.network)))
         && let Some(socket) = std::mem::take(&mut worker.socket).upgrade()
@@ -156,13 +156,14 @@ fn serve(socket: &TcpStream, peer: IpAddr, site: &Arc<Site>, keyring: Option<&Ke
     let tls =
         || secured.map(|(keyring, logins)| (keyring.server_config(Port::Admin, []), logins.pace()));
     let Some(mut stream) = Stream::accept(socket, tls) else { return };
-    // The request is read in any case: unread bytes would turn the close into a reset, which may destroy the answer.
+    // Always read the request, because unread bytes would turn the close into a TCP reset, which may discard the
+    // response.
     let request = Request::read(&mut stream, peer, Stream::ask_for_body);
     let method = request.as_ref().map_or(Method::Get, |it| it.method);
     let response = match keyring.is_some() && !stream.is_tls() && !peer.is_loopback() {
         true => Err(HttpError::TlsRequired),
         false => request.and_then(|it| site.answer(&it)),
     };
-    // Fails if the client has left, which needs no action.
+    // Fails if the client has disconnected, which needs no action.
     _ = response.unwrap_or_else(Response::from).write(stream, method);
 }

@@ -11,28 +11,31 @@ use corelog_controller::CredentialId;
 use sha2::{Digest, Sha256};
 
 pub const LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
-/// A further session ends the oldest one. The smaller bound keeps one user from ending the sessions of the others.
+/// At the limit, a new session evicts the oldest one. The smaller per-user limit keeps one user from evicting the
+/// sessions of others.
 const SESSIONS_MAX: usize = 4096;
 const SESSIONS_PER_USER_MAX: usize = 32;
 
 /// A user whose password has been verified.
 pub struct Session {
     pub principal: Principal,
-    /// The clients of the admin port log in with it.
+    /// The admin port's clients log in with this password.
     pub password: SecretString,
-    /// The session ends with this credential.
+    /// The session is valid only as long as this credential is.
     pub credential: CredentialId,
-    /// A page sends this value in a header with each POST. The page of another site cannot read it.
+    /// CSRF token, which the console sends in a header with each POST. Pages from other sites cannot read it.
     pub token: SecretString,
     pub opened_at: Instant,
 }
 
-/// The hash of the secret that names a session. So the time of a lookup says nothing about the secrets in the table.
+/// The hash of the secret that identifies a session. Hashing keeps lookup timing from revealing anything about the
+/// secrets in the table.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SessionKey {
     Cookie([u8; 32]),
-    /// A scraper sends its password with each request. Its session saves the PBKDF2. It holds for one address:
-    /// otherwise any address could test guesses against the table, and escape the throttle.
+    /// A scraper sends its password with each request, and its session avoids repeating PBKDF2. The session is valid
+    /// for one address only, because otherwise any address could test guesses against the table and bypass the
+    /// throttle.
     Basic([u8; 32], IpAddr),
 }
 
@@ -73,7 +76,7 @@ impl Sessions {
         self.by_key.remove(&key);
     }
 
-    /// Removes the oldest of the counted sessions if they have reached their bound.
+    /// Removes the oldest of the counted sessions if they have reached their limit.
     fn make_room(&mut self, count_max: usize, is_counted: impl Fn(&Session) -> bool) {
         let counted = || self.by_key.iter().filter(|(_, session)| is_counted(session));
         let oldest = counted().min_by_key(|(_, session)| session.opened_at).map(|(key, _)| *key);

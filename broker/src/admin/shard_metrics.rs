@@ -3,7 +3,7 @@
 use super::exposition::{Exposition, Labels};
 use super::families::{self, Family};
 
-/// Status counter, name of the metric, and its help. Counters in µs become seconds.
+/// Status counter, metric name and help text. Counters in µs are converted to seconds.
 #[rustfmt::skip]
 pub const METRICS: &[(&str, &str, &str)] = &[
     ("busy_us", "shard_busy_seconds_total", "CPU time of the shard's thread."),
@@ -138,7 +138,7 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         record made no progress for 30 s."),
 ];
 
-/// `shards`: the status counters of each shard.
+/// `shards` holds the status counters of each shard.
 pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
     let all = || {
         (0u16..)
@@ -159,7 +159,7 @@ pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
             Some((shard, name.strip_prefix("stage_")?.split_once('_')?, value))
         })
     };
-    // The total is a family of its own, so that a sum over all stages counts nothing twice.
+    // The total is a separate family, so that a sum over all stages counts nothing twice.
     page.family(families::PRODUCE_DURATION_SECONDS);
     for (shard, (_, part), value) in stages().filter(|(_, (stage, _), _)| *stage == "total") {
         write_histogram_part(page, &[("shard", &shard)], part, value);
@@ -170,7 +170,7 @@ pub fn write(page: &mut Exposition, shards: &[Vec<(String, u64)>]) {
     }
 }
 
-/// `part`: `le_N` with a bound in µs, `count` or `sum_us`.
+/// `part` is `le_N` with a bound in µs, `count` or `sum_us`.
 fn write_histogram_part(page: &mut Exposition, labels: &Labels<'_>, part: &str, value: u64) {
     if let Some(bound_us) = part.strip_prefix("le_").and_then(|it| it.parse().ok()) {
         page.part("_bucket", &[labels, &[("le", &seconds(bound_us))]].concat(), value);

@@ -1,4 +1,4 @@
-//! The sources of all answers of the admin port.
+//! The data sources for all responses of the admin port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,20 +27,20 @@ type Answers<T> = Vec<(BrokerId, Result<T>)>;
 pub struct Site {
     pub address: SocketAddr,
     pub settings: AdminSettings,
-    /// The `max.message.bytes` of a topic that sets none. None: the built-in default.
+    /// The `max.message.bytes` for topics that do not set it. None means the built-in default.
     pub default_message_bytes_max: Option<u32>,
     pub monitor: Arc<Monitor>,
-    /// None: the cluster has no key.
+    /// None if the cluster has no key.
     pub logins: Option<Logins>,
     pub clients: Clients,
     pub scans: Scans,
     pub history: Mutex<History>,
-    // All viewers share the caches. So the broker loads them in its own name, and each answer is filtered.
+    // All viewers share the caches, so the broker loads them under its own identity and filters each response.
     pub topic_bytes: Cached<BTreeMap<TopicId, u64>>,
     pub group_list: Cached<Vec<RankedGroup>>,
     pub queue_list: Cached<QueueList>,
     pub own_consumers: Cached<OwnConsumers>,
-    /// The client that loads `own_consumers`, between two loads.
+    /// The client that loads `own_consumers`, kept here between loads.
     pub consumers_client: Mutex<Option<OpenClient>>,
 }
 
@@ -69,12 +69,13 @@ impl Site {
         }
     }
 
-    /// The newest metadata of this broker, which has the result of an action at once. Without a quorum it may be outdated.
+    /// This broker's latest metadata, which reflects the result of an action immediately. It may be stale without a
+    /// quorum.
     pub fn view(&self) -> Result<Arc<View>> {
         self.monitor.current_view().or_else(|_| Ok(Arc::clone(&self.monitor.results()?.view)))
     }
 
-    /// Check the viewer's rights first: the error tells whether a topic exists.
+    /// Check the viewer's permissions first, because the error reveals whether a topic exists.
     pub fn topic(&self, name: &str) -> Result<Arc<Topic>> {
         match self.view()?.topic(name) {
             Some(topic) => Ok(Arc::clone(topic)),
@@ -84,7 +85,7 @@ impl Site {
         }
     }
 
-    /// Whether a quorum has confirmed this broker's metadata within the last seconds.
+    /// Whether a quorum has confirmed this broker's metadata within the last few seconds.
     pub fn has_quorum(&self) -> Result<bool> {
         let results = self.monitor.results()?;
         let own = results
@@ -95,7 +96,7 @@ impl Site {
         Ok(own.is_some_and(|report| report.membership == Membership::Member))
     }
 
-    /// Fails at once, where a request to the cluster would wait for its timeout.
+    /// Fails immediately without a quorum, whereas a request to the cluster would wait for its timeout.
     pub fn require_quorum(&self) -> Result<()> {
         if self.has_quorum()? { Ok(()) } else { Err(HttpError::NoQuorum) }
     }
@@ -110,7 +111,8 @@ impl Site {
             .unwrap_or(self.clients.own_address()))
     }
 
-    /// Asks each broker in turn, with all rights. An unreachable broker is not asked, and gets an error.
+    /// Queries the brokers one by one, with full permissions. An unreachable broker is skipped, and its result is an
+    /// error.
     pub fn ask_brokers<T>(
         &self,
         ask: impl Fn(&Admin) -> Result<T, corelog::Error>,

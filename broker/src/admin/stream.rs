@@ -1,5 +1,6 @@
-//! One connection to the admin port, with or without TLS. The handshake and the request have one deadline, and
-//! the response has a timeout that progress restarts. Slow clients keep no other out, because `server` closes the oldest.
+//! One connection to the admin port, with or without TLS. The handshake and the request share one deadline, and the
+//! response has a timeout that resets on progress. Slow clients cannot lock others out, because `server` closes the
+//! oldest connection.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -12,7 +13,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// Deadline for the TLS handshake and the request together.
 const READ_TIME_MAX: Duration = Duration::from_secs(30);
-/// Timeout for a client that takes no byte of the response.
+/// Timeout for a client that stops reading the response.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub enum Stream<'a> {
@@ -21,11 +22,11 @@ pub enum Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    /// Waits for the first byte, which decides between HTTP and HTTPS. `tls` returns `None` if HTTPS is not offered,
-    /// and else the settings and the pace of the handshake.
+    /// Waits for the first byte, which distinguishes HTTP from HTTPS. `tls` returns the settings and the rate limit for
+    /// the handshake, or `None` if HTTPS is not offered.
     ///
-    /// Returns `None` if the client sends nothing. Browsers open spare connections, and would take an early error for
-    /// the answer to their next request.
+    /// Returns `None` if the client sends nothing. Browsers open spare connections, and would mistake an early error
+    /// for the response to their next request.
     pub fn accept<'p>(
         socket: &'a TcpStream,
         tls: impl FnOnce() -> Option<(Arc<ServerConfig>, &'p Pace)>,
@@ -49,7 +50,7 @@ impl<'a> Stream<'a> {
         Some(Self::Tls(Box::new(stream)))
     }
 
-    /// A connection that gets an answer before it has sent anything.
+    /// A connection that is sent a response before it has sent anything.
     pub fn plain(socket: &'a TcpStream) -> Self {
         Self::Plain(TimedSocket::new(socket, READ_TIME_MAX))
     }
@@ -58,7 +59,7 @@ impl<'a> Stream<'a> {
         matches!(self, Self::Tls(_))
     }
 
-    /// Answers `Expect: 100-continue`. If this fails, so does the read of the body.
+    /// Responds to `Expect: 100-continue`. If this fails, so does the read of the body.
     pub fn ask_for_body(&mut self) {
         let output: &mut dyn Write = match self {
             Self::Plain(socket) => socket,
@@ -113,7 +114,7 @@ impl<'a> TimedSocket<'a> {
         self.within_deadline(TcpStream::set_read_timeout, |socket| socket.peek(bytes))
     }
 
-    /// Runs a system call with the remaining time as its timeout, and repeats it after a signal.
+    /// Runs a system call with the remaining time as its timeout, and retries it if a signal interrupts it.
     fn within_deadline(
         &self,
         set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
@@ -127,7 +128,7 @@ impl<'a> TimedSocket<'a> {
             set_timeout(self.socket, Some(left))?;
             match call(self.socket) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // rustls would take `WouldBlock` for a socket that is not ready yet.
+                // rustls would interpret `WouldBlock` as a socket that is not ready yet.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,
             }

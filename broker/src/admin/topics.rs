@@ -1,4 +1,4 @@
-//! The console's list of topics, with sizes and rates of the whole cluster, and the partitions of one topic.
+//! The console's topic list, with cluster-wide sizes and rates, and the partition list of a topic.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use super::http::{HttpError, Result};
 use super::overview::Rates;
 use super::viewer::Viewer;
 
-/// A topic's page lists these configs also if they have their defaults.
+/// A topic's page lists these configs even if they have their default values.
 const MAIN_CONFIGS: [&str; 5] = [
     "cleanup.policy",
     "retention.ms",
@@ -37,10 +37,10 @@ results! {
     struct TopicRow(topic: &Topic, view: &View, usage: &Usage) {
         #[serde(flatten)]
         topic: topic::Topic = settings_of(topic, view),
-        /// Sum of all reachable replicas, without deleted records. Null if it is unknown or hidden.
+        /// Sum over all reachable replicas, excluding deleted records. Null if unknown or hidden.
         live_bytes: Option<u64> = usage.size(topic),
         rates: Option<Rates> = usage.rates(topic).map(Rates::of),
-        /// `retention_ms`, spelled as an input.
+        /// `retention_ms`, formatted the way it would be entered.
         retention_text: String = units::age(topic.settings.retention_ms),
         retention_bytes_text: String = topic.settings.retention_bytes.map_or("unlimited".into(), units::bytes),
     }
@@ -99,7 +99,7 @@ fn settings_of(topic: &Topic, view: &View) -> topic::Topic {
 pub struct TopicsQuery {
     filter: String,
     skip: usize,
-    /// `size` or `rate`. By default the names decide.
+    /// `size` or `rate`. Sorts by name by default.
     sort: String,
 }
 
@@ -196,7 +196,7 @@ pub fn partitions(
     Ok(PartitionsView::of(page, has_quorum))
 }
 
-/// Sizes and rates of all topics. `None`: unknown, or the viewer may not see reports about the cluster.
+/// Sizes and rates of all topics. A value is `None` if it is unknown, or if the viewer may not see cluster reports.
 #[derive(Default)]
 pub struct Usage {
     sizes: Option<Arc<BTreeMap<TopicId, u64>>>,
@@ -229,7 +229,7 @@ impl Usage {
     }
 }
 
-/// Adds up the replicas on all brokers that answer. `None` if none does.
+/// Sums the replica sizes on all brokers that respond. Returns `None` if none does.
 fn live_bytes(site: &Site) -> Option<BTreeMap<TopicId, u64>> {
     let mut sums = None;
     for (_, spaces) in site.ask_brokers(Admin::topic_space).ok()? {

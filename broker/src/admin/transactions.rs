@@ -19,7 +19,7 @@ results! {
     struct TransactionRow(transaction: Transaction, topics: Vec<String>, actions: Actions) {
         #[serde(flatten)]
         transaction: Transaction,
-        /// Its first topic in each lane.
+        /// The transaction's first topic in each lane.
         topics: Vec<String>,
         /// The changes that the user may make.
         actions: Actions,
@@ -34,7 +34,7 @@ pub fn list(
 ) -> Result<Page<TransactionRow>, HttpError> {
     site.require_quorum()?;
     let view = site.view()?;
-    // A question would create the internal topic.
+    // Querying would create the internal topic.
     let mut all = match view.topic(TRANSACTIONS_TOPIC) {
         Some(_) => site.clients.open_for(viewer)?.admin.list_transactions(true)?,
         None => Vec::new(),

@@ -1,7 +1,7 @@
 //! Exports traffic and size by topic, partition and lane, and the lag of replicas.
 //!
-//! Each kind has at most `admin.series_max` subjects: those with the most bytes moved and stored. That order changes
-//! slowly, so the series are stable.
+//! At most `admin.series_max` of each kind are exported: those with the most bytes transferred and stored. That order
+//! changes slowly, so the series are stable.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ struct Used {
     stored_bytes: u64,
 }
 
-/// The families of one kind of subject.
+/// The metric families for one kind of subject, such as topics.
 struct Kind {
     /// In the order of [`COLUMNS`].
     columns: [Family; 4],

@@ -1,4 +1,4 @@
-//! The console's lists of users and rules. Each is null if the cluster has no key.
+//! The console's lists of users and ACL rules. Both are null if the cluster has no key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ pub fn rules(
     Ok(Some(Page::of(&rules, skip, ListedRule::of)))
 }
 
-/// The quotas of a user, with those of its client ids.
+/// A user's quotas, including those of the user's client ids.
 fn quotas_of(name: &str, all: &[Quota]) -> Vec<ListedQuota> {
     let is_own = |quota: &&Quota| quota.entity.user().is_some_and(|user| user.as_str() == name);
     all.iter().filter(is_own).map(|quota| ListedQuota::of(quota, None)).collect()

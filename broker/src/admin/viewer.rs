@@ -1,4 +1,5 @@
-//! The sender of a request, and its rights. The rules are those of the other ports: the admin port has none of its own.
+//! The sender of a request, and its permissions. The admin port uses the same ACL rules as the other ports, and has
+//! none of its own.
 
 use std::sync::Arc;
 
@@ -16,9 +17,9 @@ pub struct Viewer {
     pub subject: Subject,
     /// The metadata when the request arrived. Empty if the cluster has no key.
     pub view: Arc<View>,
-    /// The credentials for clients that work for this viewer. None: the cluster has no key.
+    /// Credentials for the clients that act on behalf of this viewer. None if the cluster has no key.
     pub login: Option<Login>,
-    /// The token of a session with a cookie.
+    /// The token, if the session is cookie-based.
     pub token: Option<SecretString>,
 }
 
@@ -31,12 +32,12 @@ impl Viewer {
         Rights::new(&self.subject, self.view.state())
     }
 
-    /// The right to see the brokers.
+    /// Requires permission to see the brokers.
     pub fn require_cluster(&self) -> Result<()> {
         Ok(self.rights().require_cluster(Describe)?)
     }
 
-    /// The right to see health and metrics, which may name any topic and any group. The role `monitor` has it.
+    /// Requires permission to see health and metrics, which may name any topic or group. The `monitor` role has it.
     pub fn require_reports(&self) -> Result<()> {
         let lacking = [ResourceKind::Topic, ResourceKind::Group]
             .into_iter()
@@ -53,7 +54,7 @@ impl Viewer {
 
 corelog_admin::results! {
     struct SessionView(cluster: String, broker: u32, viewer: &Viewer) {
-        /// The setting `admin.cluster_name`, or the start of the cluster's id.
+        /// The `admin.cluster_name` setting, or a prefix of the cluster id.
         cluster: String,
         broker: u32,
         principal: Option<String> = viewer.principal().map(|principal| principal.as_str().into()),

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use crate::http::{self, Answer};
 use crate::{TestProcess, free_address, run, until};
 
-/// WebDriver's codes of keys.
+/// WebDriver key codes.
 pub const TAB: char = '\u{e004}';
 pub const ENTER: char = '\u{e007}';
 pub const ESCAPE: char = '\u{e00c}';
 pub const LEFT: char = '\u{e012}';
 
-/// The checker of accessibility, as a script. It is fetched once.
+/// The accessibility checker's script, which is fetched once.
 static AXE_CORE: LazyLock<String> = LazyLock::new(|| {
     const PACKAGE: &str = "axe-core@4.14.1";
     let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
@@ -60,7 +60,7 @@ impl Browser {
         browser
     }
 
-    /// One browser for the tests that run at the same time.
+    /// One browser, shared by concurrently running tests.
     pub fn shared() -> Arc<Mutex<Self>> {
         static SHARED: Mutex<Weak<Mutex<Browser>>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap();
@@ -110,7 +110,8 @@ impl Browser {
         answer.json()["value"].take()
     }
 
-    /// A panel or the banner that appears moves the elements below it, so that a click can miss.
+    /// Waits for the layout to settle. When a panel or the banner appears, it moves the elements below it, which can
+    /// make a click miss.
     fn wait_until_laid_out(&self) {
         let is_loading = "/Loading…/.test(document.querySelector('#content')?.textContent) || \
             !!(document.querySelector('#banner:empty') && document.querySelector('nav \
@@ -191,8 +192,8 @@ impl Browser {
         until(attempt, |it| it.status == 200);
     }
 
-    /// Checks the page in both themes and at two widths: it fits, has run no script of a client, and axe-core has no
-    /// serious finding. Saves pictures if `SCREENSHOTS` names a folder.
+    /// Checks the page in both themes and at two widths: it fits, it has not run any client-supplied script, and
+    /// axe-core reports no serious problem. Saves screenshots if `SCREENSHOTS` names a folder.
     pub fn check_page(&self, name: &str) {
         let devtools = |command: &str, params: Value| {
             self.post("/goog/cdp/execute", &json!({ "cmd": command, "params": params }))
@@ -228,7 +229,7 @@ impl Browser {
         assert_eq!(intrusions, json!([null, null, false]), "{name}");
     }
 
-    /// Failed requests are left out: the tests cause them on purpose.
+    /// Failed requests are ignored, because the tests cause them on purpose.
     #[track_caller]
     pub fn assert_no_script_errors(&self) {
         let errors = self.post("/se/log", &json!({ "type": "browser" }));

@@ -15,7 +15,7 @@ fn admin_lines(brokers: &[Broker]) -> String {
     lines.join("\n")
 }
 
-/// Only one broker is the controller, so changes of topics at the two others are forwarded.
+/// Only one broker is the controller, so the other two forward their topic changes.
 #[test]
 fn each_change_is_logged_with_origin_and_outcome_whichever_broker_executes_it() {
     let mut brokers = prepared::<3>();

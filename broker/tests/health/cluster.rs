@@ -27,7 +27,7 @@ pub fn program(name: &str) -> PathBuf {
     std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
 }
 
-/// Prepares brokers 1 to `N`. A single one runs without a cluster.
+/// Prepares brokers 1 to `N`. A single broker runs without a cluster.
 pub fn prepared<const N: usize>() -> [Broker; N] {
     let addresses = [(); N].map(|()| free_address());
     let list: Vec<_> =
@@ -38,7 +38,7 @@ pub fn prepared<const N: usize>() -> [Broker; N] {
             (addresses[at], free_address(), tempfile::tempdir().unwrap());
         let data = folder.path().join("data");
         let mut command = Command::new("sh");
-        // Ignores the signal, so that a limit on the size of files makes writes fail.
+        // Ignores the signal, so that a file size limit makes writes fail.
         command
             .args(["-c", "trap '' XFSZ; ulimit -n ${OPEN_FILES:-$(ulimit -Hn)}; exec \"$0\""])
             .arg(std::env::var_os("CORELOGD").map_or_else(|| program("corelogd"), PathBuf::from));
@@ -62,7 +62,7 @@ pub fn prepared<const N: usize>() -> [Broker; N] {
     })
 }
 
-/// Starts the brokers, creates the topic `orders`, and returns when all brokers find the cluster healthy.
+/// Starts the brokers, creates the topic `orders`, and returns when all brokers report the cluster as healthy.
 pub fn start(brokers: &mut [Broker]) -> Client {
     brokers.iter_mut().for_each(Broker::start);
     brokers.iter().for_each(Broker::await_health);
@@ -91,13 +91,13 @@ pub fn write_orders(client: &Client, value: &[u8]) {
 }
 
 impl Broker {
-    /// Changes a setting for the next start.
+    /// Changes a setting for the next startup.
     pub fn set(&mut self, name: &str, value: impl ToString) -> &mut Self {
         self.command.env(format!("CORELOG_{name}"), value.to_string());
         self
     }
 
-    /// Applies from the next start on.
+    /// Takes effect at the next startup.
     pub fn set_open_files_max(&mut self, count: u32) {
         self.command.env("OPEN_FILES", count.to_string());
     }
@@ -128,7 +128,7 @@ impl Broker {
         http::get(self.admin, path)
     }
 
-    /// The value of a series, given with its labels. -1 if it is absent.
+    /// Returns the value of a series, given with its labels, or -1 if it is absent.
     pub fn metric(&self, series: &str) -> f64 {
         let (page, prefix) = (self.get("/metrics").body, format!("corelog_{series} "));
         page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(-1.0)
@@ -138,7 +138,7 @@ impl Broker {
         until(|| self.get("/healthz"), |it| it.status == 200);
     }
 
-    /// The output of a command of `corelog`, with `--json`.
+    /// The output of a `corelog` command, run with `--json`.
     pub fn json(&self, words: &[&str]) -> serde_json::Value {
         let mut command = Command::new(program("corelog"));
         command.args(["--broker", &self.address.to_string(), "--json"]).args(words);

@@ -1,4 +1,4 @@
-//! Produces each condition, finds it in all five places, cures it, and finds its end.
+//! Triggers each health condition, checks that it shows up in all five places, fixes it, and checks that it clears.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -34,7 +34,7 @@ impl Operator {
         let is_reported =
             |text: &str| text.lines().any(|it| it.contains(condition) && it.contains(sentence));
         until(|| broker.get("/healthz"), |it| it.status == 503 && is_reported(&it.body));
-        // Some conditions last only 16 s, so the slow console comes early.
+        // Some conditions last only 16 s, so the slow console is checked early.
         self.reads_console(broker, sentence);
         until(|| broker.log(), |log| log.lines().any(|it| is_reported(it) && it.contains("next=")));
         until(|| findings(broker, condition), |count| *count >= 1.0);
@@ -272,7 +272,7 @@ fn corrupt_mark(broker: &Broker) -> usize {
     files.filter_map(corrupt).count()
 }
 
-/// Corrupts the first `count` brokers during a restart, which empties their caches and begins a scrub.
+/// Corrupts the first `count` brokers during a restart, which empties their caches and starts a scrub.
 fn restart_corrupt(brokers: &mut [Broker], count: usize) {
     brokers[..count].iter_mut().for_each(Broker::kill);
     brokers[..count].iter().for_each(|it| assert_eq!(corrupt_mark(it), 1));
@@ -281,7 +281,7 @@ fn restart_corrupt(brokers: &mut [Broker], count: usize) {
 
 #[test]
 fn corruption_of_one_replica_is_reported_as_a_repair() {
-    // The finding could end during a wait for the shared browser.
+    // Use a separate browser, because the problem could clear while waiting for the shared one.
     let browser = Arc::new(Mutex::new(Browser::start()));
     let (mut operator, mut brokers) = (Operator { browser, seen: Vec::new() }, prepared::<3>());
     write_mark(&start(&mut brokers));

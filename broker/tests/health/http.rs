@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 
 #[derive(Debug, Default)]
 pub struct Answer {
-    /// 0 if there was no answer.
+    /// 0 if there was no response.
     pub status: u16,
     pub head: String,
     pub body: String,
@@ -23,7 +23,7 @@ impl std::fmt::Display for Answer {
     }
 }
 
-/// Asks with HTTP/1.0, so that no answer comes in chunks.
+/// Uses HTTP/1.0, so that the response is never chunked.
 pub fn get(address: SocketAddr, path: &str) -> Answer {
     send(address, &format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n"))
 }

@@ -7,8 +7,8 @@ use corelog::group::{Commits, GroupConfig};
 use corelog::queue::QueueConfig;
 use corelog::{Client, Record};
 
-/// Produces to `orders`, which the group `billing` reads. A queue on `mails` rejects every fourth job. Ends when the
-/// result is dropped.
+/// Produces to `orders`, which the group `billing` reads. A queue on `mails` rejects every fourth job. The load stops
+/// when the returned value is dropped.
 pub fn start(client: &Client) -> Sender<()> {
     client.admin().create_topic("mails", 1).unwrap();
     let commits = Commits::Every(Duration::from_secs(3));

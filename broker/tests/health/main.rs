@@ -28,7 +28,7 @@ use corelog_testhost::TestProcess;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Repeats `look` until its result is wanted, and returns that result.
+/// Calls `look` until `is_wanted` accepts its result, and returns that result.
 #[track_caller]
 fn until<T: Display>(mut look: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool) -> T {
     let begun = Instant::now();
@@ -42,12 +42,12 @@ fn until<T: Display>(mut look: impl FnMut() -> T, is_wanted: impl Fn(&T) -> bool
     }
 }
 
-/// Returns a free port below those that the kernel hands out, so that it stays free while its broker is down.
+/// Returns a free port below the ephemeral range, so that it stays free while its broker is down.
 fn free_address() -> SocketAddr {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let first = 10_000 + (std::process::id() % 100) as u16 * 200;
     let ports = std::iter::repeat_with(|| first + TAKEN.fetch_add(1, Ordering::Relaxed));
-    // Probes by connecting: a child that another test forks could inherit a listener, and keep the port bound.
+    // Probes by connecting, because a child forked by another test could inherit a listener and keep the port bound.
     ports
         .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
         .find(|it| TcpStream::connect(it).is_err())

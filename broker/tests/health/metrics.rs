@@ -1,4 +1,4 @@
-//! The metrics, the alert rules and the dashboard, judged by a real Prometheus.
+//! The metrics, the alert rules and the dashboard, checked by a real Prometheus.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -167,7 +167,7 @@ fn groups_and_queues_that_are_furthest_behind_come_first_and_omissions_are_count
     let client = start(&mut brokers);
     let ([broker], admin) = (&brokers, client.admin());
     admin.create_topic("quiet", 1).unwrap();
-    // By name, the group and the queues that are behind come last.
+    // The lagging group and queues sort last by name.
     let commit = |group: &str, at| {
         let plan = admin.plan_reset(group, "orders", ResetTo::Position(at)).unwrap();
         admin.reset_group(group, &plan).unwrap();

@@ -1,4 +1,5 @@
-//! Tests that a broker behaves alike on io_uring and on threads: the same files, and the same effect of a failing disk.
+//! Tests that a broker behaves the same on the io_uring and thread backends: it writes the same files, and handles a
+//! failing disk in the same way.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -93,12 +94,12 @@ fn assert_failure_is_never_acknowledged(device: &File) {
 
 #[test]
 fn failed_write_fails_the_log_until_a_restart() {
-    // Open only for reading: a write fails, and a flush would succeed.
+    // The file is open read-only, so a write fails but an fsync would succeed.
     assert_failure_is_never_acknowledged(&File::open(std::env::current_exe().unwrap()).unwrap());
 }
 
 #[test]
 fn failed_flush_fails_the_log_until_a_restart() {
-    // This device takes every write, and refuses a flush.
+    // This device accepts every write, but fails an fsync.
     assert_failure_is_never_acknowledged(&File::options().write(true).open("/dev/null").unwrap());
 }

@@ -16,7 +16,7 @@ use crate::support::{
     PATIENCE, connect, greet, preamble, read_frame, real_directory, small_config,
 };
 
-/// Starts a broker with one shard. Without direct I/O it prints why the test is skipped, and returns `None`.
+/// Starts a broker with one shard. Without direct I/O, prints why the test is skipped and returns `None`.
 fn start(change: impl Fn(&mut Config)) -> Option<(tempfile::TempDir, Broker)> {
     let directory = real_directory()?;
     let mut config = small_config(directory.path());
@@ -24,7 +24,7 @@ fn start(change: impl Fn(&mut Config)) -> Option<(tempfile::TempDir, Broker)> {
     Some((directory, Broker::start(config).expect("it starts")))
 }
 
-/// Waits for the end of the connection. A reset counts as the end, and a timeout of the read does not.
+/// Waits for the connection to close. A reset counts as closed, but a read timeout does not.
 fn is_ended(stream: &mut TcpStream) -> bool {
     match stream.read(&mut [0; 64]) {
         Ok(count) => count == 0,
@@ -49,7 +49,7 @@ fn invalid_connections_are_closed_before_any_deadline_while_clients_are_served()
     flipped[20] ^= 1;
     let http = b"GET / HTTP/1.1\r\nHost: example.org\r\n\r\n";
     let tls = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 200]].concat();
-    // Description, bytes sent, and the expected error code if there is an answer.
+    // Description, bytes sent, and the expected error code if there is a response.
     let table: [(&str, Vec<u8>, Option<ErrorCode>); 8] = [
         ("HTTP instead of a preamble", http.to_vec(), None),
         ("TLS instead of a preamble", tls.clone(), None),
@@ -69,7 +69,7 @@ fn invalid_connections_are_closed_before_any_deadline_while_clients_are_served()
         ),
     ];
     for (what, bytes, code) in table {
-        // Both reads together give up before the deadline of the preamble.
+        // The two read timeouts together are shorter than the preamble deadline.
         let mut stream = connect(address);
         let read_time_max = Duration::from_millis(PREAMBLE_MS_MAX / 3);
         stream.set_read_timeout(Some(read_time_max)).expect("a socket");
@@ -125,7 +125,7 @@ fn connections_without_a_preamble_are_limited_and_closed_at_their_deadline() {
     let address = broker.address();
     let begin = Instant::now();
     let mut silent: Vec<TcpStream> = (0..4).map(|_| connect(address)).collect();
-    // A client at the same address displaces the oldest of them.
+    // A client from the same address evicts the oldest silent connection.
     drop(greet(address));
     silent.iter_mut().for_each(|stream| assert!(is_ended(stream)));
     assert!(begin.elapsed() > Duration::from_millis(500));

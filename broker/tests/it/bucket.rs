@@ -1,4 +1,4 @@
-//! Real brokers with a directory as their bucket. The system tests do the like with S3.
+//! Real brokers with a directory as their bucket. The system tests do the same with S3.
 
 mod kafka;
 pub mod restore;
@@ -44,7 +44,8 @@ fn await_status(
     })
 }
 
-/// Records may leave the disks at once, and only [`checkpoint`] makes further points.
+/// Attaches a bucket. Records may be evicted from the disks immediately, and only [`checkpoint`] creates more restore
+/// points.
 pub fn attach(client: &Client, url: &str) {
     let request = BucketOperate {
         local_retention_ms: Some(1),
@@ -74,7 +75,7 @@ pub fn values(client: &Client, topic: &str) -> Vec<String> {
     values
 }
 
-/// The values of partition 0, as a Kafka client reads them committed.
+/// The values of partition 0, as a read-committed Kafka client sees them.
 fn kafka_values(brokers: &[SocketAddr], topic: &str) -> Vec<String> {
     let (mut values, mut next, mut aborting) = (Vec::new(), 0, BTreeSet::new());
     loop {
@@ -135,7 +136,7 @@ fn evicted_records_are_read_from_offset_0_after_a_restart_without_the_aborted_on
     client.admin().create_topic("orders", 1).unwrap();
     attach(&client, &url_in(root.path()));
 
-    // Three segments. Each transaction has a restore point in its middle, so it lies in two packs.
+    // Three segments. Each transaction has a restore point in its middle, so it spans two packs.
     let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
     let mut committed = Vec::new();
     for round in 0..4 {

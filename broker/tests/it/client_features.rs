@@ -19,7 +19,7 @@ use futures_core::Stream;
 use crate::support::raw::RawClient;
 use crate::support::{PATIENCE, eventually, real_directory, small_config, with_shards};
 
-/// Waits until the broker's answer has moved the consumer to this offset of `t`.
+/// Waits until the broker's response has moved the consumer to this offset of `t`.
 #[track_caller]
 fn wait_for_position(consumer: &Consumer, partition: u32, offset: Offset) {
     eventually(PATIENCE, || {
@@ -35,7 +35,7 @@ struct Host {
 }
 
 impl Host {
-    /// Starts a broker and creates `t` with this many partitions. Without direct I/O it prints why the test is skipped,
+    /// Starts a broker and creates `t` with this many partitions. Without direct I/O, prints why the test is skipped
     /// and returns `None`.
     fn start(partitions: u32) -> Option<Self> {
         let directory = real_directory()?;
@@ -187,7 +187,7 @@ fn send_numbered(client: &Client, numbers: std::ops::Range<u64>, partitions: u64
     producer.flush().expect("flushed");
 }
 
-/// Blocks on a future with the standard library alone: the client needs no async runtime.
+/// Blocks on a future using only the standard library, since the client needs no async runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(std::thread::Thread);
     impl Wake for Unpark {
@@ -275,8 +275,8 @@ fn consumer_iterator_waits_for_later_records() {
     });
     let producer = client.producer();
     let mut sent = 0;
-    // The consumer resolves `End` only when it starts to fetch. Until it receives a record, its start may lie after the
-    // last sent one.
+    // The consumer resolves `End` only when it starts to fetch. Until it receives a record, its start position may be
+    // after the last record sent.
     while receiver.recv_timeout(Duration::from_millis(20)).is_err() {
         producer.send(&Record::to("t").value("first")).expect("accepted").wait().expect("stored");
         sent += 1;
@@ -417,7 +417,7 @@ fn fetch_ahead_stays_within_its_budget() {
     consumer.assign("t", 0, Position::Beginning);
     let first = consumer.next_record(PATIENCE).expect("sound data").expect("it is there");
     assert_eq!(first.offset(), Offset(0));
-    // The client fetches ahead while the application takes nothing, and then stops.
+    // The client prefetches while the application consumes nothing, and then stops.
     eventually(PATIENCE, || (client.counters().records_fetched > 1).then_some(()).ok_or("none"));
     let mut before = 0;
     loop {
@@ -444,7 +444,7 @@ fn latency_objective_is_reported_as_met_or_missed() {
         let producer = client.producer();
         producer.send(&Record::to("t").value("v")).expect("accepted").wait().expect("stored");
     };
-    // A goal of an hour for a disk flush: every machine meets it.
+    // An objective of one hour for an fsync, which every machine meets.
     let client = host.builder().objective(Duration::from_secs(3_600)).connect().expect("a client");
     assert_eq!(client.objective().map(|report| report.state), Some(ObjectiveState::Measuring));
     while client.objective().is_some_and(|report| report.state == ObjectiveState::Measuring) {
@@ -454,7 +454,7 @@ fn latency_objective_is_reported_as_met_or_missed() {
     assert_eq!(report.state, ObjectiveState::Met);
     assert!(report.p99 <= report.goal && report.records_per_second > 0, "{report:?}");
 
-    // A goal of one microsecond: no network meets it.
+    // An objective of one microsecond, which no network meets.
     let goal = Duration::from_micros(1);
     let builder = host.builder().objective(goal).on_objective(move |report| {
         sender.send(*report).expect("the test is receiving");
@@ -476,7 +476,7 @@ fn delivery_reports_level_and_error_of_each_record() {
     let Some(host) = Host::start(1) else { return };
     let client = host.builder().durability(Durability::LeaderMemory).connect().expect("a client");
     let producer = client.producer();
-    // Uses the default level, and then a level for this message.
+    // Uses the default durability level, and then a per-record level.
     let record = Record::to("t").value("v");
     let report = producer.send(&record).expect("accepted").wait().expect("stored");
     assert!(report.append_time_ms > 1_700_000_000_000);

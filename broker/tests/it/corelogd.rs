@@ -1,5 +1,5 @@
-//! Tests `corelogd` as a process: every failed start prints one sentence and has its own exit code, and a signal stops
-//! it gracefully.
+//! Tests `corelogd` as a process: every failed startup prints one sentence and has its own exit code, and a signal
+//! shuts it down gracefully.
 
 mod audit;
 mod blocked_log;
@@ -49,7 +49,7 @@ fn write_config(directory: &Path, lines: &str) -> std::path::PathBuf {
     path
 }
 
-/// Returns the printed sentence. Panics if the exit code is not that of `reason`, or more was printed.
+/// Returns the printed sentence. Panics if the exit code does not match `reason`, or if more was printed.
 fn refusal(output: &Output, reason: FatalReason) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(reason.exit_code()), "{text}");
@@ -188,7 +188,7 @@ fn start_fails_with_unusable_directories_and_signals_stop_gracefully() {
 
     let meta = directory.path().join("data/corelog.meta");
     let good = std::fs::read(&meta).expect("an identity");
-    // Format 3 is the last one with another batch format.
+    // Format 3 is the last one with a different batch format.
     for format in [3, good[8] + 1] {
         let mut other = good.clone();
         for block in other.chunks_exact_mut(4096) {
@@ -215,7 +215,7 @@ fn start_fails_with_unusable_directories_and_signals_stop_gracefully() {
     assert!(child.wait().expect("it ends").success());
 }
 
-/// The situation of `corelogd 2>&1 | tee log` when Ctrl-C ends both processes.
+/// Simulates `corelogd 2>&1 | tee log` when Ctrl-C terminates both processes.
 #[test]
 fn closed_log_pipe_does_not_prevent_a_graceful_stop() {
     let Some(directory) = real_directory() else { return };
@@ -289,7 +289,7 @@ fn layout_places_the_threads_opens_segments_with_dsync_and_is_logged() {
     assert!(direct_flags.iter().all(|flags| flags & libc::O_DSYNC != 0), "{direct_flags:?}");
 }
 
-/// Needs the right to create a cgroup. The parser's tests cover both versions without one.
+/// Needs permission to create a cgroup. The parser's tests cover both cgroup versions without one.
 #[test]
 fn defaults_follow_the_quota_of_a_real_cgroup() {
     let Some(directory) = real_directory() else { return };

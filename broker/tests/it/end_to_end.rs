@@ -163,8 +163,8 @@ fn client_continues_after_a_broker_restart() {
     config.free_bytes_min = 0;
     let broker = Broker::start(config).expect("it starts again");
     let report = match pending.wait() {
-        // The client wrote the batch before it saw the end of the connection. In this test it is known that nothing was
-        // stored, since the broker had stopped before.
+        // The client wrote the batch before it noticed that the connection had closed. In this test we know that
+        // nothing was stored, since the broker had already stopped.
         Err(Error::ConnectionLost) => {
             let again = producer.send(&Record::to("t").partition(0).value("b")).expect("accepted");
             again.wait().expect("delivered after the restart")
@@ -236,7 +236,8 @@ fn waiting_consumer_receives_a_record_when_it_is_committed() {
     broker.stop();
 }
 
-/// The batches exceed what one turn of the shard takes, so the end of the stream arrives while most of them wait.
+/// The batches exceed what the shard handles in one turn, so the end of the stream arrives while most of them are still
+/// waiting.
 #[test]
 fn batches_without_acknowledgment_are_stored_although_their_connection_closes_at_once() {
     const BATCHES: usize = 5_000;

@@ -1,5 +1,5 @@
-//! Tests that stored batches are Kafka's, with a real broker, batches of Kafka clients, and the independent decoder of
-//! the crate `kafka-protocol`.
+//! Tests that stored batches are in Kafka's format, using a real broker, batches from Kafka clients, and the
+//! independent decoder in the `kafka-protocol` crate.
 
 use std::io::Read;
 
@@ -29,7 +29,7 @@ fn captured_batches() -> Vec<&'static [u8]> {
     batches
 }
 
-/// Decodes exactly one Kafka batch, without any code of Corelog.
+/// Decodes exactly one Kafka batch, without using any Corelog code.
 fn decode(batch: &[u8]) -> RecordSet {
     let codec = batch[22] & 7;
     // The decoder is built with gzip and Snappy only.
@@ -64,7 +64,8 @@ fn batches_of_kafka_clients_are_stored_deduplicated_and_served_unchanged_after_a
     client.admin().create_topic("t", 8).expect("created");
     let places = client.admin().describe_topic("t").expect("it exists").places;
 
-    // The capture has no partitions. Each batch goes to the first one in which it is next in its producer's sequence.
+    // The capture does not record partitions. Each batch goes to the first partition in which it is next in its
+    // producer's sequence.
     let mut sequences = std::collections::BTreeMap::new();
     let mut ends = [0; 8];
     let mut stored = Vec::new();

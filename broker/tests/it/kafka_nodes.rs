@@ -1,4 +1,4 @@
-//! Kafka's clients find the nodes, the topics and their leaders, over real sockets.
+//! Kafka clients discover the nodes, the topics and their leaders, over real sockets.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use crate::support::{
     PATIENCE, builder, connect, eventually, real_directory, small_config, with_shards,
 };
 
-/// Sends one request on a new connection. `None` if the broker closes it without a response.
+/// Sends one request on a new connection. Returns `None` if the broker closes it without a response.
 pub fn ask<R: Api>(address: SocketAddr, request: &R, version: i16) -> Option<R::Response> {
     let mut stream = connect(address);
     stream.write_all(&encode_request(request, version, 7, "test")).ok()?;
@@ -195,7 +195,7 @@ fn with_a_node_per_shard_each_port_belongs_to_its_shard() {
         assert_eq!(nodes(&all)[usize::from(shard)], (id, "no.such.host", 500 + shard));
         assert_eq!(all.controller_id, 1000);
         assert!(all.topics[0].partitions.iter().any(|partition| partition.leader_id == id));
-        // The broker refuses this if another node answers.
+        // The broker rejects this request if it reaches a different node.
         let expects = ApiVersionsRequest {
             client_software_name: "test".into(),
             client_software_version: "1".into(),
@@ -206,7 +206,7 @@ fn with_a_node_per_shard_each_port_belongs_to_its_shard() {
     }
 }
 
-/// Waits until a broker lists so many nodes, and a leader for each partition of its only topic.
+/// Waits until a broker lists `node_count` nodes, and a leader for each partition of its only topic.
 pub fn settled(address: SocketAddr, node_count: usize) -> MetadataResponse {
     eventually(PATIENCE, || {
         let all = ask(address, &by_names(&["a"], true), 13).ok_or("closed".to_owned())?;
@@ -258,14 +258,14 @@ fn dead_broker_is_left_out_until_it_returns_under_its_new_name() {
         if nodes(&all)[2] == (3, "no.such.host", 500) { Ok(()) } else { Err(all) }
     });
 
-    // Without a quorum, the other brokers may have created any topic.
+    // Without a quorum, this broker cannot know which topics the others have created.
     third.abort();
     cluster.kill(1);
     assert_eq!(ask(addresses[0], &by_names(&["b"], false), 13), None);
     assert_eq!(ask(addresses[0], &all_topics(), 13), None);
 }
 
-/// franz-go fails its records after an orderly close, unless the connection has had a response.
+/// franz-go fails its records after a clean close, unless it has already received a response on that connection.
 #[test]
 fn refused_first_request_of_franz_go_resets_its_connection() {
     let Some(directory) = real_directory() else { return };

@@ -1,4 +1,4 @@
-//! A client is told the addresses of the listener through which it came.
+//! A client is given the addresses of the listener that it connected through.
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -19,7 +19,7 @@ use crate::support::{
     PATIENCE, builder, eventually, real_directory, send_numbered, small_config, with_shards,
 };
 
-/// Returns a free port. Each test has a loopback address of its own, so that the next ports are free too.
+/// Returns a free port. Each test has its own loopback address, so that the following ports are free too.
 fn free_address(host: u8) -> SocketAddr {
     let is_free = |address: &SocketAddr| {
         (1..6).all(|above| {
@@ -148,7 +148,7 @@ fn every_kafka_response_has_the_addresses_of_the_clients_listener() {
     });
     assert_far(leader.node_id, &leader.host, leader.port);
 
-    // With so many partitions, a shard shares the list of all topics between its clients.
+    // With this many partitions, a shard shares the list of all topics among its clients.
     let client = builder(&cluster.addresses(), Durability::QuorumDurable).connect().unwrap();
     eventually(PATIENCE, || client.admin().create_topic_if_missing("wide", 3_000));
     let all_topics = MetadataRequest { topics: None, ..Default::default() };

@@ -28,7 +28,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.expect("cp runs").success());
 }
 
-/// Waits for a finding with this text. Returns its condition.
+/// Waits for a health problem with this text. Returns its condition.
 fn await_finding(client: &Client, text: &str) -> String {
     eventually(PATIENCE, || {
         let health = client.admin().health().map_err(|error| error.to_string())?;
@@ -130,10 +130,10 @@ fn inspect_finds_each_missing_emptied_outdated_or_foreign_file() {
     assert!(!is_found(), "{report}");
     for path in below(&data) {
         let name = path.strip_prefix(&data).expect("below it");
-        // The newest segment of a lane is prepared and empty, and so is that of an earlier life until it is removed.
+        // A lane's newest segment is prepared and empty. So is the one left by an earlier process, until it is removed.
         let is_segment = name.extension().is_some_and(|kind| kind == "seg");
         let is_first = name.ends_with("00000000000000000000.seg");
-        // The note of the Kafka port holds no data, and is written again.
+        // The file that records the Kafka port holds no data, and is recreated.
         if name.extension().is_some_and(|kind| kind == "new" || kind == "port")
             || is_segment && !is_first
             || name.starts_with("lanes/0") && is_segment

@@ -1,5 +1,5 @@
 //! Tests follower fetch with three brokers in three racks, over real sockets and files. Consumers with a rack read from
-//! the broker in it. They receive each record once and in order, while leaders change and brokers restart.
+//! the broker in that rack. They receive each record once and in order, while leaders change and brokers restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::support::{PATIENCE, builder, produce_steadily, real_directory, small_
 const PARTITIONS: u32 = 6;
 const RACKS: [&str; 3] = ["a", "b", "c"];
 
-/// Starts the cluster. Without direct I/O it prints why the test is skipped, and returns `None`.
+/// Starts the cluster. Without direct I/O, prints why the test is skipped and returns `None`.
 fn start() -> Option<(LocalCluster, tempfile::TempDir)> {
     let directory = real_directory()?;
     let settings = small_config(directory.path());

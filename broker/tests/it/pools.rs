@@ -42,7 +42,7 @@ fn create_ticks(owner: &Client) {
     send_numbered(&owner.producer(), "ticks", &mut 0, 40);
 }
 
-/// Uses a new topic with a transaction and a group.
+/// Uses a new topic outside the pool, with a transaction and a group.
 fn work_as_stranger(stranger: &Client, name: &str) {
     eventually(PATIENCE, || stranger.admin().create_topic_if_missing(name, 24));
     let mut producer = stranger.transactional(TransactionalConfig::new(name)).unwrap();
@@ -58,7 +58,7 @@ fn work_as_stranger(stranger: &Client, name: &str) {
 
 /// Asserts that the pool's shard has exactly the broker's replicas of "ticks", and only its owner's connections.
 fn assert_reserved(broker: &Broker) {
-    // The kernel would give about half of these to the pool's shard, if that listened.
+    // The kernel would give about half of these connections to the pool's shard if that shard were listening.
     let mut strangers: Vec<_> = (0..12).map(|_| greet(broker.address())).collect();
     for _ in 0..12 {
         let mut kafka = connect(broker.kafka_addresses()[0]);

@@ -1,4 +1,4 @@
-//! `corelogd recover` and restored directories, where an operator's slip could destroy the last copy.
+//! `corelogd recover` and restored directories, where an operator's mistake could destroy the last copy.
 
 mod copies;
 

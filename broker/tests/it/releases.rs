@@ -1,11 +1,11 @@
 //! Opens the data directories of each release: three secured brokers with every kind of state, killed while they ran.
 //!
-//! `CORELOG_RELEASE=write cargo test -p corelog-broker releases` adds the archive of the present version. An archive is never
-//! changed or removed. It has no key: the test makes a new one, as after the loss of a key.
+//! `CORELOG_RELEASE=write cargo test -p corelog-broker releases` adds the archive for the current version. An archive
+//! is never changed or removed. It contains no key, so the test creates a new one, as it would after losing a key.
 //!
-//! Two archives have data of release 0.2.0 on which 0.4.0 has run: one before `cluster upgrade`, and
-//! one after it. The second still has old segments, checkpoints, journals and commands. It was
-//! killed while broker 1 had a sealed metadata segment, with a footer of version 3.
+//! Two archives contain data from release 0.2.0 that 0.4.0 has since run on: one before `cluster upgrade`, and one
+//! after it. The second still has old segments, checkpoints, journals and commands. It was killed while broker 1 had a
+//! sealed metadata segment, with a footer of version 3.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -105,7 +105,7 @@ fn check_state(client: &Client) {
     admin.carry_out_plan(plan_balance, PATIENCE, |_| {}).unwrap();
 }
 
-/// Appends the files below a folder: for each a line with its size and its path, then its bytes.
+/// Appends the files under a folder. Each is stored as a line with its size and path, followed by its bytes.
 fn pack(root: &Path, folder: &Path, archive: &mut Vec<u8>) {
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
@@ -137,7 +137,7 @@ fn unpack(file: &Path, root: &Path) {
 }
 
 fn write_archive(folder: &Path, file: &Path) {
-    // The first start's segments get footers. Those of the second one do not.
+    // The segments from the first startup get footers, while those from the second do not.
     let cluster = start(folder);
     connect(&cluster, None).admin().create_topic("first", 3).unwrap();
     cluster.stop();

@@ -19,11 +19,11 @@ const PARTITIONS: u32 = 6;
 /// A leadership transfer that was canceled on a busy machine is retried after half a minute.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Starts the brokers. Without direct I/O it prints why the test is skipped, and returns `None`.
+/// Starts the brokers. Without direct I/O, prints why the test is skipped and returns `None`.
 fn start(brokers: usize) -> Option<(LocalCluster, tempfile::TempDir)> {
     let directory = real_directory()?;
     let mut settings = small_config(directory.path());
-    // A broker on a machine that is busy with other tests may not respond for a while. With a short limit it would be
+    // A broker on a machine that is busy with other tests may not respond for a while. With a short timeout it would be
     // replaced, and records acknowledged by it alone would be lost. That is correct, but not the subject of these
     // tests.
     settings.cluster.detect_ms = 3_000;
@@ -307,7 +307,7 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
         .map(|&partition| {
             let (client, is_over) = (client.clone(), Arc::clone(&is_over));
             std::thread::spawn(move || {
-                // The producer waits only at the end, so that its load does not depend on the time of a flush.
+                // The producer waits only at the end, so that its load does not depend on fsync latency.
                 let producer = client.producer();
                 let padding = "k".repeat(2_000);
                 let to = Record::to("t").partition(partition).key(&padding);
@@ -330,7 +330,7 @@ fn balancing_separates_two_busy_lanes_of_one_leader() {
     let loads = |status: &ClusterStatusReply| -> Vec<Option<u64>> {
         lanes.iter().map(|id| status.lane(*id)?.load.map(|load| load.load)).collect()
     };
-    // Waits until the measured load is high enough for a balance.
+    // Waits until the measured load is high enough to trigger balancing.
     eventually(|| {
         let status = client.admin().cluster().map_err(|error| format!("{error:?}"))?;
         let reported = loads(&status);

@@ -1,7 +1,8 @@
-//! Disk space is given back, on real files: retention, compaction, deleted records, and clocks that were wrong.
+//! Tests on real files that disk space is reclaimed: retention, compaction, deleted records, and clocks that were
+//! wrong.
 //!
-//! The tests mostly wait for records to age, so each runs with one broker and with three at the same time. Full disks need
-//! a file system of their own: see `bench/tests/it/space.rs`.
+//! The tests mostly wait for records to age, so each runs with one broker and with three at the same time. Full disks
+//! need their own file system: see `broker/testing/system/tests/it/faults/full_disk.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -82,7 +83,7 @@ fn files(folder: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 impl Site {
-    /// Creates a topic with a partition in each lane. So the partitions 0 of all topics share a lane.
+    /// Creates a topic with a partition in each lane, so partition 0 of every topic is in the same lane.
     fn create(&self, topic: &str, settings: TopicSettings) {
         let settings = TopicSettings { partitions: self.count as u32, ..settings };
         let info = eventually(PATIENCE, || {
@@ -184,7 +185,7 @@ fn expired_and_deleted_records_free_their_space_beside_records_that_stay() {
                 Offset(399)
             );
         }
-        // Nothing is written any more, and the newest records lie in the active segment.
+        // Nothing more is written, and the newest records are in the active segment.
         becomes(400, || site.offset("clicks", Position::Beginning));
         assert!(site.lane_bytes().iter().all(|bytes| *bytes > 15_000_000), "the cleaner is paused");
         site.pause_cleaners(false);
@@ -270,7 +271,7 @@ fn compaction_keeps_the_latest_value_of_each_key_and_drops_tombstones_after_thei
             assert!(
                 matches!(keyless, Err(Error::Refused(it)) if it.code == ErrorCode::KeyRequired)
             );
-            // Each round overwrites some keys of the rounds before. The last one deletes its keys.
+            // Each round overwrites some keys from earlier rounds. The last round deletes its keys.
             let keys: Vec<_> = (0..200u8).step_by(round + 1).map(|key| vec![key]).collect();
             let value = (codec != Compression::None).then_some(value);
             send(
@@ -301,7 +302,7 @@ fn compaction_keeps_the_latest_value_of_each_key_and_drops_tombstones_after_thei
     });
 }
 
-/// `CORELOG_ROUNDS=100` makes a long run of it.
+/// `CORELOG_ROUNDS=100` turns this into a long run.
 #[test]
 fn thousand_topics_of_mixed_retentions_stay_within_the_bound_of_their_lane() {
     let rounds = std::env::var("CORELOG_ROUNDS").map_or(2, |text| text.parse().expect("a number"));

@@ -1,4 +1,4 @@
-//! Reports about the users and rules of a cluster with a key.
+//! Reports on the users and ACL rules of a cluster with a key.
 
 use corelog::access::{self, BuiltInRole, Membership, NameError, Pattern, Principal, UserInfo};
 
@@ -23,14 +23,14 @@ results! {
         operation: &'static str = rule.operation.name(),
         kind: &'static str = rule.kind.name(),
         name: String = rule.pattern.name().into(),
-        /// The rule holds for all names that begin with `name`.
+        /// Whether the rule applies to all names that begin with `name`.
         prefixed: bool = matches!(rule.pattern, Pattern::Prefixed(_)),
-        /// Null: any.
+        /// Null means any host.
         host: Option<String> = rule.host.map(|host| host.to_string()),
     }
 }
 
-/// Parses a principal. `User:` may be left out.
+/// Parses a principal. The `User:` prefix is optional.
 pub fn principal(text: &str) -> Result<Principal, NameError> {
     match text.starts_with("User:") || text.starts_with("Role:") {
         true => Principal::parse(text),
@@ -54,9 +54,9 @@ impl Operation for ListUsers {
 }
 
 input! {
-    /// List the rules.
+    /// List the ACL rules.
     pub struct ListRules {
-        /// Only the rules that apply to this principal: its own, those of its roles, and those for all.
+        /// Only the rules that apply to this principal: its own, those of its roles, and those for everyone.
         pub principal: Option<String>,
     }
 }

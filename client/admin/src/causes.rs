@@ -1,5 +1,6 @@
-//! Divides the time of a slow request among causes. A disturbance gets at most its overlap with the request, and only
-//! from the stages that it can delay. The rest of each stage goes to the resource that the stage waits for.
+//! Attributes the latency of a slow request to causes. An interfering event is charged at most its overlap with the
+//! request, and only from the stages that it can delay. The rest of each stage is charged to the resource that the
+//! stage waits for.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use corelog::{BrokerId, Disturbance, SlowOutcome, SlowRequest, StageTimes};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// A request that takes less is never slow.
+/// A faster request never counts as slow.
 const SLOW_US_MIN: u64 = 2_000;
 /// Causes with a smaller share are not worth the operator's attention.
 pub const SHARE_MIN: f64 = 0.05;
@@ -101,7 +102,7 @@ impl Cause {
     }
 }
 
-/// Microseconds of the request by cause, largest first.
+/// The request's latency in microseconds by cause, largest first.
 pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
     let mut times = BTreeMap::<Cause, u64>::new();
     let mut blame = |cause, disturbance, left: &mut u64| {
@@ -115,13 +116,13 @@ pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
     blame(Cause::StolenCore, Disturbance::StolenCore, &mut left);
     blame(Cause::BusyCore, Disturbance::BusyCore, &mut left);
 
-    // A core delays every stage, so the stages share the rest in proportion.
+    // A stalled core delays every stage, so the remaining time is split among the stages proportionally.
     let stages: [u64; 8] =
         std::array::from_fn(|at| request.stages_us.get(at).map_or(0, |us| u64::from(*us)));
     let sum = stages.iter().sum::<u64>().max(1);
     let [socket, queue, append, write, flush, replicate, quorum, reply] =
         stages.map(|us| us * left / sum);
-    // A batch stays in the queue while the log has no room for it.
+    // A batch stays in the queue while the log has no space for it.
     let mut disk = queue + write + flush;
     blame(Cause::ZeroFilling, Disturbance::ZeroFilling, &mut disk);
     let mut queued = queue.min(disk);
@@ -144,14 +145,14 @@ pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct RankedCause {
     pub cause: &'static str,
-    /// Share of the time of all slow requests, 0 to 1.
+    /// Share of the total time of all slow requests, from 0 to 1.
     pub share: f64,
     pub worst: WorstCost,
     pub meaning: &'static str,
     pub cure: &'static str,
 }
 
-/// The most that a cause has cost one request.
+/// The longest delay that a cause has added to a single request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, JsonSchema)]
 pub struct WorstCost {
     pub us: u64,
@@ -159,13 +160,13 @@ pub struct WorstCost {
     pub shard: u16,
 }
 
-/// Name and microseconds of the stage in which a request has spent the most time.
+/// Name and duration in microseconds of the stage in which a request spent the most time.
 pub fn longest_stage(request: &SlowRequest) -> Option<(&'static str, u32)> {
     let stages = StageTimes::NAMES.into_iter().zip(request.stages_us.iter().copied());
     stages.filter(|(_, us)| *us > 0).max_by_key(|(_, us)| *us)
 }
 
-/// The duration from which on a request counts as slow: a quarter of the slowest one, and at least 2 ms.
+/// The threshold at which a request counts as slow: a quarter of the slowest request's duration, and at least 2 ms.
 pub fn slow_from_us(slowest_us: u64) -> u64 {
     (slowest_us / 4).max(SLOW_US_MIN)
 }
@@ -201,7 +202,7 @@ pub fn outcome_name(outcome: SlowOutcome) -> &'static str {
 
 crate::results! {
     struct ExplainedRequest(broker: BrokerId, request: &SlowRequest) {
-        /// Its age when its broker reported it.
+        /// Age of the request when its broker reported it.
         age_ms: u32 = request.age_ms,
         broker: u32 = broker.0,
         shard: u16 = request.shard.0,

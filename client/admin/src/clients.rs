@@ -7,7 +7,7 @@ use corelog::{AccountUse, BrokerId, ClientConnection, ClientListReply};
 use crate::{Operation, Result, Session, input, results};
 
 input! {
-    /// List the connections of clients, those with the most traffic first.
+    /// List client connections, busiest first.
     ///
     /// Each broker lists at most 500. A client has a connection to each shard that it uses.
     pub struct ListClients {
@@ -17,9 +17,9 @@ input! {
 }
 
 input! {
-    /// List the accounts that use the most memory, connections and work.
+    /// List the accounts that use the most memory, connections and CPU time.
     ///
-    /// An account is a user, or without a login an application at an address. The list has at most 100.
+    /// An account is a user or, without a login, an application at an address. At most 100 are listed.
     #[derive(Default)]
     pub struct ListAccounts {
         /// Only accounts whose name contains this text, or that have a connection that matches it.
@@ -28,12 +28,13 @@ input! {
 }
 
 results! {
-    /// The use of all brokers by one account.
+    /// One account's resource usage across all brokers.
     struct Account(used: AccountUse) {
         account: String = used.account,
-        /// The used part of its share, in the fullest resource and shard. At 100 it waits or is refused.
+        /// Percentage of the account's share in use, for the resource and shard where it is highest. At 100, its
+        /// requests wait or are refused.
         share_percent: u8 = used.share_percent,
-        /// Estimated processor time of the last seconds. 100 is one core.
+        /// Estimated CPU usage over the last few seconds. 100 is one core.
         work_percent: u32 = used.work_percent,
         connections: u64 = used.connections,
         request_bytes: u64 = used.request_bytes,

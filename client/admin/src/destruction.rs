@@ -1,8 +1,8 @@
-//! The one rule for destruction: a change that removes records, jobs, committed offsets or copies says how many, and
-//! runs only with consent.
+//! The rule for destructive changes: a change that removes records, jobs, committed offsets or replicas reports how
+//! many, and runs only with consent.
 //!
-//! The rule holds for a count of 0 too. Records may arrive a moment later, and a script that works on an empty cluster
-//! should work on a full one.
+//! The rule applies even if the count is 0, because records may arrive a moment later, and a script that works on an
+//! empty cluster should also work on a full one.
 
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
@@ -18,34 +18,34 @@ use crate::{Error, ErrorKind, Result};
 pub struct Preview {
     /// If this list is not empty, the change needs a confirmation.
     pub destroys: Vec<Loss>,
-    /// Sentences about other consequences.
+    /// Descriptions of other consequences.
     pub notes: Vec<String>,
-    /// The reason for which the cluster would refuse the change now.
+    /// The reason why the cluster would currently refuse the change.
     pub refusal: Option<String>,
     /// The topic that loses records or jobs.
     pub topic: Option<String>,
-    /// The changes of a reset, by partition.
+    /// The offset changes that a reset would make, by partition.
     pub offsets: Vec<OffsetChange>,
     /// Upper bound of the bytes that an erasure rewrites on each replica.
     pub rewritten_bytes: u64,
 }
 
-/// Data or progress that cannot be brought back.
+/// Data or progress that cannot be recovered.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Loss {
     /// Upper bound of the loss at this moment. Null if it is unknown.
     pub count: Option<u64>,
-    /// The things that are counted, such as `records`, `jobs` or `copies`.
+    /// What is counted, such as `records`, `jobs` or `copies`.
     pub unit: &'static str,
-    /// The loss in a sentence.
+    /// A one-sentence description of the loss.
     pub text: String,
 }
 
-/// The user's position on destroying data.
+/// Whether the user has agreed to destroy data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consent {
     Given,
-    /// Counts as missing if there is no terminal.
+    /// Treated as no consent if there is no terminal.
     AskAtTerminal,
     Missing,
 }
@@ -53,7 +53,8 @@ pub enum Consent {
 impl Consent {
     /// Succeeds if the change may run.
     pub fn check(self, preview: impl FnOnce() -> Result<Preview>) -> Result<()> {
-        // A preview needs answers from all leaders. An operator who deletes data in an outage must not wait for them.
+        // A preview needs responses from all leaders. An operator who deletes data during an outage must not have to
+        // wait for them.
         if self == Self::Given {
             return Ok(());
         }
@@ -63,7 +64,7 @@ impl Consent {
             return Err(ErrorKind::Refused.error("nothing was changed", refusal));
         }
 
-        // Typing a topic's name makes the operator look at it once more.
+        // Typing the topic's name makes the operator double-check it.
         let word = preview.topic.as_deref().unwrap_or("yes");
         let may_run = preview.destroys.is_empty()
             || (self == Self::AskAtTerminal && ask_at_terminal(&preview, word));
@@ -98,7 +99,7 @@ impl Preview {
 
 crate::results! {
     struct DryRun(preview: Preview) {
-        /// Always true: nothing was changed.
+        /// Always true, because nothing was changed.
         #[serde(rename = "dry-run")]
         is_dry_run: bool = true,
         #[serde(flatten)]
@@ -111,7 +112,7 @@ impl fmt::Display for Preview {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let losses = self.destroys.iter().map(|loss| &loss.text);
         let sentences = self.refusal.iter().chain(losses).chain(&self.notes);
-        // Clients choose names, which must not control the operator's terminal.
+        // Names are chosen by clients, so they must not be able to send control sequences to the operator's terminal.
         let lines: Vec<_> =
             sentences.map(|text| text.replace(crate::shell::is_deceptive, "?")).collect();
         formatter.write_str(&lines.join("\n"))

@@ -1,4 +1,4 @@
-//! The figures of each shard, from two readings of its broker's counters.
+//! Per-shard statistics, computed from two readings of a broker's counters.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -7,17 +7,17 @@ use corelog::cluster::TopicLoad;
 use corelog::{BrokerId, ShardId, StageTimes, StatusReply};
 use serde::Serialize;
 
-/// One shard between two readings. The fields are the keys of `top --json`.
+/// One shard's activity between two readings. The fields are the keys of `top --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct ShardFigures {
     pub broker: u32,
     pub shard: u16,
     pub busy_percent: u64,
     pub stolen_percent: u64,
-    /// Batches that wait for their commit, or for room in a log.
+    /// Batches that are waiting to be committed, or for space in a log.
     pub queue: u64,
     pub per_second: Rates,
-    /// Time of produce requests in the broker.
+    /// Produce latency inside the broker.
     pub produce: Latency,
     pub stages: Vec<Latency>,
     pub commits: CommitTimes,
@@ -28,11 +28,11 @@ pub struct ShardFigures {
     pub memory_budget_bytes: u64,
     /// The pool for which the shard is reserved.
     pub pool: Option<String>,
-    /// The topics with the most bytes first.
+    /// Sorted by bytes, highest first.
     pub topics: Vec<TopicFigures>,
 }
 
-/// The traffic of a topic on one shard: per second, over the last complete 5 s.
+/// A topic's traffic on one shard, per second, over the last complete 5 s interval.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TopicFigures {
     pub topic: String,
@@ -50,7 +50,7 @@ pub struct Rates {
     pub commits: u64,
 }
 
-/// Disk times of the last one to two minutes, as leader and as follower.
+/// Disk latencies over the last one to two minutes, as leader and as follower.
 #[derive(Clone, Debug, Serialize)]
 pub struct CommitTimes {
     pub write_p50_us: u64,
@@ -59,7 +59,7 @@ pub struct CommitTimes {
     pub flush_p99_us: u64,
 }
 
-/// Times of one stage. 0 if no request has spent time in it.
+/// Latency of one stage, or 0 if no request has spent time in it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Latency {
     pub stage: &'static str,
@@ -73,7 +73,7 @@ struct Counters<'a>(BTreeMap<&'a str, u64>);
 
 impl ShardFigures {
     pub fn between(broker: BrokerId, before: &StatusReply, after: &StatusReply) -> Vec<Self> {
-        // The counters of a restarted broker began with 0.
+        // A restarted broker's counters start from 0.
         let start = StatusReply::default();
         let before = if after.uptime_ms < before.uptime_ms { &start } else { before };
         let elapsed_ms = (after.uptime_ms - before.uptime_ms).max(1);
@@ -101,7 +101,7 @@ impl ShardFigures {
                     flush_p50_us: now.get("commit_flush_p50_us"),
                     flush_p99_us: now.get("commit_flush_p99_us"),
                 },
-                // Shard 0 also counts the lane of the metadata.
+                // Shard 0 also counts the metadata lane.
                 lanes: now.get("lanes").saturating_sub((shard.0 == 0).into()),
                 lanes_led: now.get("lanes_led"),
                 connections: now.get("connections"),
@@ -114,7 +114,7 @@ impl ShardFigures {
         after.shards.iter().map(|counters| of(counters.shard)).collect()
     }
 
-    /// Takes this shard's part of its broker's loads.
+    /// Picks this shard's entries from its broker's topic loads.
     pub fn set_topics(&mut self, loads: &[TopicLoad]) {
         let mut sums: BTreeMap<&str, TopicFigures> = BTreeMap::new();
         for load in loads.iter().filter(|load| load.shard.0 == self.shard) {
@@ -129,7 +129,7 @@ impl ShardFigures {
         self.topics.sort_by_key(|topic| Reverse(topic.bytes_in.saturating_add(topic.bytes_out)));
     }
 
-    /// Numbers of broker and shard.
+    /// The broker and shard numbers.
     pub fn id(&self) -> (u32, u16) {
         (self.broker, self.shard)
     }
@@ -173,7 +173,7 @@ impl<'a> Counters<'a> {
     }
 }
 
-/// Interpolates within a bucket, as Prometheus does. `buckets`: upper bounds with cumulative counts.
+/// Interpolates within a bucket, as Prometheus does. `buckets` holds upper bounds with cumulative counts.
 pub fn time_of_rank(buckets: &BTreeMap<u64, u64>, rank: f64) -> u64 {
     let (mut low, mut below) = (0.0, 0.0);
     for (high, count) in buckets.iter().map(|(high, count)| (*high as f64, *count as f64)) {

@@ -13,7 +13,7 @@ use crate::transaction::{HeldBack, held_back_warning};
 use crate::units::{Span, counted};
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
-/// Groups that the preview of a prune names.
+/// Maximum number of groups listed in a prune preview.
 const NAMED_GROUPS_MAX: usize = 10;
 
 results! {
@@ -21,13 +21,13 @@ results! {
         group: String = summary.name.clone(),
         state: String = summary.state.to_string(),
         members: u32 = summary.members,
-        /// `incremental`, `share`, or `classic:` and a type of protocol.
+        /// `incremental`, `share`, or `classic:` followed by a protocol type.
         kind: String = kind_name(&summary.protocol_type),
-        /// The user, or the application and its address, that pays for the group's memory.
+        /// The account that the group's memory is charged to: a user, or an application and its address.
         account: String = summary.account.clone(),
     }
 
-    /// A group with its lag, which is null if a broker has not answered in time.
+    /// A group with its lag, which is null if a broker did not respond in time.
     struct RankedGroup(ranked: &group::RankedGroup) {
         #[serde(flatten)]
         group: Group = Group::of(&ranked.group),
@@ -57,7 +57,7 @@ results! {
         target: u32 = member.target,
         topics: Vec<String> = subscription.topics,
         pattern: String = subscription.pattern,
-        /// `open` or `closed`. Null for Kafka's clients, whose connections the coordinator does not watch.
+        /// `open` or `closed`. Null for Kafka clients, whose connections the coordinator does not watch.
         connection: Option<&'static str> =
             if member.is_disconnected { Some("closed") } else { (!is_kafka).then_some("open") },
         session_timeout_ms: u32 = member.session_timeout_ms,
@@ -66,7 +66,7 @@ results! {
         kind: &'static str = if is_kafka { "kafka" } else { "native" },
     }
 
-    /// A record at which one member after the other was removed.
+    /// A record at which several members in a row were removed from the group.
     struct Standstill(at: GroupStandstill) {
         topic: String = at.topic,
         partition: u32 = at.index,
@@ -103,9 +103,9 @@ results! {
     }
 
     struct Pruned(pruned: Vec<String>, kept: Vec<String>) {
-        /// The groups that were deleted, or that have lost their offsets of the topic.
+        /// The groups that were deleted, or whose offsets for the topic were deleted.
         pruned: Vec<String>,
-        /// The chosen groups that turned out to be in use.
+        /// The selected groups that turned out to be in use.
         kept: Vec<String>,
     }
 
@@ -178,7 +178,7 @@ impl Operation for ShowLag {
                 ));
             }
 
-            // The group has read all records in front of an open transaction.
+            // The group has read all records before an open transaction.
             let open_count = lag.end.0.saturating_sub(lag.stable_end.0);
             if open_count > 0 && lag.lag == Some(open_count) {
                 held_back.push(HeldBack { topic, partition, stable_end: lag.stable_end });
@@ -206,7 +206,7 @@ input! {
         /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
         #[arg(long, value_name = "PLACE", group = "target")]
         to: Option<Place>,
-        /// Instead, skip so many records of each partition, or repeat them if negative.
+        /// Instead, skip this many records in each partition, or rewind if negative.
         #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
         shift: Option<i64>,
     }
@@ -296,7 +296,7 @@ impl Change for ResetGroup {
     }
 }
 
-/// Begins the preview of a change that needs a group without members.
+/// Starts the preview of a change that requires the group to have no members.
 fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
     let count = match session.admin.describe_group(group) {
         Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => 0,
@@ -310,11 +310,11 @@ fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
 }
 
 input! {
-    /// Remove a member that hangs, so that other members get its partitions. A member that still works joins again.
+    /// Remove a stuck member, so that other members get its partitions. A member that is still working rejoins.
     pub struct RemoveMember {
         /// Name of the group.
         pub group: String,
-        /// Id or instance of the member, as `group describe` shows them.
+        /// Member id or instance id, as shown by `group describe`.
         pub member: String,
     }
 }
@@ -382,22 +382,22 @@ impl Change for DeleteGroup {
 }
 
 input! {
-    /// Delete all groups without members that match every filter, or only their offsets of one topic.
+    /// Delete all groups that have no members and match every filter, or only their offsets for one topic.
     #[command(group(ArgGroup::new("filter").required(true).multiple(true)))]
     pub struct PruneGroups {
-        /// Choose groups that have had no member and no commit for this time, such as 1h.
+        /// Select groups that have had no members and no commits for this long, such as 1h.
         #[arg(long, value_name = "TIME", group = "filter")]
         idle: Option<Span>,
-        /// Choose groups whose names begin with this.
+        /// Select groups whose names begin with this prefix.
         #[arg(long, group = "filter")]
         prefix: Option<String>,
-        /// Choose the groups of this account, as `group list` shows it.
+        /// Select the groups of this account, as shown by `group list`.
         #[arg(long, group = "filter")]
         account: Option<String>,
-        /// Choose the group with this name.
+        /// Select the group with this name.
         #[arg(long, group = "filter")]
         group: Option<String>,
-        /// Keep the groups, and delete their offsets of this topic. They may have members that read other topics.
+        /// Keep the groups, and delete only their offsets for this topic. They may have members that read other topics.
         #[arg(long)]
         pub topic: Option<String>,
     }
@@ -405,7 +405,7 @@ input! {
 
 impl PruneGroups {
     fn plan(&self, session: &Session) -> Result<Vec<GroupPrune>> {
-        // An unset variable of a script must not choose everything.
+        // An unset variable in a script must not select everything.
         let names = [&self.prefix, &self.account, &self.group];
         let has_filter = self.idle.is_some() || names.iter().any(|name| name.is_some());
         if !has_filter || names.into_iter().chain([&self.topic]).flatten().any(String::is_empty) {

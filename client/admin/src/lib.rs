@@ -1,5 +1,5 @@
 //! The operations of the command line, the console and the HTTP API. Each is declared here once, so all three accept
-//! the same input, ask the same questions before they destroy data, and give the same JSON.
+//! the same input, ask for the same confirmation before they destroy data, and return the same JSON.
 //!
 //! An [`Operation`] is a struct. Its fields are the arguments of a command and the fields of an HTTP request, and its
 //! comments are the help texts of both. A [`Change`] also has a [`Preview`]. The front ends only parse and render.
@@ -34,7 +34,7 @@ use operation::input;
 pub use operation::{Change, Deleted, Error, ErrorKind, Operation, Result};
 pub use session::{Answers, Session};
 
-/// All operations, each under the words of its command. The HTTP routes and the OpenAPI file follow from this list.
+/// All operations, each listed under its command name. The HTTP routes and the OpenAPI file are derived from this list.
 pub const OPERATIONS: &[Route] = &[
     Route::report::<topic::ListTopics>("topic/list"),
     Route::report::<topic::DescribeTopic>("topic/describe"),

@@ -9,14 +9,14 @@ use crate::{Consent, Preview, Session};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The input of an operation, which can run it. An operation that is no [`Change`] only reports.
+/// An operation's input, with a method to run it. An operation that is not a [`Change`] is read-only.
 pub trait Operation: Args + DeserializeOwned + JsonSchema {
     type Output: Serialize + JsonSchema;
 
     /// Front ends run a change through [`Change::carry_out`].
     fn run(&self, session: &Session) -> Result<Self::Output>;
 
-    /// Fails if the result lacks a part of the work. The front ends show the result, and then this error.
+    /// Fails if the result covers only part of the work. The front ends show the result, followed by this error.
     fn check_complete(&self, _: &Self::Output) -> Result<()> {
         Ok(())
     }
@@ -24,10 +24,12 @@ pub trait Operation: Args + DeserializeOwned + JsonSchema {
 
 /// An operation that changes the cluster.
 pub trait Change: Operation {
-    /// Says what a run would destroy, and changes nothing. It has no default, so each new change must answer this.
+    /// Describes what a run would destroy, without changing anything. There is no default implementation, so every new
+    /// change must provide one.
     fn preview(&self, session: &Session) -> Result<Preview>;
 
-    /// Finds the common mistakes for which the cluster would refuse a run. A run leaves this to the cluster.
+    /// Detects common mistakes that would make the cluster refuse the change. A real run leaves these checks to the
+    /// cluster.
     fn check(&self, _: &Session) -> Result<()> {
         Ok(())
     }
@@ -44,7 +46,7 @@ pub trait Change: Operation {
         self.run(session)
     }
 
-    /// The input that is no argument, as a line of JSON for the equivalent command.
+    /// Input that is not passed as an argument, as a line of JSON for the equivalent command.
     fn standard_input(&self) -> Option<String> {
         None
     }
@@ -54,7 +56,7 @@ pub trait Change: Operation {
 pub enum Error {
     #[error(transparent)]
     Cluster(#[from] corelog::Error),
-    /// A change that goes through the partitions in turn has failed.
+    /// A change that processes the partitions one by one failed partway through.
     #[error("{0}. Earlier partitions may be done: repeat the operation")]
     PartlyDone(corelog::Error),
     #[error("not confirmed, so nothing was changed")]
@@ -64,7 +66,7 @@ pub enum Error {
     Failed { kind: ErrorKind, message: String, fix: String },
 }
 
-/// Decides the exit code and the HTTP status.
+/// Determines the exit code and the HTTP status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorKind {
     Input,
@@ -80,7 +82,8 @@ impl ErrorKind {
     }
 }
 
-/// Reads a list that means "all" if it is left out. An empty one is refused: a script's filter may have matched nothing.
+/// Deserializes a list that means "all" if omitted. An empty list is rejected, because it may come from a script's
+/// filter that matched nothing.
 pub(crate) fn non_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Vec<T>, D::Error> {
@@ -103,7 +106,7 @@ macro_rules! input {
 }
 pub(crate) use input;
 
-/// Declares results: structs that derive their JSON and its schema. One line has a field's name, type and value.
+/// Declares results: structs that derive their JSON and its schema. Each line gives a field's name, type and value.
 ///
 /// ```text
 /// struct Disk(status: &DiskStatus) {
@@ -111,8 +114,8 @@ pub(crate) use input;
 /// }
 /// ```
 ///
-/// This gives a public struct with the field `failed`, and the constructor `Disk::of(status)`.
-/// A field without a value takes the argument of the same name.
+/// This gives a public struct with the field `failed`, and the constructor `Disk::of(status)`. A field without a value
+/// takes the argument of the same name.
 #[macro_export]
 macro_rules! results {
     ($(

@@ -18,7 +18,7 @@ pub enum Place {
     Time(i64),
 }
 
-/// A moment, in ms since the Unix epoch.
+/// A point in time, in ms since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Time {
     pub ms: i64,
@@ -71,7 +71,7 @@ pub fn time_of(text: &str) -> Result<i64, String> {
     if let Ok(ms) = text.parse::<i64>() {
         return Ok(ms);
     }
-    // Only a time with an offset is a `Timestamp`.
+    // Only a time with a UTC offset parses as a `Timestamp`.
     let local = |_| TimeZone::system().to_timestamp(text.parse::<DateTime>()?);
     let time = text.parse::<Timestamp>().or_else(local).map_err(|error: jiff::Error| {
         format!(

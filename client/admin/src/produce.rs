@@ -1,4 +1,4 @@
-//! Sends one record, for the console and for scripts. `corelog produce` is a stream, and has its own code.
+//! Sends one record, for the console and for scripts. `corelog produce` streams records, and is implemented separately.
 
 use corelog::{Header, Record, Report};
 use serde_json::json;
@@ -11,7 +11,7 @@ input! {
     pub struct Produce {
         /// Topic to send to. It must exist.
         topic: String,
-        /// By default the hash of the key decides.
+        /// By default, the partition is chosen by hashing the key.
         #[arg(long)]
         partition: Option<u32>,
         #[arg(skip)]

@@ -44,7 +44,7 @@ impl Name {
         Ok(session.admin.describe_queue(&self.topic, &self.queue, 1)?)
     }
 
-    /// The preview of a change that gives up the unfinished jobs. `sentence` gets their number in words.
+    /// The preview of a change that discards the unfinished jobs. `sentence` receives their count as text.
     fn loss_of_jobs(&self, session: &Session, sentence: fn(String) -> String) -> Result<Preview> {
         let JobCounts { waiting, delayed, leased, retrying, rejecting, .. } =
             JobCounts::of(&self.status(session)?);
@@ -59,7 +59,7 @@ impl Name {
         Ok(Preview::of_topic(&self.topic).loss(count, "jobs", text).note(subject))
     }
 
-    /// Fails if some of the named jobs were not in the state that a change needs.
+    /// Fails if some of the given jobs were not in the state that the change requires.
     fn check_missed(&self, missed: &[String], state: &str) -> Result<()> {
         let Self { topic, queue } = self;
         if missed.is_empty() {
@@ -80,7 +80,7 @@ results! {
     struct QueueDescription(all: &[QueueStatus]) {
         settings: QueueSettings =
             QueueSettings::of(all.first().and_then(|status| status.settings.clone()).unwrap_or_default()),
-        /// Configs of a share group override some of the settings.
+        /// Whether share group configs override some of the settings.
         overridden: bool = all.iter().any(|status| status.own_settings.is_some()),
         partitions: Vec<QueuePartition> =
             (0..).zip(all).map(|(number, status)| QueuePartition::of(number, status)).collect(),
@@ -88,14 +88,14 @@ results! {
 
     struct QueueSettings(settings: queue::QueueSettings) {
         lease_ms: u32 = settings.lease_ms,
-        /// 0: unlimited.
+        /// 0 means unlimited.
         deliveries_max: u32 = settings.deliveries_max,
         leases_max: u32 = settings.leases_max,
         backoff_ms: u32 = settings.backoff_ms,
         backoff_ms_max: u32 = settings.backoff_ms_max,
         delay_ms: u32 = settings.delay_ms,
         order_by_key: bool = settings.order_by_key,
-        /// Empty: none.
+        /// Empty if there is none.
         dead_letter_topic: String = settings.dead_letter_topic,
         window_bytes: u32 = settings.window_bytes,
     }
@@ -105,7 +105,7 @@ results! {
         #[serde(flatten)]
         jobs: JobCounts = JobCounts::of(std::slice::from_ref(status)),
         unreadable: u64 = status.unreadable,
-        /// Waiting jobs that may be delayed: the leader has not read them yet.
+        /// Waiting jobs that the leader has not read yet, and that may therefore be delayed.
         uncounted: u64 = status.uncounted,
         out_of_memory: bool = status.is_out_of_memory,
     }
@@ -122,19 +122,19 @@ results! {
         rejected: u64 = sum(all, |status| status.rejected),
         expired: u64 = sum(all, |status| status.expired),
         canceled: u64 = sum(all, |status| status.canceled),
-        /// Time for which the next job has been due. 0 if there is none.
+        /// How long the next job has been due, or 0 if there is none.
         overdue_seconds: u64 = all.iter().map(|status| status.overdue_ms / 1_000).max().unwrap_or(0),
     }
 
     struct Released(count: u64, missed: Vec<String>) {
         released: u64 = count,
-        /// The named jobs that were neither leased nor retrying.
+        /// The specified jobs that were neither leased nor retrying.
         missed: Vec<String>,
     }
 
     struct Canceled(count: u64, missed: Vec<String>) {
         canceled: u64 = count,
-        /// The named jobs that were finished already, or do not exist.
+        /// The specified jobs that were already finished, or do not exist.
         missed: Vec<String>,
     }
 
@@ -185,13 +185,13 @@ impl Operation for DescribeQueue {
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 pub struct Settings {
-    /// Time for which a worker may be silent before it loses its jobs. Default 30s.
+    /// How long a worker may be silent before it loses its jobs. Default 30s.
     #[arg(long, value_name = "TIME")]
     lease: Option<ShortSpan>,
-    /// Failed deliveries after which a job is rejected. Default 5; 0 is no limit.
+    /// Number of failed deliveries after which a job is rejected. Default 5; 0 means no limit.
     #[arg(long, value_name = "COUNT")]
     deliveries_max: Option<u32>,
-    /// Jobs of a partition that may be leased at a time. Default 2000.
+    /// Maximum number of leased jobs per partition. Default 2000.
     #[arg(long, value_name = "COUNT")]
     leases_max: Option<u32>,
     /// Delay after a job's first release; it doubles with each delivery. Default 1s.
@@ -200,16 +200,16 @@ pub struct Settings {
     /// Upper bound of the backoff. Default 1m.
     #[arg(long, value_name = "TIME")]
     backoff_max: Option<ShortSpan>,
-    /// Delay of jobs that are sent without one.
+    /// Delay for jobs that are sent without one.
     #[arg(long, value_name = "TIME")]
     delay: Option<ShortSpan>,
-    /// Deliver the jobs of a key one after the other.
+    /// Deliver jobs with the same key one at a time.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "BOOL")]
     order_by_key: Option<bool>,
-    /// Topic for rejected jobs, not compacted. Default TOPIC.dead; "" is none.
+    /// Topic for rejected jobs; must not be compacted. Default TOPIC.dead; "" means none.
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// Memory for the next jobs of each partition. Default 32MiB.
+    /// Memory for each partition's upcoming jobs. Default 32MiB.
     #[arg(long, value_name = "SIZE")]
     window: Option<Bytes>,
 }
@@ -262,7 +262,7 @@ impl Change for AlterQueue {
         let old = session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
         let new = self.settings.applied_to(old.clone());
 
-        // A job that is given up survives only as a dead letter.
+        // An abandoned job survives only as a dead letter.
         let limit = |deliveries_max| if deliveries_max == 0 { u32::MAX } else { deliveries_max };
         let gives_up_sooner = limit(new.deliveries_max) < limit(old.deliveries_max);
         if new.dead_letter_topic.is_empty()
@@ -277,16 +277,16 @@ impl Change for AlterQueue {
 }
 
 input! {
-    /// Deliver leased or retrying jobs again at once. A delivery that this ends does not count.
+    /// Redeliver leased or retrying jobs immediately. An interrupted delivery is not counted.
     pub struct ReleaseJobs {
         #[command(flatten)]
         #[serde(flatten)]
         pub name: Name,
-        /// The jobs, as `queue peek` shows them.
+        /// The jobs, as shown by `queue peek`.
         #[arg(value_name = "PARTITION:OFFSET", required_unless_present = "all")]
         #[serde(default)]
         jobs: Vec<JobPlace>,
-        /// Release all leased and retrying jobs. Those that still run will run twice.
+        /// Release all leased and retrying jobs. Those that are still running will run twice.
         #[arg(long, conflicts_with = "jobs")]
         #[serde(default)]
         all: bool,
@@ -348,20 +348,21 @@ impl Change for ReleaseJobs {
         Ok(Preview::default().note(text))
     }
 
-    /// A release destroys nothing, so it need not wait for the counts of all leaders.
+    /// A release destroys nothing, so it need not wait for the counts from all leaders.
     fn carry_out(&self, session: &Session, _: Consent) -> Result<Released> {
         self.run(session)
     }
 }
 
-/// A wrong name or a missing right fails at the first partition. Any other error may come after some were changed.
+/// A wrong name or a missing permission fails at the first partition. Any other error may occur after some partitions
+/// were changed.
 fn failure_of_whole_queue(error: corelog::Error) -> Error {
     let fails_at_once = matches!(error, corelog::Error::UnknownTopic(_))
         || matches!(error.code(), Some(ErrorCode::UnknownQueue | ErrorCode::AccessDenied));
     if fails_at_once { Error::Cluster(error) } else { Error::PartlyDone(error) }
 }
 
-/// Edits single jobs. Returns the number of edited jobs, and the places of the rest.
+/// Edits individual jobs. Returns the number of edited jobs, and the positions of the rest.
 fn edit_each(
     session: &Session,
     jobs: &[JobPlace],
@@ -377,12 +378,12 @@ fn edit_each(
 }
 
 input! {
-    /// Finish jobs without a further delivery, and without dead letters. `queue work` kills the program of a running one.
+    /// Cancel jobs without redelivering or dead-lettering them. If a job is running, `queue work` kills its program.
     pub struct CancelJobs {
         #[command(flatten)]
         #[serde(flatten)]
         pub name: Name,
-        /// The jobs, as `queue peek` shows them.
+        /// The jobs, as shown by `queue peek`.
         #[arg(value_name = "PARTITION:OFFSET", required = true)]
         jobs: Vec<JobPlace>,
     }
@@ -406,7 +407,7 @@ impl Operation for CancelJobs {
 
 impl Change for CancelJobs {
     fn preview(&self, session: &Session) -> Result<Preview> {
-        // A mistyped name should fail before the question.
+        // A mistyped name should fail before the confirmation prompt.
         self.name.check_exists(session)?;
         let count = self.jobs.len() as u64;
         let text = format!("Cancels {} without dead letters.", counted(count, "job"));
@@ -448,19 +449,21 @@ impl Change for PurgeQueue {
 }
 
 input! {
-    /// Send the dead letters of a queue back to it: all, or those that meet the given conditions. Each is sent back once.
+    /// Send a queue's dead letters back to it: all of them, or those that meet the given conditions. Each is sent back
+    /// once.
     pub struct RedriveJobs {
         #[command(flatten)]
         #[serde(flatten)]
         pub name: Name,
-        /// Only these records of the dead-letter topic, as `consume TOPIC.dead --with partition,offset,headers` shows them.
+        /// Only these records of the dead-letter topic, as shown by
+        /// `consume TOPIC.dead --with partition,offset,headers`.
         #[arg(value_name = "PARTITION:OFFSET")]
         #[serde(default, deserialize_with = "non_empty")]
         letters: Vec<JobPlace>,
-        /// Only jobs that were given up at this time or later, as in 2026-01-31T12:00:00Z or -2h.
+        /// Only jobs that were dead-lettered at this time or later, as in 2026-01-31T12:00:00Z or -2h.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         since: Option<Time>,
-        /// Only jobs that were given up before this time.
+        /// Only jobs that were dead-lettered before this time.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         until: Option<Time>,
         /// Only jobs whose reason contains this text.

@@ -1,4 +1,4 @@
-//! Quotas of users, client ids and topics. Only those of users need a cluster key.
+//! Quotas for users, client ids and topics. Only user quotas need a cluster key.
 
 use std::net::IpAddr;
 
@@ -21,7 +21,7 @@ results! {
         topic: Option<String> = quota.entity.topics().map(ToString::to_string),
         quota: &'static str = quota.kind.name(),
         limit: u64 = quota.limit,
-        /// Only for disk space: the bytes in use, a few seconds ago.
+        /// For disk quotas only: the bytes in use, as of a few seconds ago.
         #[serde(skip_serializing_if = "Option::is_none")]
         used: Option<u64>,
         #[serde(skip)]
@@ -35,12 +35,13 @@ results! {
     }
 }
 
-// The entity of a command. A doc comment here would replace the command's help text.
+// The entity that a command applies to. A doc comment here would replace the command's help text.
 #[derive(clap::Args, Clone, Debug, serde::Deserialize, schemars::JsonSchema)]
 struct Selection {
     /// A user, CN=NAME, URI=NAME or JWT=SUBJECT. '*' is the default for each user.
     principal: Option<String>,
-    /// Kafka's client.id, or the name of a native client. '*' is the default for each id. With a user: only its clients.
+    /// Kafka's client.id, or the name of a native client. '*' is the default for each id. If a user is given, applies
+    /// only to that user's clients.
     #[arg(long, value_name = "ID")]
     client: Option<String>,
     /// A topic, or all topics with a prefix together, as in 'logs-*'.
@@ -72,9 +73,9 @@ fn invalid(error: NameError) -> Error {
 }
 
 input! {
-    /// List the quotas, and the use of those on disk space.
+    /// List the quotas, including the current usage of disk quotas.
     ///
-    /// With a user, a client id or a topic: only the quotas that hold for it, its own or the defaults.
+    /// Given a user, a client id or a topic, lists only the quotas that apply to it: its own or the defaults.
     pub struct ListQuotas {
         #[command(flatten)]
         #[serde(flatten)]
@@ -118,7 +119,7 @@ fn in_force(quotas: &[Quota], entity: &QuotaEntity) -> Vec<Quota> {
 }
 
 input! {
-    /// Limit a user, a client id, or the disk space of topics. Other quotas stay as they are.
+    /// Limit a user, a client id, or the disk space of topics. Other quotas are left unchanged.
     ///
     /// Example: corelog quota set shop --bytes-in 10MiB --connections 100
     ///
@@ -133,10 +134,11 @@ input! {
         /// Bytes that may be fetched per second, on each broker.
         #[arg(long, value_name = "SIZE")]
         bytes_out: Option<Bytes>,
-        /// Requests per second, on each broker. Each batch is one. Heartbeats, commits and acknowledgments are free.
+        /// Requests per second, on each broker. Each batch counts as one request. Heartbeats, commits and
+        /// acknowledgments are free.
         #[arg(long, value_name = "NUMBER")]
         requests: Option<u64>,
-        /// Estimated processor time for requests, in percent of one core, on each broker.
+        /// Estimated CPU time for requests, in percent of one core, on each broker.
         #[arg(long, value_name = "NUMBER")]
         cpu_percent: Option<u64>,
         /// Open connections of a user, on each broker. A client has one for each shard that it uses.
@@ -145,10 +147,11 @@ input! {
         /// New producer ids per minute, on each broker. A producer that starts needs one for each partition.
         #[arg(long, value_name = "NUMBER")]
         producer_ids: Option<u64>,
-        /// Partitions of the topics that a user has created, in the whole cluster.
+        /// Total partitions in the topics that a user has created, across the whole cluster.
         #[arg(long, value_name = "NUMBER")]
         partitions: Option<u64>,
-        /// Size of one copy of the topics' records, in the whole cluster. At that size they refuse new records.
+        /// Size of the topics' records across the whole cluster, counting one replica. At this size, the topics refuse
+        /// new records.
         #[arg(long, value_name = "SIZE")]
         disk: Option<Bytes>,
     }
@@ -200,7 +203,8 @@ impl Operation for SetQuotas {
         let quotas = self.quotas()?;
         let reply = session.admin.set_quotas(&quotas)?;
 
-        // A quota for a missing user is legal, but more often a typo. The change is made, so a failed list is no error.
+        // A quota for a nonexistent user is valid, but usually a typo. The change has already been made, so a failure
+        // to list the users is not an error.
         if let Some(name) = self.selection.required_entity()?.user().and_then(Principal::user_name)
             && let Ok(users) = session.admin.list_users()
             && !users.iter().any(|user| user.name == name)
@@ -220,7 +224,7 @@ impl Change for SetQuotas {
 }
 
 input! {
-    /// Remove quotas of a user, a client id or topics. The defaults then hold.
+    /// Remove the quotas of a user, a client id or topics. The defaults then apply.
     pub struct RemoveQuotas {
         #[command(flatten)]
         #[serde(flatten)]
@@ -241,7 +245,7 @@ impl RemoveQuotas {
             return Err(ErrorKind::Input.error(format!("no quota is named {name:?}"), fix));
         }
 
-        // In `quota remove --client loader bytes-in`, the first word is no user.
+        // In `quota remove --client loader bytes-in`, the first word is not a user.
         let mut selection = self.selection.clone();
         let mut names = self.quotas.clone();
         if selection.client.is_some() || selection.topic.is_some() {

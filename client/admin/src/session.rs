@@ -1,4 +1,4 @@
-//! The connection through which operations reach the cluster, with the rights of one user.
+//! The connection through which operations reach the cluster, with the permissions of one user.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,13 +7,13 @@ use corelog::{Admin, BrokerId, Builder, Client};
 
 use crate::{Error, ErrorKind, Result};
 
-/// A dead host delays a question to all brokers by at most this time.
+/// A dead host delays a query to all brokers by at most this long.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub struct Session {
     pub client: Client,
     pub admin: Admin,
-    /// Time limit for one request.
+    /// Timeout for one request.
     pub timeout: Duration,
     /// The user's credentials, without an address.
     credentials: Builder,
@@ -22,7 +22,7 @@ pub struct Session {
     show_progress: fn(&str),
 }
 
-/// The replies of the brokers that have answered, and the error of one that has not.
+/// The replies of the brokers that responded, and the error from one that did not.
 pub struct Answers<T> {
     pub replies: Vec<(BrokerId, T)>,
     pub failure: Option<Error>,
@@ -42,12 +42,13 @@ impl Session {
         }
     }
 
-    /// Limits the operations that send a request for each partition or job. By default they take as long as they need.
+    /// Sets a time limit for operations that send one request per partition or job. By default they take as long as
+    /// they need.
     pub fn with_time_max(self, time_max: Duration) -> Self {
         Self { deadline: Instant::now().checked_add(time_max), ..self }
     }
 
-    /// Lets long operations tell their progress, line by line. By default they are silent.
+    /// Lets long operations report their progress, line by line. By default they are silent.
     pub fn with_progress(self, show_progress: fn(&str)) -> Self {
         Self { show_progress, ..self }
     }
@@ -61,7 +62,8 @@ impl Session {
             .map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// Runs one of many steps, unless the time is over. `steps_done`: the earlier steps that have changed something.
+    /// Runs one of many steps, unless the time limit has passed. `steps_done` counts the earlier steps that changed
+    /// something.
     pub(crate) fn step<T>(
         &self,
         steps_done: usize,
@@ -84,9 +86,9 @@ impl Session {
         }
     }
 
-    /// Asks each broker in turn, for the things that only it knows.
+    /// Queries the brokers one by one, for information that each broker only has locally.
     ///
-    /// Each broker that fails causes a warning. If all fail, the result is the error of the last one.
+    /// Each broker that fails causes a warning. If all fail, the last error is returned.
     pub fn ask_each<T>(
         &self,
         ask: impl Fn(&Admin) -> Result<T, corelog::Error>,
@@ -116,7 +118,7 @@ impl Session {
         }
     }
 
-    /// Notes a problem that does not end the operation.
+    /// Records a problem that does not abort the operation.
     pub(crate) fn warn(&self, text: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         // A preview and its run find the same problems.

@@ -1,8 +1,8 @@
-//! Words for the commands that are shown to an operator.
+//! Shell quoting for the commands that are shown to an operator.
 
 use std::fmt::Write;
 
-/// Whether a character can control a terminal, reverse the text behind it, or make two names look the same.
+/// Whether a character can control a terminal, reverse the text after it, or make two names look the same.
 pub fn is_deceptive(letter: char) -> bool {
     let changes_direction =
         matches!(letter, '\u{61c}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
@@ -15,13 +15,13 @@ pub fn is_deceptive(letter: char) -> bool {
 
 /// Quotes a word for a shell, if necessary.
 ///
-/// Clients choose the names of groups and members. So a word with characters that could control a terminal, or hide a
-/// part of the command, is written with the escapes of `$'…'`.
+/// Group and member names are chosen by clients, so a word with characters that could control a terminal, or hide part
+/// of the command, is written with `$'…'` escapes.
 pub fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-/:,+=@".contains(letter);
     let is_visible =
         |letter: char| letter.is_ascii_graphic() || letter == ' ' || letter.is_alphanumeric();
-    // In zsh, a leading = has a meaning.
+    // A leading = is special in zsh.
     if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return word.into();
     }
@@ -33,7 +33,8 @@ pub fn quoted(word: &str) -> String {
         if is_visible(letter) && !matches!(letter, '\'' | '\\' | '!') {
             escaped.push(letter);
         } else if letter == '\0' {
-            // No argument can hold this byte. The shell would cut the word here, and so name something else.
+            // An argument cannot contain this byte. The shell would truncate the word here, so it would name something
+            // else.
             escaped.push_str("<NUL>");
         } else {
             for byte in letter.to_string().bytes() {

@@ -17,7 +17,7 @@ results! {
         open_seconds: Option<i64> = (status.began_ms != 0).then(|| seconds_since(status.began_ms)),
         timeout_ms: u32 = status.timeout_ms,
         lanes: usize = status.partitions.len(),
-        /// A number as text, since many readers round numbers above 2^53.
+        /// A number encoded as a string, because many JSON parsers round numbers above 2^53.
         producer: String = status.producer.0.to_string(),
         epoch: u16 = status.epoch,
     }
@@ -72,12 +72,12 @@ impl Operation for DescribeTransaction {
 }
 
 input! {
-    /// Show the producers of a partition. The first one with an open transaction holds up its consumers.
+    /// Show the producers of a partition. The first one with an open transaction blocks the partition's consumers.
     pub struct ListProducers {
         /// Name of the topic.
         #[arg(long)]
         pub topic: String,
-        /// Number of the partition.
+        /// Partition number.
         #[arg(long, value_name = "NUMBER")]
         partition: u32,
     }
@@ -97,18 +97,18 @@ impl Operation for ListProducers {
 }
 
 input! {
-    /// Abort an open transaction, as its timeout would. Its producer gets an error, which is final for some of Kafka's
+    /// Abort an open transaction, as its timeout would. Its producer gets an error, which is fatal for some Kafka
     /// clients.
     pub struct AbortTransaction {
         /// The transactional id.
         id: Option<String>,
-        /// Instead of an id: the topic in which the transaction holds up consumers.
+        /// Instead of an id: the topic in which the transaction is blocking consumers.
         #[arg(long)]
         topic: Option<String>,
         /// The partition of that topic.
         #[arg(long, value_name = "NUMBER")]
         partition: Option<u32>,
-        /// The producer id, as `transaction producers` shows it.
+        /// The producer id, as shown by `transaction producers`.
         #[arg(long, value_name = "NUMBER")]
         producer: Option<ProducerNumber>,
     }
@@ -207,7 +207,7 @@ fn of_id(id: &str) -> impl Fn(corelog::Error) -> Error {
     }
 }
 
-/// A partition in which an open transaction stops consumers that read committed.
+/// A partition in which an open transaction blocks read-committed consumers.
 pub struct HeldBack {
     pub topic: String,
     pub partition: u32,

@@ -1,4 +1,4 @@
-//! Parses and formats times, sizes and texts.
+//! Parses and formats times, sizes and text.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub struct Policy(pub CleanupPolicy);
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerNumber(pub u64);
 
-/// Lets JSON spell a value as the command line does. Each row has a type, an example and a parser.
+/// Lets a value be written in JSON the same way as on the command line. Each row has a type, an example and a parser.
 macro_rules! spelled_as_text {
     ($($name:ident, $example:literal, $parse:expr;)*) => {$(
         impl FromStr for $name {
@@ -163,7 +163,7 @@ impl FromStr for Text {
     }
 }
 
-/// Parses a [`Text`] at which input is split, so that it cannot be empty.
+/// Parses a [`Text`] that is used as an input separator, and therefore must not be empty.
 pub fn separator(text: &str) -> Result<Text, String> {
     if text.is_empty() { Err("the text is empty".into()) } else { text.parse() }
 }
@@ -212,9 +212,9 @@ pub fn disk(text: &str) -> Result<(u32, u16), String> {
     numbers.ok_or_else(|| "write the numbers of the broker and of its disk, as in 2/1".into())
 }
 
-/// Formats a duration so that [`span`] reads it back: `500ms`, `1h 30m`, `90 days`, `1 day 12h`.
+/// Formats a duration so that [`span`] can parse it back: `500ms`, `1h 30m`, `90 days`, `1 day 12h`.
 ///
-/// Days are the largest unit. Months and years have no whole number of days, so they would leave odd remainders.
+/// Days are the largest unit. Months and years are not a whole number of days, so they would leave odd remainders.
 pub fn duration(time: Duration) -> String {
     let days = time.as_secs() / DAY_SECONDS;
     let rest = time - Duration::from_secs(days * DAY_SECONDS);

@@ -1,4 +1,4 @@
-//! Command-line arguments. The `///` comments of commands and options are their help texts.
+//! Command-line arguments. The `///` comments on commands and options are their help texts.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,20 +25,21 @@ const COMMON: &str = "Options of all commands";
 #[command(name = "corelog", version)]
 #[command(after_long_help = format!("{EXAMPLES}\n\n{}", crate::failure::EXIT_CODES))]
 pub struct Arguments {
-    /// Addresses of one or more brokers of the cluster, separated by commas. Default: those of the profile, or else
+    /// Comma-separated addresses of one or more brokers in the cluster. Default: the profile's addresses, or else
     /// 127.0.0.1:7420.
     #[arg(long, global = true, help_heading = COMMON, value_name = "HOST:PORT,...", env = "CORELOG_BROKER")]
     pub broker: Option<String>,
     /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
     #[arg(long, global = true, help_heading = COMMON, value_name = "FILE", env = "CORELOG_PROFILE")]
     pub profile: Option<PathBuf>,
-    /// Act as superuser with this cluster key, and not as the profile's user: after a lost password, or without a quorum.
+    /// Act as superuser with this cluster key instead of as the profile's user, for example after a lost password or
+    /// without a quorum.
     #[arg(long, global = true, help_heading = COMMON, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
     /// Print JSON instead of text.
     #[arg(long, global = true, help_heading = COMMON)]
     pub json: bool,
-    /// Maximum time for one answer, as in 500ms, 10s or 1m. Default 10s, and 30s for storing a record.
+    /// Timeout for one response, as in 500ms, 10s or 1m. Default 10s, and 30s for storing a record.
     #[arg(long, global = true, help_heading = COMMON, value_name = "TIME", value_parser = span)]
     pub timeout: Option<Duration>,
     #[command(subcommand)]
@@ -59,7 +60,7 @@ pub enum Command {
         #[command(subcommand)]
         command: crate::group::GroupCommand,
     },
-    /// Send, receive and answer the jobs of work queues, and manage queues and their dead letters.
+    /// Send, receive and acknowledge the jobs of work queues, and manage queues and their dead letters.
     Queue {
         #[command(subcommand)]
         command: crate::queue::QueueCommand,
@@ -73,7 +74,7 @@ pub enum Command {
     Top(crate::top::Top),
     WhySlow(crate::why_slow::WhySlow),
     Clients(crate::clients::Clients),
-    /// Show, pause or resume the cleaner, which gives disk space back and compacts topics.
+    /// Show, pause or resume the cleaner, which reclaims disk space and compacts topics.
     Cleaner {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]
         action: CleanerAction,
@@ -83,7 +84,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Keep old records and restore points in S3 or in a directory.
+    /// Manage tiered storage, which keeps old records and restore points in S3 or in a directory.
     Bucket {
         #[command(subcommand)]
         command: crate::bucket::BucketCommand,
@@ -93,16 +94,16 @@ pub enum Command {
         #[command(subcommand)]
         command: crate::access::UserCommand,
     },
-    /// Give rights to a user or a role.
+    /// Grant permissions to a user or a role.
     Grant(crate::access::Change),
-    /// Take back rights that `grant` or `user add` gave. Open connections lose them too.
+    /// Revoke permissions given by `grant` or `user add`. This also applies to open connections.
     Revoke(crate::access::Change),
     /// List roles, and change their members.
     Role {
         #[command(subcommand)]
         command: crate::access::RoleCommand,
     },
-    /// List the rules that allow and deny requests, and explain their decisions.
+    /// List the ACL rules that allow and deny requests, and explain their decisions.
     Acl {
         #[command(subcommand)]
         command: crate::access::AclCommand,
@@ -125,18 +126,19 @@ pub enum Command {
 pub enum CleanerAction {
     /// Show the progress on each broker.
     Status,
-    /// Stop rewriting segments on all brokers, until `resume` or a broker's restart.
+    /// Stop rewriting segments on all brokers, until `resume` or a broker restart.
     Pause,
-    /// Continue on all brokers.
+    /// Resume on all brokers.
     Resume,
 }
 
 #[derive(Subcommand, Debug)]
 pub enum ClusterCommand {
-    /// Show the problems of the cluster, and the next step for each. Exits with 9 if it is degraded, with 10 if critical.
+    /// Show the cluster's problems, and the next step for each. Exits with 9 if the cluster is degraded, and with 10 if
+    /// it is critical.
     #[command(alias = "health")]
     Status {
-        /// Also show all brokers and lanes: leaders, replicas, lag and load. JSON always has them.
+        /// Also show all brokers and lanes: leaders, replicas, lag and load. JSON output always includes them.
         #[arg(long)]
         all: bool,
     },
@@ -153,13 +155,14 @@ pub enum ClusterCommand {
     },
     /// Reassign the replicas of a lane to other brokers, or move one to another disk.
     ///
-    /// New replicas copy the lane before old ones are removed. The leader must stay, and a quorum of the new replicas
-    /// must exist already, so replace one at a time. A lane with one copy goes to any broker. To cancel, name the current
-    /// replicas or disk.
+    /// New replicas copy the lane before the old ones are removed. The leader must stay, and a quorum of the new
+    /// replicas must already exist, so replace one at a time. A single-replica lane can move to any broker. To cancel,
+    /// specify the current replicas or disk.
     Move {
         #[command(flatten)]
         which: LaneSelector,
-        /// All brokers that will have a replica, as many as now, the preferred leader first.
+        /// All brokers that will have a replica, with the preferred leader first. The number of replicas must stay the
+        /// same.
         #[arg(
             long,
             value_name = "BROKERS",
@@ -167,7 +170,7 @@ pub enum ClusterCommand {
             required_unless_present = "disk"
         )]
         replicas: Vec<u32>,
-        /// Move the replica on this broker to this disk of it, as in 2/1.
+        /// Move the replica on the given broker to the given disk, as in 2/1.
         #[arg(long, value_name = "BROKER/DISK", value_parser = disk, conflicts_with = "replicas")]
         disk: Option<(u32, u16)>,
         #[command(flatten)]
@@ -175,7 +178,8 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Give every lane this many copies, while it serves. For example after growing from one broker to three.
+    /// Set the replication factor of every lane, without downtime. Use it, for example, after growing from one broker
+    /// to three.
     ///
     /// If interrupted, run it again to continue.
     Replicas {
@@ -187,7 +191,8 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Show or set the speed at which a replica is copied or erased. New records come on top. Applies to running copies too.
+    /// Show or set the rate at which a replica is copied or erased. New records do not count toward it. Also applies to
+    /// copies in progress.
     CopyRate {
         /// Bytes per second for each lane, as in 50MiB. At least 64KiB.
         #[arg(value_name = "SIZE")]
@@ -195,7 +200,8 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Remove the bytes of all deleted topics from every file now. An erasure that has begun keeps its progress.
+    /// Remove the data of all deleted topics from every file now. An erasure that is already running keeps its
+    /// progress.
     Erase {
         /// Only in these lanes, as in 1,4.
         #[arg(long, value_name = "LANES", value_delimiter = ',')]
@@ -205,17 +211,18 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Let the brokers use the formats of the release that all of them run now. There is no way back after this.
+    /// Let the brokers use the formats of the release that all of them now run. This cannot be undone.
     Upgrade {
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Transfer all leadership away from a broker until it is undrained, for example before maintenance. Or empty one disk.
+    /// Transfer all leadership away from a broker until it is undrained, for example before maintenance. Can also empty
+    /// one disk.
     Drain {
-        /// Number of the broker.
+        /// Broker number.
         #[arg(value_name = "BROKER")]
         number: u32,
-        /// Instead, move all replicas from this disk to the broker's other disks. Those of a lost disk are rebuilt.
+        /// Instead, move all replicas from this disk to the broker's other disks. Replicas on a lost disk are rebuilt.
         #[arg(long, value_name = "NUMBER", conflicts_with = "no_wait")]
         disk: Option<u16>,
         #[command(flatten)]
@@ -223,14 +230,14 @@ pub enum ClusterCommand {
     },
     /// Remove a broker permanently, whether it is alive or dead, after moving its replicas to other brokers.
     ///
-    /// If interrupted, run it again to continue. A broker whose disk is lost needs no removal: start it with an empty
-    /// data directory, and it copies its data.
+    /// If interrupted, run it again to continue. A broker that has lost its disk does not need to be removed: start it
+    /// with an empty data directory, and it copies its data.
     Remove {
-        /// Number of the broker.
+        /// Broker number.
         #[arg(value_name = "BROKER")]
         number: u32,
         /// Move the replicas to these brokers only. By default, each goes to the broker with the fewest replicas, and
-        /// racks are kept apart.
+        /// replicas are spread across racks.
         #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
         onto: Vec<u32>,
         #[command(flatten)]
@@ -238,11 +245,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Restart brokers one after the other, each drained first, and wait in between until the cluster is healthy.
+    /// Do a rolling restart: drain and restart one broker at a time, and wait for the cluster to be healthy in between.
     ///
     /// If interrupted, it may leave a broker drained: see `corelog cluster undrain`.
     Restart {
-        /// Numbers of the brokers, in this order. Default: all.
+        /// Numbers of the brokers to restart, in order. Default: all.
         #[arg(value_name = "BROKER")]
         numbers: Vec<u32>,
         /// Shell command that restarts a broker, as in 'ssh "$BROKER_HOST" systemctl restart corelogd'. It also gets
@@ -252,11 +259,12 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: PlanOptions,
     },
-    /// Wait until a broker can stop without costing a lane or the metadata its quorum. Changes nothing.
+    /// Wait until a broker can stop without breaking the quorum of a lane or of the metadata. Changes nothing.
     ///
-    /// For scripts and hooks that restart hosts. The exit code is 1 if a quorum still needs the broker after --patience.
+    /// For scripts and hooks that restart hosts. The exit code is 1 if a quorum still needs the broker after
+    /// --patience.
     SafeToStop {
-        /// Number of the broker.
+        /// Broker number.
         #[arg(value_name = "BROKER")]
         number: u32,
         /// Maximum time to wait.
@@ -270,12 +278,14 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: PlanOptions,
     },
-    /// Show, pause or resume healing: the cluster replaces dead brokers and disks, and gives new brokers their share.
+    /// Show, pause or resume self-healing, which replaces dead brokers and disks, and gives new brokers their share of
+    /// the load.
     #[command(subcommand)]
     Healing(crate::cluster::healing::HealingCommand),
-    /// Allow a drained broker to lead again. Lanes that prefer it return once it has been caught up for 5 s.
+    /// Allow a drained broker to lead again. Leadership of the lanes that prefer it moves back once it has been caught
+    /// up for 5 s.
     Undrain {
-        /// Number of the broker.
+        /// Broker number.
         #[arg(value_name = "BROKER")]
         number: u32,
         #[command(flatten)]
@@ -286,7 +296,7 @@ pub enum ClusterCommand {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub struct LaneSelector {
-    /// Number of the lane.
+    /// Lane number.
     #[arg(long, value_name = "NUMBER")]
     pub lane: Option<u32>,
     /// Select the lane of this partition. The change applies to all partitions in the lane.
@@ -335,7 +345,7 @@ pub struct Produce {
     /// Read the lines from this file instead of stdin.
     #[arg(long, value_name = "PATH")]
     pub file: Option<PathBuf>,
-    /// Input format. With json, keys, values, headers and timestamps are those of the input.
+    /// Input format. With json, the keys, values, headers and timestamps are taken from the input.
     #[arg(long, value_enum, default_value_t = Format::Plain)]
     pub format: Format,
     /// Text that ends a line, instead of a line feed. Escapes: \t, \n, \r, \0, \xFF.
@@ -344,7 +354,7 @@ pub struct Produce {
     /// Send a key or value that equals this text as null. It may be empty.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null_value: Option<Text>,
-    /// Send each record to the partition that the input names, with --format json.
+    /// With --format json, send each record to the partition given in the input.
     #[arg(long, conflicts_with = "partition")]
     pub keep_partition: bool,
     /// Key of every record.
@@ -356,7 +366,7 @@ pub struct Produce {
     /// Add this header to every record. Can be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub headers: Vec<(String, String)>,
-    /// Send to this partition. By default the hash of the key decides, as in Kafka, or the client if there is no key.
+    /// Send to this partition. By default the key is hashed, as in Kafka, and the client chooses if there is no key.
     #[arg(long, value_name = "NUMBER")]
     pub partition: Option<u32>,
     /// Durability level at which a record counts as stored: none, leader_memory, leader_durable, quorum_memory or
@@ -366,7 +376,7 @@ pub struct Produce {
     /// Compression of record batches: none, gzip, snappy, lz4 or zstd.
     #[arg(long, default_value_t = Compression::None, value_name = "CODEC")]
     pub compression: Compression,
-    /// Latency goal for 99 of 100 records, as in 5ms. A miss is reported on stderr.
+    /// Target p99 latency, as in 5ms. A miss is reported on stderr.
     #[arg(long, value_name = "TIME", value_parser = objective)]
     pub objective: Option<Duration>,
     /// Print the partition and offset of each line.
@@ -381,14 +391,15 @@ pub struct Produce {
 pub struct Consume {
     /// Topic to read.
     pub topic: String,
-    /// Read as a member of this consumer group: share the partitions, continue at the committed offsets, and commit what
-    /// is printed. --from applies to partitions without a committed offset, and its end is the end when the group began.
+    /// Read as a member of this consumer group: share the partitions, resume from the committed offsets, and commit
+    /// what is printed. --from applies to partitions without a committed offset, and its "end" means the end at the
+    /// time the group started.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["partitions", "until"])]
     pub group: Option<String>,
-    /// Be a static member: after a restart under this name, get the same partitions back at once.
+    /// Be a static member, which gets the same partitions back immediately when restarted under this name.
     #[arg(long, value_name = "NAME", requires = "group")]
     pub instance: Option<String>,
-    /// Time after which a frozen or cut-off member loses its partitions. Default: the broker's, 45s.
+    /// Time after which a frozen or unreachable member loses its partitions. Default: the broker's, 45s.
     #[arg(long, value_name = "TIME", value_parser = span, requires = "group")]
     pub session_timeout: Option<Duration>,
     /// Time after which a member whose connection has closed loses its partitions. Default: the broker's, 3s.
@@ -397,8 +408,8 @@ pub struct Consume {
     /// Read only this partition. Can be repeated.
     #[arg(long = "partition", value_name = "NUMBER")]
     pub partitions: Vec<u32>,
-    /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
-    /// A time may have any offset, as in +05:30. Without one it is local time.
+    /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago). A time may
+    /// have any UTC offset, as in +05:30. Without one it is local time.
     #[arg(long, default_value = "beginning", value_name = "PLACE", allow_hyphen_values = true)]
     pub from: Place,
     /// Stop before this position: end (the current one), or any position as for --from.
@@ -419,7 +430,7 @@ pub struct Consume {
     /// Text to print after each record, instead of a line feed. It may be empty. Escapes: \t, \n, \r, \0, \xFF.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub delimiter: Option<Text>,
-    /// Text to print for a key or value that is null. Default: nothing, as for an empty one.
+    /// Text to print for a null key or value. Default: nothing, the same as for an empty one.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null_value: Option<Text>,
     /// Fields to print before the value, separated by tabs, with --format plain.
@@ -440,7 +451,7 @@ impl Consume {
 pub enum Format {
     /// One value per line.
     Plain,
-    /// One object per line, with all fields of a record. Loses nothing.
+    /// One object per line, with all fields of a record. Lossless.
     Json,
     /// Exact bytes: the whole input is one record, and values are printed with nothing between them.
     Raw,

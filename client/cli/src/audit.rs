@@ -1,4 +1,4 @@
-//! `corelog audit`: prints the lines of the audit log, which the brokers write to an internal topic.
+//! `corelog audit`: prints the audit log, which the brokers write to an internal topic.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::output::Output;
 
-/// The topic of the audit log. The brokers write its first partition.
+/// The audit log topic. The brokers write to its first partition.
 pub const AUDIT_TOPIC: &str = "__audit";
 
 const RESULTS: [&str; 8] =
@@ -33,7 +33,7 @@ pub struct Audit {
     /// Begin at this time: 2026-01-31T12:00:00Z, or -10m for ten minutes ago. Default: the oldest line.
     #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
     since: Option<i64>,
-    /// Leave out the lines from this time on.
+    /// Omit lines from this time on.
     #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
     until: Option<i64>,
     /// Wait for new lines until Ctrl-C is pressed.
@@ -90,7 +90,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
 }
 
 impl Audit {
-    /// Prints a line if it passes the filters. Lines of several brokers are not sorted by time, so each is checked.
+    /// Prints a line if it passes the filters. Lines from different brokers are not sorted by time, so each is checked.
     fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<()> {
         let Ok(line @ Value::Object(_)) = serde_json::from_slice(json) else {
             output.warn(format!("skipping a record of {AUDIT_TOPIC} that is no audit line"));

@@ -1,4 +1,4 @@
-//! `corelog bucket`: attaches the cluster's bucket, shows its state, and asks for work on it.
+//! `corelog bucket`: attaches the cluster's bucket, shows its state, and requests operations on it.
 
 use clap::Subcommand;
 use corelog_admin::bucket::{

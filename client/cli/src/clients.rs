@@ -11,17 +11,18 @@ use crate::failure::{Failure, Result};
 use crate::operation::Runner;
 use crate::output::{row, table};
 
-/// Accounts below the list of connections.
+/// Number of accounts shown below the connection list.
 const ACCOUNTS_SHOWN: usize = 10;
 
-/// List the connections of clients, and the accounts that use the most.
+/// List client connections, and the accounts that use the most resources.
 ///
-/// Each broker lists its 500 busiest connections. An account is a user, or without a login an application at an address.
+/// Each broker lists its 500 busiest connections. An account is a user or, without a login, an application at an
+/// address.
 #[derive(Args, Debug)]
 pub struct Clients {
     #[command(flatten)]
     list: ListClients,
-    /// List only the accounts, up to 100, with their memory, connections and work.
+    /// List only the accounts, up to 100, with their memory, connections and CPU usage.
     #[arg(long)]
     accounts: bool,
 }
@@ -93,7 +94,7 @@ fn connection_table(all: &[Connection]) -> String {
             format!("{}/{}", connection.broker, connection.shard),
             connection.principal.escape_debug(),
             connection.protocol,
-            // A client chooses its name, which could also reverse or hide text.
+            // The name is chosen by the client, and could contain characters that reverse or hide text.
             connection.name.escape_debug(),
             duration(Duration::from_secs(connection.age_ms / 1_000)),
             bytes(connection.bytes_in),

@@ -21,7 +21,7 @@ use crate::output::Output;
 /// Interval at which the end time is checked while there are no records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Interval at which `--follow` looks for new partitions, and the maximum time of one look.
+/// Interval at which `--follow` checks for new partitions, and the timeout of one check.
 const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PARTITION_CHECK_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -91,7 +91,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume) -> Result<
 
 /// Finds partitions that are added while the topic is followed.
 struct NewPartitions {
-    /// Context with a short timeout, since no partition is read in the meantime.
+    /// Context with a short timeout, since no partition is read during a check.
     context: Context,
     looked_at: Instant,
     known: BTreeSet<u32>,
@@ -134,7 +134,7 @@ impl NewPartitions {
     }
 }
 
-/// Like [`Consumer::poll`], but the timeout restarts while an answer is arriving, as on a slow link.
+/// Like [`Consumer::poll`], but the timeout restarts while a response is arriving, as on a slow link.
 pub fn poll_while_receiving(
     client: &Client,
     consumer: &mut Consumer,

@@ -15,20 +15,20 @@ use crate::output::{Output, show_progress};
 #[derive(Clone)]
 pub struct Context {
     pub broker: String,
-    /// TLS settings and credentials. None: the cluster is not secured.
+    /// TLS settings and credentials, or None if the cluster is not secured.
     pub profile: Option<Profile>,
     pub timeout: Duration,
-    /// Timeout for storing a record. None: the client's default.
+    /// Timeout for storing a record. None means the client's default.
     pub delivery_timeout: Option<Duration>,
 }
 
 impl Context {
-    /// Connects to the cluster. Fails at once if no address accepts connections.
+    /// Connects to the cluster. Fails immediately if no address accepts connections.
     pub fn connect(&self) -> Result<Client> {
         self.connect_with(|builder| builder)
     }
 
-    /// Like `connect`, with further settings of the client.
+    /// Like `connect`, with additional client settings.
     pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client> {
         let builder = self.builder();
         // Only a timeout that the user has set replaces the client's own, which is shorter than the default here.
@@ -46,14 +46,14 @@ impl Context {
         self.credentials().address(&self.broker)
     }
 
-    /// Connects for operations.
+    /// Connects in order to run admin operations.
     pub fn session(&self) -> Result<Session> {
-        // A job that is sent back may fit the batch limit only when compressed, as its dead letter did.
+        // A redriven job may fit the batch limit only when compressed, as its dead letter did.
         let client = self.connect_with(|builder| builder.compression(Compression::Zstd))?;
         Ok(Session::new(client, self.credentials(), self.timeout))
     }
 
-    /// Connects, does the work, and prints its warnings. `of_cluster` converts an error of the cluster.
+    /// Connects, does the work, and prints its warnings. `of_cluster` converts a cluster error.
     pub fn in_session<T>(
         &self,
         output: &Output,
@@ -69,7 +69,8 @@ impl Context {
         result.map_err(|error| Failure::of_operation(error, of_cluster))
     }
 
-    /// Time for the last commit of a member, or the last answers of a worker. The client's default suits no slow failover.
+    /// Timeout for a member's final commit, or a worker's final acknowledgments. The client's default is too short for
+    /// a slow failover.
     pub fn close_timeout(&self) -> Duration {
         self.delivery_timeout.unwrap_or(Duration::from_secs(30))
     }
@@ -101,7 +102,7 @@ impl Context {
     }
 }
 
-/// Loads the profile that `--profile` names. With `--cluster-key`, only its addresses count.
+/// Loads the profile given by `--profile`. With `--cluster-key`, only its addresses are used.
 pub fn load_profile(
     path: Option<&Path>,
     cluster_key: Option<&Path>,

@@ -1,5 +1,6 @@
-//! Tells the user why a command waits, long before its timeout: a lost quorum, a refusal, an advertised address that
-//! does not answer. The command goes on, since the cause may pass. Quick commands end before the first look.
+//! Tells the user why a command is waiting, long before it times out: a lost quorum, a refusal, or an advertised
+//! address that does not respond. The command keeps running, because the cause may be temporary. Quick commands finish
+//! before the first check.
 
 use std::net::TcpStream;
 use std::thread;
@@ -11,13 +12,14 @@ use corelog::{Admin, Error, ErrorCode, FailedAttempt};
 use crate::context::Context;
 use crate::failure::{QUORUM_FIX, warn};
 
-/// Time between two looks. A problem is reported if two in a row find it: an election is over sooner.
+/// Interval between checks. A problem is reported only if two consecutive checks find it, because an election finishes
+/// faster than that.
 const INTERVAL: Duration = Duration::from_millis(800);
 
-/// Maximum time for an answer.
+/// Timeout for a response.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Watches the cluster on a thread of its own until the process ends.
+/// Watches the cluster on a separate thread until the process exits.
 pub fn start(context: Context, json: bool) {
     // The command works without the thread.
     let _ = thread::Builder::new().spawn(move || watch(&context, json));
@@ -33,7 +35,7 @@ fn watch(context: &Context, json: bool) {
     loop {
         let problem = match admin.cluster() {
             Ok(status) if status.brokers.len() == 1 => return,
-            // One broker may be cut off from a quorum that serves.
+            // This broker may just be cut off from a working quorum.
             Ok(status)
                 if status.metadata_leader.is_none() && has_leader_elsewhere(context, &admin) =>
             {
@@ -44,7 +46,7 @@ fn watch(context: &Context, json: bool) {
                 are_addresses_proven = wrong.is_none();
                 wrong
             }),
-            // The command may have the rights that it needs, without the right to see the cluster.
+            // The command may have the permissions that it needs, but not the permission to describe the cluster.
             Err(Error::Refused(refusal))
                 if matches!(
                     refusal.code,
@@ -56,7 +58,7 @@ fn watch(context: &Context, json: bool) {
             Err(Error::Tls { .. } | Error::Login { .. }) => return,
             Err(Error::Refused(_)) if has_leader_elsewhere(context, &admin) => None,
             Err(Error::Refused(refusal)) => Some(refusal.message.into()),
-            // The command reports that by itself.
+            // The command reports these errors itself.
             Err(_) => None,
         };
         looks = if problem.is_some() { looks + 1 } else { 0 };
@@ -67,7 +69,7 @@ fn watch(context: &Context, json: bool) {
     }
 }
 
-/// Whether another broker than that of `admin` knows a leader of the metadata.
+/// Whether a broker other than the one `admin` is connected to knows of a metadata leader.
 fn has_leader_elsewhere(context: &Context, admin: &Admin) -> bool {
     let knows_leader = |address: &str| {
         let client = context.at(address).builder().connect_timeout(PATIENCE).connect().ok()?;

@@ -1,4 +1,4 @@
-//! Errors of commands, each with an exit code, and with advice if there is any.
+//! Command errors, each with an exit code and optional advice.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -78,9 +78,9 @@ pub struct Failure {
     pub fix: Option<String>,
     /// The reader has closed the output, which is not an error.
     pub is_quiet: bool,
-    /// The message needs the configured address of the cluster, which `main` adds.
+    /// Whether the message needs the cluster's configured address, which `main` adds.
     pub lacks_address: bool,
-    /// The missing right, if the broker has denied a request.
+    /// The missing permission, if the broker has denied a request.
     pub denial: Option<Box<Denial>>,
 }
 
@@ -101,7 +101,7 @@ impl Failure {
         self
     }
 
-    /// For a command that describes a topic or group before it uses it. Suggests the right that allows both steps.
+    /// For a command that describes a topic or group before it uses it. Suggests the permission that allows both steps.
     pub fn needing(self, operation: Operation) -> Self {
         match self.denial.as_deref().cloned() {
             Some(denial)
@@ -114,7 +114,7 @@ impl Failure {
         }
     }
 
-    /// Names the subject of the failed request in front of the message.
+    /// Prefixes the message with the subject of the failed request.
     pub fn about(self, subject: impl Display) -> Self {
         Self { what: format!("{subject}: {}", self.what), ..self }
     }
@@ -173,7 +173,7 @@ impl From<Error> for Failure {
         let mut failure = Self::new(exit, &error);
         failure.fix = fix_of(&error).map(String::from);
 
-        // Some errors need other words than the client's, or a next step that names their subject.
+        // Some errors need different wording than the client library's, or a next step that names their subject.
         match error {
             Error::UnknownTopic(topic) => {
                 return Self::new(exit, format!("topic {topic} does not exist")).fix(format!(
@@ -220,7 +220,8 @@ fn exit_of(error: &Error) -> Exit {
         )
         | Error::NoPlan(NoPlan::UnknownBroker { .. }) => Exit::NotFound,
         _ if error.code() == Some(ErrorCode::UnknownTopic) => Exit::NotFound,
-        // The address leads to no member of the cluster. Exit code 1 would claim that the cluster has refused.
+        // The address does not belong to a cluster member. Exit code 1 would wrongly suggest that the cluster refused
+        // the request.
         _ if error.code() == Some(ErrorCode::BrokerRemoved) => Exit::Unreachable,
         _ if !error.is_definite() => Exit::Unknown,
         Error::QuorumLost { .. } | Error::Unreachable(_) | Error::DeadlineExceeded { .. } => {
@@ -288,7 +289,7 @@ fn fix_of(error: &Error) -> Option<&'static str> {
             ErrorCode::LastAdmin => "first add another with `corelog user add NAME --role admin`",
             ErrorCode::QuotaExceeded => "slow down, or ask an operator: see `corelog quota list`",
             ErrorCode::NoQuorum => QUORUM_FIX,
-            // The client has tried again until the timeout.
+            // The client has already retried until the timeout.
             ErrorCode::NotLeader | ErrorCode::Recovering | ErrorCode::StorageUnavailable => {
                 STATUS_FIX
             }
@@ -347,7 +348,7 @@ impl From<ConsumeError> for Failure {
     }
 }
 
-/// Prints a problem on stderr that does not end the command.
+/// Prints a non-fatal problem on stderr.
 pub fn warn(json: bool, message: &str) {
     let line = match json {
         true => serde_json::json!({ "warning": { "message": message } }).to_string(),
@@ -357,7 +358,7 @@ pub fn warn(json: bool, message: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Errors of writing the output.
+/// Converts errors from writing the output.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         let mut failure = Self::new(Exit::Refused, format!("cannot write the output: {error}"));

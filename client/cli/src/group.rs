@@ -16,9 +16,9 @@ use crate::failure::{Exit, Failure, Result};
 use crate::operation::{Guarded, Runner};
 use crate::output::{Output, cell, lines, shown, table_of};
 
-/// Groups that `corelog status` shows.
+/// Maximum number of groups that `corelog status` shows.
 const OVERVIEW_MAX: usize = 20;
-/// Time in which `corelog status` looks up the lag of groups.
+/// Time limit for `corelog status` to look up group lag.
 const OVERVIEW_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Subcommand, Debug)]
@@ -104,7 +104,7 @@ fn description_text(description: &GroupDescription) -> String {
         ));
     }
 
-    // Only Kafka's clients have a client id and a host.
+    // Only Kafka clients have a client id and a host.
     let fields = if is_classic {
         "member instance client_id host assigned revoking topics"
     } else if members.iter().any(|member| member.kind == "kafka") {

@@ -1,4 +1,4 @@
-//! Runs the operations of `corelog_admin`, and prints their results. A command only supplies the text for people.
+//! Runs the operations of `corelog_admin`, and prints their results. A command only supplies the human-readable text.
 
 use std::ops::Deref;
 
@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, lines, table_of};
 
-// A change with the options that all changes have. A doc comment here would replace the change's help text.
+// A change, plus the options common to all changes. A doc comment here would replace the change's help text.
 #[derive(Args, Debug)]
 pub struct Guarded<C: Args> {
     #[command(flatten)]
@@ -42,7 +42,7 @@ impl Yes {
     }
 }
 
-/// Runs one operation. `of_cluster` converts an error of the cluster, and names the command's subject in it.
+/// Runs one operation. `of_cluster` converts a cluster error, and adds the command's subject to it.
 pub struct Runner<'a> {
     pub context: &'a Context,
     pub output: &'a mut Output,

@@ -34,7 +34,7 @@ impl Output {
         io::stdout().is_terminal()
     }
 
-    /// Gives the output mode 0600 if it is a file, before a secret is written to it.
+    /// If the output is a file, sets its mode to 0600 before a secret is written to it.
     pub fn make_private(&self) {
         let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
         if file.metadata().is_ok_and(|metadata| metadata.is_file())
@@ -53,7 +53,7 @@ impl Output {
         Ok(self.stdout.write_fmt(text)?)
     }
 
-    /// Prints a problem on stderr that does not end the command.
+    /// Prints a non-fatal problem on stderr.
     pub fn warn(&self, message: impl AsRef<str>) {
         warn(self.json, message.as_ref());
     }
@@ -136,7 +136,8 @@ pub fn table(columns: &[impl AsRef<str>], rows: impl IntoIterator<Item = Vec<Str
     table.trim_fmt()
 }
 
-/// Formats results as a table. `fields` has the JSON names of its columns, separated by spaces. Empty without rows.
+/// Formats results as a table. `fields` has the JSON names of its columns, separated by spaces. Returns an empty string
+/// if there are no rows.
 pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     if rows.is_empty() {
         return String::new();
@@ -152,7 +153,8 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     table(&columns, cells)
 }
 
-/// Names and texts come from other clients, so deceptive characters are not passed to the terminal. An empty one is `-`.
+/// Names and texts come from other clients, so deceptive characters are not passed to the terminal. An empty text is
+/// shown as `-`.
 pub fn shown(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.replace(is_deceptive, "?") }
 }
@@ -166,7 +168,7 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
-/// Puts texts below each other, and leaves out empty ones.
+/// Joins texts with newlines, skipping empty ones.
 pub fn lines(texts: impl IntoIterator<Item = String>) -> String {
     texts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n")
 }

@@ -1,5 +1,5 @@
-//! `corelog produce`: sends each line as a record. Many are in flight at once. The first line that is not stored ends
-//! the command and is reported, so that the user knows where to resume.
+//! `corelog produce`: sends each line as a record, with many in flight at a time. The first line that fails to be
+//! stored stops the command and is reported, so that the user knows where to resume.
 
 mod input;
 mod json;
@@ -37,7 +37,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<
     let reports = Arc::clone(&results);
     let producer = client.producer().on_delivery(move |line, outcome| reports.note(line, outcome));
     let mut progress = Progress::new(&input);
-    // The process that writes the lines may wait for each acknowledgment before it writes the next one. So one thread
+    // The process that writes the lines may wait for each acknowledgment before it writes the next one, so one thread
     // reads while this one prints.
     let (lines, reader) = (command.clone(), Arc::clone(&results));
     thread::spawn(move || {
@@ -204,7 +204,7 @@ fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Resul
     output.table(&columns, rows)
 }
 
-/// Progress bar on stderr. Hidden if stderr is not a terminal, or if the user types the lines.
+/// Progress bar on stderr. Hidden if stderr is not a terminal, or if the user is typing the input.
 struct Progress {
     bar: ProgressBar,
     shown_at: Instant,

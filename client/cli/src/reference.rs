@@ -1,4 +1,4 @@
-//! Generates the book's reference of errors, with the next steps that this program prints.
+//! Generates the book's error reference, with the next steps that this program prints.
 
 use corelog::{Error, ErrorCode, Refusal};
 use corelog_manual::reference::{assert_exit_codes, assert_part, table};

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
 
-/// Figures of the cleaner's progress: key in JSON, and column.
+/// The cleaner's progress figures, as JSON key and column heading.
 const PROGRESS: [(&str, &str); 5] = [
     ("dead_bytes", ">DEAD"),
     ("cleanable_bytes", ">FILES TO CLEAN"),
@@ -69,7 +69,7 @@ fn cleaner_state(space: &SpaceReply) -> &'static str {
     }
 }
 
-/// A data directory that the broker has.
+/// One of the broker's data directories.
 struct Directory<'a> {
     number: usize,
     path: &'a str,

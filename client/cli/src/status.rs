@@ -25,7 +25,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
     }
     let space = admin.space()?;
 
-    // Without a quorum no broker lists topics, and the counters must not wait for that.
+    // Without a quorum, brokers cannot list topics, and that must not delay the counters.
     let brokers = brokers(&admin.clone().timeout(context.timeout.min(Duration::from_secs(2))));
     let addresses: Vec<_> =
         brokers.iter().flat_map(|brokers| &brokers.places).map(BrokerAddress::of).collect();
@@ -61,7 +61,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
     }
 }
 
-/// Brokers of the cluster, from the description of any topic. None without a cluster or without topics.
+/// The cluster's brokers, taken from any topic's description. Returns None if there is no cluster or no topic.
 fn brokers(admin: &Admin) -> Option<Brokers> {
     let topics = admin.list_topics().ok()?;
     let brokers = admin.describe_topic(&topics.first()?.name).ok()?.brokers;
@@ -80,7 +80,7 @@ fn object(context: &Context, status: &StatusReply) -> Value {
 fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<()> {
     let mut columns = vec!["COUNTER".to_owned()];
     columns.extend(status.shards.iter().map(|shard| format!(">SHARD {}", shard.shard.0)));
-    // The buckets of the histograms would double the list.
+    // The histogram buckets would double the length of the list.
     let is_shown = |name: &str| !prefix.is_empty() || !name.contains("_le_");
     let rows =
         status.names.iter().enumerate().filter(|(_, name)| is_shown(name)).map(|(at, name)| {

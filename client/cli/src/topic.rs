@@ -30,7 +30,8 @@ pub enum TopicCommand {
     Delete {
         #[command(flatten)]
         delete: Guarded<DeleteTopic>,
-        /// Also remove its bytes from every file of every replica now, and wait for that. Rewrites the topic's lanes.
+        /// Also remove the topic's data from every file of every replica now, and wait until that is done. Rewrites the
+        /// topic's lanes.
         #[arg(long)]
         erase: bool,
     },

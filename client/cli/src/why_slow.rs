@@ -23,15 +23,15 @@ use crate::status::micros;
 const TEXT_WIDTH: usize = 80;
 const ACCOUNTS_SHOWN: usize = 5;
 
-/// Rank the causes of the slowest produce requests, and name their cures.
+/// Rank the causes of the slowest produce requests, and suggest fixes.
 ///
-/// Each shard keeps its slowest request of every quarter of a second, for 15 minutes of load.
+/// Each shard keeps the slowest request from every quarter second, for 15 minutes of load.
 #[derive(Args, Debug)]
 pub struct WhySlow {
     /// Look this far back.
     #[arg(long, value_name = "TIME", value_parser = span, default_value = "5m")]
     last: Duration,
-    /// Count requests from this duration on. Default: a quarter of the slowest request, and at least 2ms.
+    /// Count requests that took at least this long. Default: a quarter of the slowest request, and at least 2ms.
     #[arg(long, value_name = "TIME", value_parser = span)]
     over: Option<Duration>,
     /// Number of requests to list.
@@ -62,7 +62,8 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         }));
     }
 
-    // An account at its share waits before the broker has read its request, so the causes below may not show that.
+    // An account that has used up its share waits before the broker reads its request, so the causes below may not show
+    // that wait.
     if !accounts.is_empty() && slowest_us.is_some() {
         writeln!(
             output,
@@ -102,7 +103,7 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     output.line(&request_table(requests.iter().map(|(broker, request)| (*broker, request))))
 }
 
-/// The causes are of use without the accounts, so a failure is only a warning.
+/// The causes are useful even without the accounts, so a failure is only a warning.
 fn largest_accounts(context: &Context, output: &Output) -> Vec<Account> {
     let listed =
         context.in_session(output, Failure::from, |session| ListAccounts::default().run(session));
@@ -114,7 +115,7 @@ fn largest_accounts(context: &Context, output: &Output) -> Vec<Account> {
     accounts
 }
 
-/// The slowest requests of all brokers that answer, slowest first. Names the other brokers on stderr.
+/// The slowest requests of all brokers that respond, slowest first. The other brokers are listed on stderr.
 fn collect(
     context: &Context,
     output: &Output,

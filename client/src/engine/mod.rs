@@ -1,6 +1,6 @@
 //! The client as a deterministic state machine: routing, batching, windows, retries, deadlines, consumer positions. The
-//! engine has no sockets, clock or threads, and random numbers only from a seed. So the real client and the simulator
-//! run the same code.
+//! engine has no sockets, clock or threads, and gets random numbers only from a seed, so the real client and the
+//! simulator run the same code.
 //!
 //! # How to drive it
 //!
@@ -10,7 +10,7 @@
 //!  - After each call ask [`next_wake`](Engine::next_wake), and report [`Event::Timer`] when that time has come.
 //!  - Time never goes back between calls.
 //!
-//! The same calls with the same times and the same seed give the same effects.
+//! The same calls with the same times and the same seed produce the same effects.
 //!
 //! # How a record travels
 //!
@@ -22,9 +22,9 @@
 //!
 //!  1. `produce.rs` picks the partition and appends the record to the open batch of the partition's `Queue`. While the
 //!     topic's metadata is unknown, the record waits in its `Topic`.
-//!  2. When the batch is full or has lingered, and fewer than the allowed number of the partition's batches are in flight, it
-//!     is sent to the shard (the core of the leader's broker) that has the partition.
-//!  3. `outcomes.rs` turns the answer, the refusal or the lost connection into a retry, or into exactly one
+//!  2. When the batch is full or has lingered, and fewer than the allowed number of the partition's batches are in
+//!     flight, it is sent to the shard (the core of the leader's broker) that has the partition.
+//!  3. `outcomes.rs` turns the reply, the refusal or the lost connection into a retry, or into exactly one
 //!     [`Effect::Delivered`] or [`Effect::Failed`].
 //!
 //! # Who owns what
@@ -35,7 +35,7 @@
 //! | --- | --- | --- |
 //! | [`transaction`] | the futures of an application | open transactions, their retries and outcomes |
 //! | `dispatch` | [`Engine`] | all owners below |
-//! | `worker` | `Workers` | leased records and their answers in queues |
+//! | `worker` | `Workers` | leased queue records and their acks |
 //! | `group` | `Members` | sessions, partitions and commits in consumer groups |
 //! | `consumer` | `Consumers` | positions, fetch budgets, fetched batches |
 //! | `producer` | `Producer` | records until they are delivered or failed |
@@ -99,7 +99,7 @@ use crate::{Error, Record};
 /// let mut effects = Vec::new();
 /// let now = Now { monotonic: Monotonic(0), wall: Wall(1_700_000_000_000) };
 /// engine.produce(now, &Record::to("orders").value("3 apples"), "token", &mut effects).unwrap();
-/// // The first order to the driver is a connection, over which the engine will request the topic's metadata.
+/// // The first effect opens a connection, over which the engine will request the topic's metadata.
 /// assert!(matches!(effects[0], Effect::Connect { .. }));
 /// # Ok::<(), std::net::AddrParseError>(())
 /// ```
@@ -115,11 +115,11 @@ pub struct Engine<T> {
 }
 
 impl<T> Engine<T> {
-    /// Creates an engine. `seed` feeds the jitter of reconnects and the first partition of records without a key. The
-    /// producer ids are drawn from it too, so two engines with the same seed could be taken for one producer.
+    /// Creates an engine. `seed` determines the reconnect jitter and the first partition for records without a key.
+    /// Producer ids are drawn from it too, so two engines with the same seed could be mistaken for one producer.
     ///
     /// # Panics
-    /// If there is no address, or a bound of the settings is 0 where that makes no sense.
+    /// If there is no address, or a limit in the settings is 0 where that makes no sense.
     #[must_use]
     pub fn new(mut config: Config, seed: u64) -> Self {
         assert!(!config.addresses.is_empty() || !config.names.is_empty(), "at least one address");
@@ -141,7 +141,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Processes an event of a connection or the timer, then sends everything that may be sent.
+    /// Processes a connection or timer event, then sends everything that may be sent.
     pub fn on_event(&mut self, now: Now, event: Event<'_>, effects: &mut Effects<T>) {
         if self.is_closed {
             return;
@@ -165,7 +165,7 @@ impl<T> Engine<T> {
     ///
     /// # Errors
     /// Returns the token if the record is not accepted: [`Error::Full`], `InvalidRecord`, `InvalidArgument`,
-    /// `UnknownTopic`, `UnknownPartition`, `Closed`. Nothing has happened then.
+    /// `UnknownTopic`, `UnknownPartition`, `Closed`. The call has no effect in that case.
     pub fn produce(
         &mut self,
         now: Now,
@@ -205,8 +205,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Sends lingering batches at once. [`Effect::Flushed`] follows when every record accepted before is delivered or
-    /// failed.
+    /// Sends lingering batches immediately. [`Effect::Flushed`] follows once every previously accepted record has been
+    /// delivered or has failed.
     pub fn flush(&mut self, now: Now, effects: &mut Effects<T>) -> FlushId {
         self.context.now = now.monotonic;
         let flush = self.producer.flush(&mut self.context, effects);
@@ -220,7 +220,7 @@ impl<T> Engine<T> {
         self.consumers.create(config)
     }
 
-    /// Ends a consumer and all its assignments. Its id may be reused.
+    /// Removes a consumer and all its assignments. Its id may be reused.
     pub fn end_consumer(&mut self, now: Now, consumer: ConsumerId, effects: &mut Effects<T>) {
         for assignment in self.consumers.assignments_of(consumer) {
             self.unassign(now, assignment, effects);
@@ -249,7 +249,7 @@ impl<T> Engine<T> {
         id
     }
 
-    /// Ends an assignment and drops its fetched batches.
+    /// Removes an assignment and drops its fetched batches.
     pub fn unassign(&mut self, now: Now, assignment: AssignmentId, effects: &mut Effects<T>) {
         self.context.now = now.monotonic;
         self.consumers.unassign(&mut self.context, assignment);
@@ -289,8 +289,8 @@ impl<T> Engine<T> {
         self.consumers.position(assignment)
     }
 
-    /// Takes the next batch or error of a consumer, from its assignments in turn. The freed budget is used for the next
-    /// fetches.
+    /// Takes a consumer's next batch or error, visiting its assignments round-robin. The freed budget is used for the
+    /// next fetches.
     ///
     /// # Panics
     /// If there is no such consumer.
@@ -318,20 +318,20 @@ impl<T> Engine<T> {
         &mut self.consumers[consumer].unpacking
     }
 
-    /// Takes back the unread rest of a batch, and hands it out again before later ones. Must be called before
+    /// Takes back the unread remainder of a batch, and hands it out again before later ones. Must be called before
     /// [`seek`](Engine::seek), if at all. Ignored if the assignment has ended, or has restarted in a recreated topic.
     pub fn give_back(&mut self, batch: FetchedBatch, effects: &mut Effects<T>) {
         self.consumers.give_back(&self.context, batch, effects);
     }
 
-    /// A partition that cannot deliver records now: its leader is unknown, or the broker that it is fetched from does
-    /// not answer. An idle consumer uses this to tell "no new records" from "no contact".
+    /// Returns a partition that cannot deliver records now, because its leader is unknown or the broker that it is
+    /// fetched from is not responding. An idle consumer uses this to distinguish "no new records" from "no contact".
     #[must_use]
     pub fn unreachable_partition(&self, consumer: ConsumerId) -> Option<(Arc<str>, u32)> {
         self.consumers.unreachable_partition(&self.context, consumer)
     }
 
-    /// Tries this bootstrap address next, since the driver knows that it answers. Does nothing for any other address.
+    /// Tries this bootstrap address next, since the driver knows that it responds. Does nothing for any other address.
     pub fn prefer_address(&mut self, address: std::net::SocketAddr) {
         self.context.addresses.prefer(address);
     }
@@ -374,13 +374,13 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Settings of the producer.
+    /// The producer's settings.
     #[must_use]
     pub fn producer_config(&self) -> &ProducerConfig {
         &self.context.config.producer
     }
 
-    /// Size of the largest frame that all brokers so far accept, bytes.
+    /// Size in bytes of the largest frame that all brokers seen so far accept.
     #[must_use]
     pub fn peer_frame_bytes(&self) -> usize {
         self.context.peer_frame_bytes
@@ -411,7 +411,8 @@ impl<T> Engine<T> {
             .collect()
     }
 
-    /// The offsets that a consumer has still to return, by partition. `current`: the batch that the driver is returning.
+    /// The offsets that a consumer has yet to return, by partition. `current` is the batch that the driver is
+    /// returning.
     #[must_use]
     pub fn lag(
         &self,
@@ -432,7 +433,8 @@ impl<T> Engine<T> {
         self.consumers.assignments_of(consumer).into_iter().filter_map(lag_of).collect()
     }
 
-    /// Measured latency of sends, and whether it meets the objective. `None`: the producer has no latency objective.
+    /// Measured send latency, and whether it meets the objective. Returns `None` if the producer has no latency
+    /// objective.
     #[must_use]
     pub fn objective(&self) -> Option<ObjectiveReport> {
         self.producer.objective.as_ref().map(Objective::report)

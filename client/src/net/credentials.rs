@@ -1,4 +1,5 @@
-//! Turns the login of a profile into the engine's credentials. The engine itself has no files and no true randomness.
+//! Converts a profile's login into the engine's credentials. The engine itself has no file access and no true
+//! randomness.
 
 use std::io::{self, ErrorKind};
 
@@ -8,7 +9,7 @@ use crate::engine::{Credentials, TokenSource};
 use crate::profile::read_secret;
 use crate::{ExposeSecret, Login};
 
-/// Fails if a token would travel without TLS. SCRAM needs none, since it reveals no password.
+/// Fails if a token would be sent without TLS. SCRAM does not need TLS, because it does not reveal the password.
 pub(super) fn of_login(login: Login, has_tls: bool) -> io::Result<Credentials> {
     let source = match login {
         Login::Password { user, password } => {

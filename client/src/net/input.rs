@@ -1,4 +1,4 @@
-//! Reads a socket, and decrypts. That needs no access to the engine.
+//! Reads from a socket and decrypts the data, which needs no access to the engine.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -9,18 +9,18 @@ const READ_BYTES: usize = 256 << 10;
 
 pub(crate) struct Buffers {
     read: Box<[u8]>,
-    /// The content of `read` under TLS. Grows on first use.
+    /// The decrypted content of `read` under TLS. Grows on first use.
     decrypted: Vec<u8>,
 }
 
 /// The result of one read.
 pub(crate) enum Input<'a> {
-    /// `is_buffer_full`: the socket may hold more.
+    /// If `is_buffer_full` is true, the socket may have more data.
     Bytes {
         plaintext: &'a [u8],
         is_buffer_full: bool,
     },
-    /// An invalid TLS record or an alert, after valid records with this content.
+    /// An invalid TLS record or an alert, along with the content of the valid records before it.
     TlsFailure {
         plaintext: &'a [u8],
         cause: String,

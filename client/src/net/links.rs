@@ -1,4 +1,4 @@
-//! [`Links`]: carries out an engine's orders on its sockets, and reports their events to it.
+//! [`Links`]: carries out an engine's effects on its sockets, and reports socket events to the engine.
 
 use super::input::Input;
 use super::socket::{Failure, SHORT_IO_REARMS, Sockets};
@@ -20,7 +20,8 @@ impl<T> Links<'_, T> {
         self.on_connect_progress(link, is_established);
     }
 
-    /// Returns whether the socket has to be read again. `is_closed`: the end of the connection has been reported.
+    /// Returns whether the socket has to be read again. `is_closed` is true if the connection has been reported as
+    /// closed.
     pub(crate) fn on_input(&mut self, link: LinkId, input: Input<'_>, is_closed: bool) -> bool {
         if self.sockets.get(link).is_none() {
             return false;
@@ -46,13 +47,14 @@ impl<T> Links<'_, T> {
         false
     }
 
-    /// Passes on the plaintext of a read. It is empty after a part of a TLS record, which still shows that the link is alive.
+    /// Passes on the plaintext from a read. It is empty after a partial TLS record, which still shows that the link is
+    /// alive.
     fn on_received(&mut self, link: LinkId, bytes: &[u8]) {
         let Some(socket) = self.sockets.get(link) else { return };
         if socket.is_established() {
             return self.report(Event::Received { link, bytes });
         }
-        // There is no plaintext yet, since a broker says nothing before the client's hello.
+        // There is no plaintext yet, since a broker sends nothing before the client's hello.
         let is_established = socket.continue_handshake();
         self.on_connect_progress(link, is_established);
     }
@@ -69,10 +71,11 @@ impl<T> Links<'_, T> {
         self.engine.on_event(self.now, event, self.effects);
     }
 
-    /// Carries out the effects, including those that result from doing so. `other` gets those that concern no socket.
+    /// Carries out the effects, including those that result from doing so. `other` gets the effects that do not involve
+    /// a socket.
     pub(crate) fn carry_out(&mut self, mut other: impl FnMut(Effect<T>)) {
         loop {
-            // All closes come before the next write, since the engine takes the unwritten bytes for withdrawn.
+            // All closes come before the next write, because the engine considers their unwritten bytes withdrawn.
             for effect in self.effects.drain(..) {
                 match effect {
                     Effect::Connect { link, address, .. } => {

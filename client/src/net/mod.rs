@@ -1,4 +1,4 @@
-//! Sockets, TLS and name lookups, for the drivers of the engine. No thread is started here.
+//! Sockets, TLS and DNS lookups for the engine's drivers. This module starts no threads.
 
 mod credentials;
 pub(crate) mod input;
@@ -21,7 +21,8 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 pub(crate) fn set_options(socket: &SockRef<'_>) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     let set = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
-    // Longer than a request may take: the timeout also ends a connection that the broker holds back on purpose.
+    // Longer than a request may take, because this timeout also closes a connection that the broker is deliberately
+    // throttling.
     #[cfg(target_os = "linux")]
     let set = set.and_then(|()| socket.set_tcp_user_timeout(Some(3 * KEEPALIVE)));
     if let Err(error) = set {

@@ -1,4 +1,4 @@
-//! Stands in for `tls.rs` in a build without the feature `tls`. The types have no values.
+//! Replaces `tls.rs` in builds without the `tls` feature. Its types are uninhabited.
 
 use std::io::{self, ErrorKind, IoSlice};
 

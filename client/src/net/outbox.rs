@@ -1,4 +1,5 @@
-//! The bytes that wait for a socket: first as the engine has ordered them, and under TLS then as encrypted records.
+//! The bytes waiting to be written to a socket: first as the engine submitted them, and then, under TLS, as encrypted
+//! records.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -7,20 +8,21 @@ use std::sync::Arc;
 use super::tls::Cipher;
 use crate::engine::Outgoing;
 
-/// Maximum slices per vectored write. The kernel takes 1,024, but more than a few dozen gain nothing.
+/// Maximum slices per vectored write. The kernel accepts 1,024, but more than a few dozen gain nothing.
 pub(super) const PIECES_MAX: usize = 64;
 
 /// Maximum plaintext of a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 
-/// Plaintext that is encrypted for one write. The ciphertext is still in the cache when the kernel copies it.
+/// Amount of plaintext to encrypt for one write, small enough that the ciphertext is still in the CPU cache when the
+/// kernel copies it.
 const ENCRYPT_AHEAD_BYTES: usize = 8 * RECORD_BYTES;
 
-/// The bytes that the engine has ordered, and that are neither written nor encrypted.
+/// The bytes that the engine has submitted, and that have been neither written nor encrypted yet.
 #[derive(Debug, Default)]
 pub(super) struct Plaintext {
     queue: VecDeque<Outgoing>,
-    /// Bytes of the first element that have been taken.
+    /// Number of bytes already consumed from the first element.
     taken: usize,
 }
 
@@ -68,16 +70,17 @@ impl Plaintext {
     }
 }
 
-/// Encrypted records that the socket has not taken completely.
+/// Encrypted records that have not been fully written to the socket.
 ///
-/// The engine must learn exactly which plaintext the broker can decrypt. Told too late, it would take an answer for
-/// forged, or repeat a request that was executed. Told too early, it would report a record of level `none` as
-/// delivered that a close then drops. So plaintext counts as sent when the socket has the last byte of its record.
+/// The engine must know exactly which plaintext the broker can decrypt. If notified too late, it would treat a reply as
+/// forged, or retry a request that was executed. If notified too early, it would report a record of level `none` as
+/// delivered even though a close then drops it. Plaintext therefore counts as sent once the last byte of its TLS record
+/// has been written to the socket.
 #[derive(Debug)]
 pub(super) struct Ciphertext {
     cipher: Arc<Cipher>,
     bytes: Vec<u8>,
-    /// Length of the part of `bytes` that the socket has taken.
+    /// Length of the prefix of `bytes` that has been written to the socket.
     written: usize,
     records: VecDeque<EncryptedRecord>,
 }
@@ -102,12 +105,12 @@ impl Ciphertext {
         &self.bytes[self.written..]
     }
 
-    /// Adds the client's next messages of the handshake, if there are any.
+    /// Adds the client's next handshake messages, if there are any.
     pub(super) fn add_handshake(&mut self) -> io::Result<()> {
         self.cipher.encrypt(&[], &mut self.bytes).map(drop)
     }
 
-    /// Encrypts the plaintext for the next write, unless earlier records still wait.
+    /// Encrypts the plaintext for the next write, unless earlier records are still waiting.
     pub(super) fn refill(&mut self, plaintext: &mut Plaintext) -> io::Result<()> {
         if self.written > 0 {
             return Ok(());
@@ -117,7 +120,7 @@ impl Ciphertext {
             let record = plaintext.peek(&mut slices, RECORD_BYTES);
             let plaintext_bytes = self.cipher.encrypt(record, &mut self.bytes)?;
             if plaintext_bytes == 0 {
-                // TLS takes nothing more after it has used up its keys.
+                // TLS accepts no more data once it has exhausted its keys.
                 return Err(io::ErrorKind::WriteZero.into());
             }
             plaintext.advance(plaintext_bytes);
@@ -126,7 +129,8 @@ impl Ciphertext {
         Ok(())
     }
 
-    /// Records that the socket has taken more bytes. Returns the plaintext bytes of the records that they complete.
+    /// Records that more bytes were written to the socket. Returns the plaintext length of the TLS records that they
+    /// complete.
     pub(super) fn on_written(&mut self, bytes: usize) -> usize {
         self.written += bytes;
         let mut completed = 0;

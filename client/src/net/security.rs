@@ -1,7 +1,8 @@
-//! The TLS settings and the credentials of a running client, which follow the file of its profile.
+//! A running client's TLS settings and credentials, which track its profile file.
 //!
-//! The file is read before each new connection, and not only after a refusal. So a rotation costs no failed login, which
-//! would end the waiting records and slow down the address. And an authority that has left the file is no longer trusted.
+//! The file is read before each new connection, not only after a refusal. A rotation therefore causes no failed login,
+//! which would fail the waiting records and get the address throttled. It also means that a CA that was removed from
+//! the file is no longer trusted.
 
 use std::io::{self, ErrorKind};
 use std::mem::discriminant;
@@ -15,9 +16,9 @@ use crate::{Login, Profile};
 
 #[derive(Debug)]
 pub(crate) struct Security {
-    /// The profile in force.
+    /// The profile in effect.
     profile: Profile,
-    /// None: the client does not use TLS.
+    /// None if the client does not use TLS.
     connector: Option<Connector>,
     /// The file's text at the last attempt to apply it, so that an unchanged file is not parsed again.
     judged_text: Option<SecretString>,
@@ -26,7 +27,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Returns the engine's first credentials too. Fails with `InvalidData` if the profile cannot be used.
+    /// Also returns the engine's initial credentials. Fails with `InvalidData` if the profile cannot be used.
     pub(crate) fn new(profile: Profile) -> io::Result<(Self, Option<Credentials>)> {
         let login = profile.login.clone();
         let credentials =
@@ -39,9 +40,9 @@ impl Security {
         self.connector.as_ref()
     }
 
-    /// Applies the profile's file if it has changed. Returns the new credentials, if it has and there are any.
+    /// Applies the profile file if it has changed, and returns the new credentials if there are any.
     ///
-    /// A file that is missing or invalid changes nothing, because it may be in the middle of its replacement.
+    /// A missing or invalid file changes nothing, because it may be in the middle of being replaced.
     pub(crate) fn reload(&mut self) -> Option<Credentials> {
         match self.try_reload() {
             Ok(credentials) => credentials,
@@ -76,8 +77,8 @@ impl Security {
     }
 }
 
-/// A truncated file must not turn TLS or the login off. And brokers deduplicate retries by user, so another user could
-/// store a batch twice.
+/// A truncated file must not turn off TLS or the login. The user must not change either, because brokers deduplicate
+/// retries per user, so a batch could be stored twice.
 fn is_same_kind(old: &Profile, new: &Profile) -> bool {
     let is_same_login = match (&old.login, &new.login) {
         (Some(Login::Password { user: old, .. }), Some(Login::Password { user: new, .. })) => {

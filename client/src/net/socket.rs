@@ -20,7 +20,7 @@ const CLOSED_IN_HANDSHAKE: &str =
 /// A send on a broken connection must not raise SIGPIPE, which kills a process that does not ignore it.
 #[cfg(all(unix, not(target_vendor = "apple")))]
 const SEND_FLAGS: libc::c_int = libc::MSG_NOSIGNAL;
-/// On Apple's systems mio sets `SO_NOSIGPIPE` on the socket instead. Windows has no such signal.
+/// On Apple platforms, mio sets `SO_NOSIGPIPE` on the socket instead. Windows has no such signal.
 #[cfg(not(all(unix, not(target_vendor = "apple"))))]
 const SEND_FLAGS: libc::c_int = 0;
 
@@ -38,7 +38,7 @@ pub(crate) struct Sockets {
     failed: Vec<(LinkId, Failure)>,
 }
 
-/// How a link has ended. The texts are causes for people.
+/// How a link ended. The strings are human-readable causes.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Closed,
@@ -59,7 +59,7 @@ impl Sockets {
         self.iter_mut().find(|socket| socket.link == link)
     }
 
-    /// Begins to connect. A failure is recorded like that of an established link.
+    /// Starts connecting. A failure is recorded the same way as for an established link.
     pub(crate) fn connect(&mut self, link: LinkId, address: SocketAddr) {
         if let Err(error) = self.try_connect(link, address) {
             tracing::debug!(%error, %address, "cannot connect");
@@ -112,7 +112,7 @@ pub(crate) struct Socket {
     stream: Arc<TcpStream>,
     state: State,
     plaintext: Plaintext,
-    /// None: the client does not use TLS.
+    /// None if the client does not use TLS.
     ciphertext: Option<Ciphertext>,
     /// The last write was partial. The next one waits until the socket is writable again.
     is_blocked: bool,
@@ -123,7 +123,7 @@ enum State {
     Connecting,
     /// TCP is connected, and TLS has not verified the broker yet.
     Handshaking,
-    /// The engine has been told of the connection.
+    /// The connection has been reported to the engine.
     Established,
 }
 
@@ -131,7 +131,7 @@ enum State {
 pub(crate) struct ReadHalf {
     pub stream: Arc<TcpStream>,
     pub cipher: Option<Arc<Cipher>>,
-    /// The socket is still connecting, or had no room for the last write.
+    /// The socket is still connecting, or had no space for the last write.
     pub awaits_writable: bool,
 }
 
@@ -155,7 +155,7 @@ impl Socket {
         }
     }
 
-    /// Lets writes go on, or completes the TCP connection. Returns whether that has established the link.
+    /// Unblocks writes, or completes the TCP connection. Returns whether this established the link.
     pub(crate) fn on_writable(&mut self) -> io::Result<bool> {
         self.is_blocked = false;
         if self.state != State::Connecting {
@@ -172,8 +172,8 @@ impl Socket {
         self.continue_handshake()
     }
 
-    /// Queues the next messages of the TLS handshake, if there is one. Returns whether the link is established by now,
-    /// and was not before.
+    /// Queues the next TLS handshake messages, if a handshake is in progress. Returns whether the link has just become
+    /// established.
     pub(crate) fn continue_handshake(&mut self) -> io::Result<bool> {
         if self.state != State::Handshaking {
             return Ok(false);
@@ -203,7 +203,8 @@ impl Socket {
         !self.is_blocked && (has_plaintext || has_ciphertext)
     }
 
-    /// Writes as much as the socket takes in one call. Returns the engine's bytes that the broker can read as a result.
+    /// Writes as much as the socket accepts in one call. Returns how many of the engine's bytes the broker can read as
+    /// a result.
     pub(crate) fn write(&mut self) -> io::Result<usize> {
         let Some(ciphertext) = &mut self.ciphertext else {
             let mut slices = [IoSlice::new(&[]); PIECES_MAX];
@@ -220,12 +221,12 @@ impl Socket {
     }
 }
 
-/// Whether the next write has to wait for an event, after the socket has taken `written` of `offered` bytes.
+/// Whether the next write has to wait for an event, after the socket has accepted `written` of `offered` bytes.
 fn must_wait(written: usize, offered: usize) -> bool {
     written < offered && (SHORT_IO_REARMS || written == 0)
 }
 
-/// Returns the number of bytes that the socket has taken.
+/// Returns the number of bytes that the socket has accepted.
 fn send(stream: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
     let socket = SockRef::from(stream);
     loop {

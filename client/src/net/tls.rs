@@ -1,8 +1,8 @@
-//! TLS between the engine and its sockets. The engine sees plaintext only, and learns of a connection only after the
-//! broker's certificate has been verified. So an impostor gets no credential and no record.
+//! TLS between the engine and its sockets. The engine sees only plaintext, and learns of a connection only after the
+//! broker's certificate has been verified, so an impostor receives no credentials or records.
 //!
-//! Senders encrypt under the client's lock, and the reading thread decrypts without it. So each [`Cipher`] has a lock of
-//! its own. A thread that holds that lock takes no other one, and makes no system call.
+//! Senders encrypt under the client's lock, while the reading thread decrypts without it, so each [`Cipher`] has its
+//! own lock. A thread that holds that lock takes no other lock, and makes no system calls.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection,
 
 use crate::{ExposeSecret, Tls};
 
-/// Application protocols. The second one asks the broker to use the cluster key's authority on both sides.
+/// ALPN protocols. The second one asks the broker to use the cluster key's CA on both sides.
 const ALPN_CLIENT: &[u8] = b"corelog";
 const ALPN_CLUSTER_KEY: &[u8] = b"corelog-key";
 
@@ -100,15 +100,15 @@ impl Cipher {
         Ok(taken)
     }
 
-    /// Appends the content of all complete records to `plaintext`, also if a later record is invalid. No plaintext stays
-    /// behind, since it would cause no event of the socket. The error is a cause for people.
+    /// Appends the content of all complete records to `plaintext`, even if a later record is invalid. No plaintext is
+    /// left buffered, because it would not trigger a socket event. The error is a human-readable cause.
     pub(crate) fn decrypt(
         &self,
         mut ciphertext: &[u8],
         plaintext: &mut Vec<u8>,
     ) -> Result<(), String> {
         while !ciphertext.is_empty() {
-            // Locked anew for each few KiB, so that a sender does not wait for a whole fetch reply.
+            // Reacquire the lock every few KiB, so that a sender does not have to wait for a whole fetch reply.
             let mut connection = self.lock();
             if connection.read_tls(&mut ciphertext).map_err(|error| error.to_string())? == 0 {
                 // The broker has announced the end of the connection.
@@ -137,7 +137,7 @@ fn invalid(problem: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("profile: {problem}"))
 }
 
-/// Says what an error of TLS means to the user of a profile.
+/// Explains a TLS error in terms that make sense to the user of a profile.
 fn explain(error: &rustls::Error) -> String {
     use AlertDescription::{
         AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, CertificateRevoked,

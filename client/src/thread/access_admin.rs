@@ -1,4 +1,5 @@
-//! Admin requests about users, roles, rules and quotas. A password never leaves the client: the broker gets only its verifiers.
+//! Admin requests for users, roles, ACL rules and quotas. A password never leaves the client: the broker gets only its
+//! verifiers.
 
 use std::time::Duration;
 
@@ -14,15 +15,16 @@ use crate::access::{
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal, seed};
 
-/// Pages that one list may take, with all its restarts. The longest list has fewer, even with the smallest frames.
+/// Maximum number of pages for one listing, including restarts. The longest list needs fewer, even with the smallest
+/// frames.
 const PAGES_MAX: usize = 10_000;
 
 impl AsyncAdmin {
-    /// Adds a user who can log in with both mechanisms of SCRAM, and with PLAIN. `edits` are made in the same change, so
-    /// the user never exists without its rules. Hashing the password blocks the thread for some milliseconds.
+    /// Adds a user who can log in with both SCRAM mechanisms, and with PLAIN. `edits` are made in the same change, so
+    /// the user never exists without its ACL rules. Hashing the password blocks the thread for a few milliseconds.
     ///
     /// # Errors
-    /// As [`Self::change_access`]. The refusal is `UserExists` if the name is taken.
+    /// Same as [`Self::change_access`]. The refusal is `UserExists` if the name is taken.
     pub async fn create_user(
         &self,
         name: &str,
@@ -34,11 +36,11 @@ impl AsyncAdmin {
         self.change_access(&[&[creation][..], edits].concat()).await
     }
 
-    /// Gives a user a new password. The previous one stays valid for `keep_previous`, and then its connections are closed.
-    /// A password from an earlier rotation ends at once.
+    /// Gives a user a new password. The previous one stays valid for `keep_previous`, and then its connections are
+    /// closed. A password from an earlier rotation expires immediately.
     ///
     /// # Errors
-    /// As [`Self::change_access`]. The refusal is `UnknownUser` if the user does not exist.
+    /// Same as [`Self::change_access`]. The refusal is `UnknownUser` if the user does not exist.
     pub async fn rotate_user(
         &self,
         name: &str,
@@ -56,21 +58,21 @@ impl AsyncAdmin {
         self.change_access(&[AccessEdit::SetPassword { name, verifiers, keep_previous_ms }]).await
     }
 
-    /// Deletes a user with its rules, memberships and quotas. The brokers close its connections.
+    /// Deletes a user with its ACL rules, memberships and quotas. The brokers close its connections.
     ///
     /// # Errors
-    /// As [`Self::change_access`]. The refusal is `UnknownUser` or `LastAdmin` if that is the reason.
+    /// Same as [`Self::change_access`]. The refusal is `UnknownUser` or `LastAdmin` if that is the reason.
     pub async fn delete_user(&self, name: &str) -> Result<AccessChangeReply, Error> {
         self.change_access(&[AccessEdit::DeleteUser { name: name.to_owned() }]).await
     }
 
-    /// Makes up to [`ACCESS_EDITS_MAX`] edits in their order: all of them, or none.
+    /// Applies up to [`ACCESS_EDITS_MAX`] edits atomically, in order.
     ///
     /// Returns when every broker has applied the change, or after 2 s. The reply names the brokers that have not.
     ///
     /// # Errors
-    /// A refusal (`SecurityDisabled` in a cluster without a key, `InvalidConfig` for an invalid edit, `LimitReached`), or
-    /// the reason for which no broker could be asked.
+    /// A refusal (`SecurityDisabled` in a cluster without a key, `InvalidConfig` for an invalid edit, `LimitReached`),
+    /// or the reason why no broker could be reached.
     pub async fn change_access(&self, edits: &[AccessEdit]) -> Result<AccessChangeReply, Error> {
         if edits.len() > ACCESS_EDITS_MAX {
             return Err(invalid("a change of users, roles and rules has at most 256 edits"));
@@ -86,15 +88,15 @@ impl AsyncAdmin {
     /// Lists the users with a password, sorted by name.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// A refusal by the broker, or the reason why no broker could be reached.
     pub async fn list_users(&self) -> Result<Vec<UserInfo>, Error> {
         Ok(self.list_access(AccessSubject::Users).await?.users)
     }
 
-    /// Lists all rules, sorted by principal.
+    /// Lists all ACL rules, sorted by principal.
     ///
     /// # Errors
-    /// As [`Self::list_users`].
+    /// Same as [`Self::list_users`].
     pub async fn list_rules(&self) -> Result<Vec<Rule>, Error> {
         Ok(self.list_access(AccessSubject::Rules).await?.rules)
     }
@@ -102,26 +104,26 @@ impl AsyncAdmin {
     /// Lists the members of all roles, sorted by role.
     ///
     /// # Errors
-    /// As [`Self::list_users`].
+    /// Same as [`Self::list_users`].
     pub async fn list_role_members(&self) -> Result<Vec<Membership>, Error> {
         let mut memberships = self.list_access(AccessSubject::Memberships).await?.memberships;
         memberships.sort();
         Ok(memberships)
     }
 
-    /// Sets quotas, or replaces their limits. They hold for open connections too, and earlier excess use is forgiven.
+    /// Sets quotas, or replaces their limits. They also apply to open connections, and earlier excess use is forgiven.
     ///
     /// # Errors
-    /// As [`Self::change_access`].
+    /// Same as [`Self::change_access`].
     pub async fn set_quotas(&self, quotas: &[Quota]) -> Result<AccessChangeReply, Error> {
         let edits: Vec<_> = quotas.iter().cloned().map(AccessEdit::SetQuota).collect();
         self.change_access(&edits).await
     }
 
-    /// Removes quotas of an entity, so that the defaults hold for it. It is no error if it has none.
+    /// Removes an entity's quotas, so that the defaults apply to it. Succeeds even if it has none.
     ///
     /// # Errors
-    /// As [`Self::change_access`].
+    /// Same as [`Self::change_access`].
     pub async fn remove_quotas(
         &self,
         entity: &QuotaEntity,
@@ -134,29 +136,29 @@ impl AsyncAdmin {
     /// Lists all quotas, sorted by entity.
     ///
     /// # Errors
-    /// As [`Self::list_users`].
+    /// Same as [`Self::list_users`].
     pub async fn list_quotas(&self) -> Result<Vec<Quota>, Error> {
         Ok(self.list_access(AccessSubject::Quotas).await?.quotas)
     }
 
-    /// Lists the use of the quotas on disk space. It is a few seconds old, so a new quota may be missing.
+    /// Lists disk quota usage. The data is a few seconds old, so a new quota may be missing.
     ///
     /// # Errors
-    /// As [`Self::list_users`].
+    /// Same as [`Self::list_users`].
     pub async fn list_disk_quota_uses(&self) -> Result<Vec<DiskQuotaUse>, Error> {
         Ok(self.list_access(AccessSubject::DiskUses).await?.disk_uses)
     }
 
-    /// Returns whether a client would be allowed an operation, and the rule that decides it.
+    /// Returns whether a client would be allowed to perform an operation, and the ACL rule that decides it.
     ///
     /// # Errors
-    /// As [`Self::list_users`].
+    /// Same as [`Self::list_users`].
     pub async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessDecision, Error> {
         let reply = self.list_access(AccessSubject::Decision(question.clone())).await?;
         reply.decision.ok_or(WRONG_KIND)
     }
 
-    /// Returns all pages as one reply. Begins again if a change comes between two pages.
+    /// Returns all pages as one reply. Starts over if a change happens between two pages.
     async fn list_access(&self, subject: AccessSubject) -> Result<AccessDescribeReply, Error> {
         let mut list = AccessDescribeReply::default();
         for _ in 0..PAGES_MAX {
@@ -183,7 +185,7 @@ impl AsyncAdmin {
     }
 }
 
-/// Computes the verifiers of a password for both mechanisms. Each has the salt of its entry in `previous`, or a new one.
+/// Computes a password's verifiers for both mechanisms. Each uses the salt of its entry in `previous`, or a new one.
 fn verifiers_of(password: &str, previous: &[PasswordInfo]) -> Result<Vec<PasswordVerifier>, Error> {
     if password.is_empty() {
         return Err(invalid("a password must not be empty"));
@@ -199,7 +201,7 @@ fn verifiers_of(password: &str, previous: &[PasswordInfo]) -> Result<Vec<Passwor
     Ok(Mechanism::ALL.map(verifier).into())
 }
 
-/// A salt is public. It only has to be unique, and unknown in advance.
+/// A salt is public. It only has to be unique, and unpredictable.
 fn new_salt() -> Vec<u8> {
     std::iter::repeat_with(seed::fresh).flat_map(u64::to_le_bytes).take(SALT_BYTES).collect()
 }

@@ -49,15 +49,15 @@ pub struct Admin {
 /// Progress of a plan.
 #[derive(Clone, Copy, Debug)]
 pub struct PlanProgress<'a> {
-    /// Remaining steps. The first one is in progress or about to begin.
+    /// Remaining steps. The first one is in progress or about to start.
     pub steps: &'a [Operation],
-    /// Newest status of the cluster.
+    /// Latest cluster status.
     pub status: &'a ClusterStatusReply,
     /// Progress of the first step.
     pub standing: &'a Standing,
 }
 
-/// Defines the blocking form of methods of [`AsyncAdmin`].
+/// Defines blocking wrappers for [`AsyncAdmin`] methods.
 macro_rules! blocking {
     ($( $name:ident($( $argument:ident: $type:ty ),*) -> $result:ty; )*) => { $(
         #[doc = concat!("Blocking form of [`AsyncAdmin::", stringify!($name), "`], with the same errors.")]
@@ -153,13 +153,13 @@ impl Admin {
         abort_producer(topic: &str, partition: u32, producer: ProducerId) -> bool;
     }
 
-    /// Begins an operation and returns when it is done. Retries while a precondition fails temporarily, and begins a
-    /// canceled operation again, until it has made no progress for `patience`. Calls `on_status` with each status until the operation is done.
+    /// Starts an operation and waits for it to complete. Retries temporary precondition failures and restarts a
+    /// canceled operation, until there has been no progress for `patience`. Calls `on_status` with each status until
+    /// the operation is done.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`] names the precondition that failed all the time. [`Error::Unfinished`] lists the
-    /// lanes that did not finish in time. Otherwise a refusal by the broker, or the reason for which no broker could be
-    /// asked.
+    /// [`Error::FailedPrecondition`] names the precondition that kept failing. [`Error::Unfinished`] lists the lanes
+    /// that did not finish in time. Also fails if the broker refuses the request, or no broker can be reached.
     pub fn carry_out(
         &self,
         operation: &Operation,
@@ -167,7 +167,7 @@ impl Admin {
         mut on_status: impl FnMut(&ClusterStatusReply, &Standing),
     ) -> Result<ClusterStatusReply, Error> {
         const POLL: Duration = Duration::from_millis(100);
-        // A broker that cancels an operation so often will go on doing so.
+        // A broker that has canceled an operation this many times is going to keep canceling it.
         const ATTEMPTS_MAX: u32 = 20;
         let mut until = Instant::now() + patience;
         let may_be_taken_back = matches!(
@@ -185,8 +185,8 @@ impl Admin {
                     thread::sleep(POLL);
                     continue;
                 }
-                // The operation has begun before. "Unfinished" is more useful than the precondition that failed on the
-                // retry.
+                // The operation did start on an earlier attempt, so "Unfinished" is more useful than the precondition
+                // that failed on the retry.
                 Err(Error::FailedPrecondition(reason))
                     if reason.is_temporary() && left.is_some() =>
                 {
@@ -195,7 +195,7 @@ impl Admin {
                 Err(error) => return Err(error),
             };
             loop {
-                // The operation continues by itself, so a broker that does not answer now means nothing.
+                // The operation continues in the background, so a failed status request can be ignored.
                 let status = self.cluster().ok().filter(|status| status.version >= version);
                 let standing = status.as_ref().map(|status| standing(operation, status));
                 match (status, standing) {
@@ -229,14 +229,15 @@ impl Admin {
         }
     }
 
-    /// Executes a plan: carries out its first step, computes the plan anew from the new status, and repeats that until
-    /// no step is left. Copies of other lanes begin together with the first step, at most two for each broker. A step that is in progress already is waited for, so an interrupted plan continues. Each step
-    /// may go without progress for `patience`. A failed precondition is retried for 3 s.
+    /// Executes a plan: runs its first step, recomputes the plan from the new status, and repeats until no steps
+    /// remain. Replica moves for other lanes start together with the first step, at most two per broker. If a step is
+    /// already in progress, the call waits for it, so an interrupted plan can be resumed. Each step may go without
+    /// progress for `patience`. A failed precondition is retried for 3 s.
     ///
     /// Calls `on_progress` before each step, and with each status while the step is in progress.
     ///
     /// # Errors
-    /// [`Error::NoPlan`], or an error of a step as in [`Self::carry_out`]. Earlier steps remain done.
+    /// [`Error::NoPlan`], or a step's error as in [`Self::carry_out`]. Completed steps are not rolled back.
     pub fn carry_out_plan(
         &self,
         plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
@@ -245,7 +246,7 @@ impl Admin {
     ) -> Result<ClusterStatusReply, Error> {
         const POLL: Duration = Duration::from_millis(100);
         const PRECONDITION_PATIENCE: Duration = Duration::from_secs(3);
-        // First step of the previous plan, and since when it has been first.
+        // First step of the previous plan, and the time at which it became the first.
         let mut first: Option<Operation> = None;
         let mut since = Instant::now();
         let mut failing_since: Option<Instant> = None;
@@ -264,7 +265,7 @@ impl Admin {
                 }
             };
             version = status.version;
-            // A removed broker is unknown, so there is no further plan for it.
+            // The cluster no longer knows a removed broker, so no new plan can be computed for it.
             let is_removal = matches!(first, Some(Operation::Remove { .. }));
             if is_removal
                 && first.as_ref().is_some_and(|it| standing(it, &status) == Standing::Done)
@@ -311,7 +312,7 @@ impl Admin {
                     version = version.max(after.version);
                     (failing_since, since) = (None, Instant::now());
                 }
-                // Possible reasons are a new leader or a dead target. The next plan may have another step.
+                // The cause may be a new leader or a dead target, and the next plan may choose a different step.
                 Err(Error::FailedPrecondition(reason)) => {
                     let since = failing_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= PRECONDITION_PATIENCE {
@@ -319,15 +320,15 @@ impl Admin {
                     }
                     thread::sleep(POLL);
                 }
-                // The next status shows whether the step has begun.
+                // The next status will show whether the step has started.
                 Err(error) if error.may_retry() && !left.is_zero() => thread::sleep(POLL),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Begins the reassignments that may run beside the first step. A plan does not count running ones, so each round
-    /// waits for the one before.
+    /// Starts the reassignments that may run concurrently with the first step. A plan does not account for running
+    /// reassignments, so each set waits for the previous one to finish.
     fn begin_companions(&self, steps: &[Operation], status: &ClusterStatusReply) {
         let Some(first @ Operation::Replace { .. }) = steps.first() else { return };
         let mut companions = steps_to_begin(steps, status);
@@ -337,13 +338,13 @@ impl Admin {
             return;
         }
         for step in companions {
-            // A step that is refused comes up again as the first one, and its error is reported then.
+            // A refused step will come up again as the first step, and its error is reported then.
             _ = self.operate(step);
         }
     }
 }
 
-/// Whether a plan that has begun can go on when a broker is back.
+/// Whether a plan in progress can continue once a broker is back.
 fn waits_for_broker(why: NoPlan) -> bool {
     matches!(why, NoPlan::TooFewBrokers { .. } | NoPlan::OnlyCopy { .. })
 }

@@ -1,4 +1,4 @@
-//! A time limit for a future, on any runtime. Only shutdowns need one, so each may cost a thread.
+//! A runtime-independent timeout for futures. Only shutdown needs it, so one thread per timeout is acceptable.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::signal::Signal;
 
-/// Runs a future for at most `timeout`. None: the time was up, or the system has refused a thread.
+/// Runs a future for at most `timeout`. Returns `None` on timeout, or if no thread could be spawned.
 pub(super) async fn within<R>(timeout: Duration, future: impl Future<Output = R>) -> Option<R> {
     let alarm = Arc::new(Signal::default());
     let ringing = Arc::clone(&alarm);

@@ -1,4 +1,5 @@
-//! Admin requests as futures. `admin.rs` has their blocking forms, `group_admin.rs` those about groups.
+//! Admin requests as futures. See `admin.rs` for their blocking forms, and `group_admin.rs` for consumer group
+//! requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::{
     TopicId, TopicInfo, TopicSettings, TopicSpace, TopicSummary,
 };
 
-/// Lookups of offsets that are in flight together. A broker takes 256 open requests of this kind from a connection.
+/// Maximum concurrent offset lookups. A broker accepts 256 outstanding requests of this kind per connection.
 const OFFSET_LOOKUPS_MAX: usize = 64;
 
 /// Manages topics and consumer groups from async code. [`AsyncClient`](crate::AsyncClient) has an example.
@@ -41,8 +42,8 @@ impl AsyncAdmin {
         self
     }
 
-    /// Sends a request of the crate `corelog-protocol` to any broker, and returns its reply. Most other methods are short
-    /// forms of this one. A field `timeout_ms` is replaced by the rest of [`Self::timeout`].
+    /// Sends a request from the `corelog-protocol` crate to any broker, and returns its reply. Most other methods are
+    /// shorthands for this one. A `timeout_ms` field is overwritten with the time remaining of [`Self::timeout`].
     ///
     /// ```no_run
     /// # let admin = corelog::Client::builder().address("127.0.0.1:7420").connect()?.admin();
@@ -52,8 +53,8 @@ impl AsyncAdmin {
     /// ```
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked. After a lost connection, a request that
-    /// only reads is sent again. A change fails with [`Error::ConnectionLost`], and may have been made.
+    /// Fails if the broker refuses the request, or no broker can be reached. If the connection is lost, a read-only
+    /// request is retried, while a change fails with [`Error::ConnectionLost`] and may or may not have been applied.
     #[doc(hidden)]
     pub async fn call<R: Call>(&self, request: R) -> Result<R::Reply, Error> {
         match self.ask(AdminRequest::call(request)).await? {
@@ -65,8 +66,8 @@ impl AsyncAdmin {
     /// Waits until a broker has accepted the client, and returns the client's identity. Needs no permission.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `AuthFailed` or `AuthRequired`, [`Error::Tls`] and [`Error::Login`] come without retries.
-    /// Otherwise the reason for which no broker could be asked.
+    /// [`Error::Refused`] with `AuthFailed` or `AuthRequired`, [`Error::Tls`] and [`Error::Login`] are returned without
+    /// retrying. Also fails if no broker can be reached.
     pub async fn login(&self) -> Result<crate::Session, Error> {
         match self.ask(AdminRequest::Session).await? {
             AdminReply::Session(session) => Ok(session),
@@ -74,10 +75,11 @@ impl AsyncAdmin {
         }
     }
 
-    /// Creates a topic with the cluster's retention, by default 30 days. [`Self::create_topic_with`] takes other settings.
+    /// Creates a topic with the cluster's retention, by default 30 days. [`Self::create_topic_with`] takes other
+    /// settings.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn create_topic(&self, name: &str, partitions: u32) -> Result<TopicInfo, Error> {
         let settings = TopicSettings::new(partitions);
         let request =
@@ -85,10 +87,11 @@ impl AsyncAdmin {
         Ok(self.call(request).await?.topic)
     }
 
-    /// Returns a topic, after creating it with the cluster's retention if necessary. An existing topic keeps its settings.
+    /// Returns a topic, after creating it with the cluster's retention if necessary. An existing topic keeps its
+    /// settings.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn create_topic_if_missing(
         &self,
         name: &str,
@@ -98,7 +101,7 @@ impl AsyncAdmin {
             Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists => {
                 self.describe_topic(name).await
             }
-            // An existing topic needs no right to create it.
+            // Using an existing topic does not require permission to create it.
             Err(Error::Refused(refusal)) if refusal.code == ErrorCode::AccessDenied => {
                 self.describe_topic(name).await.map_err(|_| Error::Refused(refusal))
             }
@@ -106,11 +109,11 @@ impl AsyncAdmin {
         }
     }
 
-    /// Creates a topic with these settings, such as [`TopicSettings::unlimited`] or [`TopicSettings::compacted`].
-    /// Their retention holds whatever the cluster's default is.
+    /// Creates a topic with these settings, such as [`TopicSettings::unlimited`] or [`TopicSettings::compacted`]. The
+    /// retention in these settings applies regardless of the cluster's default.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn create_topic_with(
         &self,
         name: &str,
@@ -119,12 +122,12 @@ impl AsyncAdmin {
         self.create_topic_with_configs(name, settings, &[]).await
     }
 
-    /// Creates a topic with configs under Kafka's names, such as `message.timestamp.type`. They take precedence over
+    /// Creates a topic with Kafka-style configs, such as `message.timestamp.type`. The configs take precedence over
     /// `settings`.
     ///
     /// # Errors
-    /// A refusal by the broker (`InvalidConfig` for an unknown name or an invalid value), or the reason for which no
-    /// broker could be asked.
+    /// Fails if the broker refuses the request (`InvalidConfig` for an unknown name or an invalid value), or no broker
+    /// can be reached.
     pub async fn create_topic_with_configs(
         &self,
         name: &str,
@@ -132,7 +135,7 @@ impl AsyncAdmin {
         configs: &[TopicConfig],
     ) -> Result<TopicInfo, Error> {
         let mut configs = configs.to_vec();
-        // In a request's settings, 30 days stand for the cluster's default.
+        // In a request's settings, 30 days means "use the cluster's default".
         let name_of_retention = "retention.ms";
         if settings.retention_ms == Some(RETENTION_MS_DEFAULT)
             && configs.iter().all(|config| config.name != name_of_retention)
@@ -148,7 +151,7 @@ impl AsyncAdmin {
     /// Lists all topics, sorted by name.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, Error> {
         match self.ask(AdminRequest::ListTopics).await? {
             AdminReply::Topics(topics) => Ok(topics),
@@ -159,26 +162,28 @@ impl AsyncAdmin {
     /// Returns a topic's settings, partitions and leaders.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicInfo, Error> {
         Ok(self.call(TopicDescribe { name: name.to_owned() }).await?.topic)
     }
 
-    /// Changes the settings of a topic that `changes` contains, also while the topic is in use. Returns the changed
-    /// topic, effective on every shard.
+    /// Applies the topic settings in `changes`, even while the topic is in use. Returns the updated topic once the
+    /// change is effective on every shard.
     ///
-    /// The number of partitions can only grow. Existing records stay in their partitions, but a key may map to another
-    /// partition from then on. This client uses new partitions at once. Other clients find them when a record names
-    /// one, or within [`Builder::metadata_age_max`](crate::Builder::metadata_age_max).
+    /// The number of partitions can only grow. Existing records stay in their partitions, but a key may map to a
+    /// different partition from then on. This client uses new partitions immediately. Other clients discover them when
+    /// a record specifies one, or within [`Builder::metadata_age_max`](crate::Builder::metadata_age_max).
     ///
     /// # Errors
-    /// [`Error::UnknownTopic`]; a refusal by the broker (`InvalidConfig` for fewer partitions or a value out of
-    /// bounds, `KeysWouldMove` for a change that needs [`TopicChanges::force`]); or the reason for which no broker could be asked.
+    /// Fails with [`Error::UnknownTopic`], if the broker refuses the request (`InvalidConfig` for fewer partitions or
+    /// an out-of-range value, `KeysWouldMove` for a change that needs [`TopicChanges::force`]), or if no broker can be
+    /// reached.
     pub async fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicInfo, Error> {
         self.alter_topic_with_configs(name, changes, &[]).await
     }
 
-    /// Like [`Self::alter_topic`], and then changes configs under Kafka's names. The broker makes all changes, or none.
+    /// Like [`Self::alter_topic`], but also applies Kafka-style configs afterwards. The broker applies either all
+    /// changes or none.
     ///
     /// # Errors
     /// As for [`Self::alter_topic`]. An unknown name or an invalid value is `InvalidConfig`.
@@ -193,7 +198,8 @@ impl AsyncAdmin {
         Ok(self.call(request).await?.topic)
     }
 
-    /// Protects a topic against deletion by any client, or lifts that. Its records still expire, and can be trimmed.
+    /// Protects a topic against deletion by any client, or removes that protection. Its records still expire, and can
+    /// be trimmed.
     ///
     /// # Errors
     /// As for [`Self::alter_topic`].
@@ -209,7 +215,7 @@ impl AsyncAdmin {
     /// Deletes a topic and its data.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
         self.call(TopicDelete { name: name.to_owned(), timeout_ms: 0 }).await.map(drop)
     }
@@ -217,7 +223,7 @@ impl AsyncAdmin {
     /// Returns the first and last offsets of a partition, and the offset of a position in it.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn offsets(
         &self,
         topic: &str,
@@ -231,10 +237,10 @@ impl AsyncAdmin {
         }
     }
 
-    /// Like [`Self::offsets`], for many partitions at a time. The result has the order of `partitions`.
+    /// Like [`Self::offsets`], for many partitions at a time. The results are in the same order as `partitions`.
     ///
     /// # Errors
-    /// The error of the first partition that has one.
+    /// The error of the first partition that failed.
     pub async fn offsets_of(
         &self,
         topic: &str,
@@ -256,8 +262,8 @@ impl AsyncAdmin {
         Ok(found)
     }
 
-    /// Deletes the records of a partition below an offset, and returns the new log start once it is committed. Their
-    /// disk space is given back in the background. Repeating the call is safe.
+    /// Deletes the records of a partition below an offset, and returns the new log start offset once it is committed.
+    /// Disk space is reclaimed in the background. The call is safe to retry.
     ///
     /// ```no_run
     /// # use corelog::{Client, Position};
@@ -268,8 +274,8 @@ impl AsyncAdmin {
     /// ```
     ///
     /// # Errors
-    /// A refusal by the broker (`OffsetOutOfRange` above the high watermark, `OutcomeUnknown` after a change of the
-    /// leader), or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request (`OffsetOutOfRange` above the high watermark, `OutcomeUnknown` after a
+    /// leader change), or no broker can be reached.
     pub async fn delete_records(
         &self,
         topic: &str,
@@ -285,16 +291,16 @@ impl AsyncAdmin {
         }
     }
 
-    /// Returns the disk space of the broker that answers, by cause and without topics. To ask a certain broker, use a
-    /// new client with its address only.
+    /// Returns the responding broker's disk usage by category, without per-topic figures. To query a specific broker,
+    /// create a client with only that broker's address.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn space(&self) -> Result<SpaceReply, Error> {
         self.call(Space::default()).await
     }
 
-    /// Returns the bytes of each topic that has data on the broker that answers, ordered by id.
+    /// Returns the size in bytes of each topic that has data on the responding broker, ordered by id.
     ///
     /// # Errors
     /// As [`Self::space`].
@@ -302,8 +308,8 @@ impl AsyncAdmin {
         Ok(self.all_space(Space::default()).await?.topics)
     }
 
-    /// Returns the bytes of each topic in the bucket, for the lanes that the answering broker leads.
-    /// Repeat the call until [`SpaceReply::lanes_counted`] includes all of those.
+    /// Returns each topic's size in bytes in the bucket, for the lanes that the responding broker leads. Repeat the
+    /// call until [`SpaceReply::lanes_counted`] includes all of those lanes.
     ///
     /// # Errors
     /// As [`Self::space`].
@@ -311,9 +317,9 @@ impl AsyncAdmin {
         self.all_space(Space { in_bucket: true, ..Space::default() }).await
     }
 
-    /// Joins all pages of topics.
+    /// Fetches and merges all pages of topics.
     async fn all_space(&self, request: Space) -> Result<SpaceReply, Error> {
-        /// The most topics of a cluster take fewer pages, even with the smallest frames.
+        /// The maximum number of topics fits in fewer pages than this, even with the smallest frames.
         const PAGES_MAX: usize = 1_000;
         let mut all = self.call(Space { topics_from: Some(TopicId(0)), ..request }).await?;
         for _ in 0..PAGES_MAX {
@@ -328,8 +334,8 @@ impl AsyncAdmin {
         Err(Error::Protocol("endless list of topics"))
     }
 
-    /// Pauses or resumes the cleaner of the broker that answers, and returns [its space](Self::space). A paused cleaner
-    /// neither rewrites nor compacts segments. A restart of the broker ends the pause.
+    /// Pauses or resumes the responding broker's cleaner, and returns [its disk usage](Self::space). A paused cleaner
+    /// neither rewrites nor compacts segments. Restarting the broker resumes it.
     ///
     /// # Errors
     /// As [`Self::space`].
@@ -340,12 +346,12 @@ impl AsyncAdmin {
     /// Returns the broker's counters whose names start with `prefix`, by shard.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn status(&self, prefix: &str) -> Result<StatusReply, Error> {
         self.call(Status { prefix: prefix.to_owned() }).await
     }
 
-    /// Returns the slowest produce requests of the broker that answers, of those that ended within this time.
+    /// Returns the slowest produce requests that the responding broker completed within the given time window.
     ///
     /// # Errors
     /// As [`Self::status`].
@@ -354,8 +360,8 @@ impl AsyncAdmin {
         self.call(SlowRequests { within_ms }).await
     }
 
-    /// Returns the 500 busiest client connections of the broker that answers, of those whose address, account, name or
-    /// software contains `filter`. Also returns its 100 largest accounts.
+    /// Returns the responding broker's 500 busiest client connections whose address, account, name or software contains
+    /// `filter`. Also returns its 100 largest accounts.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for a filter of more than 128 bytes. Otherwise as [`Self::status`].
@@ -366,10 +372,10 @@ impl AsyncAdmin {
         self.call(ClientList { filter: filter.into() }).await
     }
 
-    /// Returns the status of the cluster's brokers and lanes, as known to the broker that answers.
+    /// Returns the status of the cluster's brokers and lanes, as known to the responding broker.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn cluster(&self) -> Result<ClusterStatusReply, Error> {
         let mut status = self.call(ClusterStatus::default()).await?;
         while status.has_more_lanes {
@@ -378,7 +384,7 @@ impl AsyncAdmin {
             if page.lanes.first().is_none_or(|first| first.lane <= last) {
                 return Err(WRONG_KIND);
             }
-            // Each lane is then at least as new as the version says.
+            // Keep the lower version, so that every lane is at least as recent as the reported version.
             status.version = status.version.min(page.version);
             status.has_more_lanes = page.has_more_lanes;
             status.lanes.extend(page.lanes);
@@ -386,23 +392,23 @@ impl AsyncAdmin {
         Ok(status)
     }
 
-    /// Returns the problems of the cluster, as the broker that answers saw them in the last second. Needs no quorum.
+    /// Returns the cluster's health problems, as seen by the responding broker within the last second. Needs no quorum.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn health(&self) -> Result<HealthReply, Error> {
         self.call(Health).await
     }
 
-    /// Returns the state of the cluster's bucket, as known to the broker that answers. Needs no quorum.
+    /// Returns the state of the cluster's bucket, as known to the responding broker. Needs no quorum.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which no broker could be asked.
+    /// Fails if the broker refuses the request, or no broker can be reached.
     pub async fn bucket(&self) -> Result<BucketStatusReply, Error> {
         self.call(BucketStatus).await
     }
 
-    /// Begins some work on the bucket, and returns the version of the metadata that has the request. The module
+    /// Starts a tiered storage operation, and returns the metadata version that contains the request. The module
     /// [`bucket`](crate::bucket) has an example.
     ///
     /// # Errors
@@ -417,27 +423,27 @@ impl AsyncAdmin {
     /// Checks whether an operation is possible now. Changes nothing.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
-    /// broker could be asked.
+    /// [`Error::FailedPrecondition`] names the failed precondition. Also fails if the broker refuses the request, or no
+    /// broker can be reached.
     pub async fn check(&self, operation: &Operation) -> Result<(), Error> {
         let operation = operation.clone();
         self.call(Operate { operation, check_only: true, timeout_ms: 0 }).await.map(drop)
     }
 
-    /// Begins an operation, and returns the metadata version in which it began. The operation is done when a status of
-    /// that version or a later one shows it: see [`standing`](crate::cluster::standing).
-    /// [`Admin::carry_out`](crate::Admin::carry_out) does all of that.
+    /// Starts an operation, and returns the metadata version in which it started. The operation is complete when a
+    /// status of that version or later says so: see [`standing`](crate::cluster::standing).
+    /// [`Admin::carry_out`](crate::Admin::carry_out) does all of this for you.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`] names the failed precondition; a refusal by the broker; or the reason for which no
-    /// broker could be asked.
+    /// [`Error::FailedPrecondition`] names the failed precondition. Also fails if the broker refuses the request, or no
+    /// broker can be reached.
     pub async fn operate(&self, operation: &Operation) -> Result<u64, Error> {
         let operation = operation.clone();
         let reply = self.call(Operate { operation, check_only: false, timeout_ms: 0 }).await?;
         reply.result.map_err(Error::FailedPrecondition)
     }
 
-    /// Sends a request now, and returns the future of its answer.
+    /// Sends a request immediately, and returns a future for its reply.
     pub(super) fn ask(
         &self,
         request: AdminRequest,

@@ -1,4 +1,4 @@
-//! The client for async programs, on any runtime. Sockets and timers stay with the client's IO thread.
+//! The client for async programs, on any runtime. Sockets and timers are handled by the client's IO thread.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,10 +14,10 @@ use crate::engine::{Connection, ConsumerConfig, Counters, GroupConfig, Metrics};
 use crate::queue::{QueueConfig, QueueWorker};
 use crate::{Error, Record, Report};
 
-/// A [`Client`] whose calls wait as futures. Cheap to clone.
+/// A [`Client`] whose calls return futures. Cheap to clone.
 ///
-/// Dropping it or its handles never blocks: records in flight get 3 s in the background, unless the process ends
-/// first. So await [`close`](Self::close) before `main` returns.
+/// Dropping it or its handles never blocks: in-flight records get 3 s to finish in the background, unless the process
+/// exits first. For that reason, await [`close`](Self::close) before `main` returns.
 ///
 /// ```no_run
 /// # use corelog::{Client, Record};
@@ -56,7 +56,7 @@ impl Builder {
     }
 }
 
-/// From now on no handle of this client blocks when it is dropped.
+/// After this conversion, dropping any handle of this client no longer blocks.
 impl From<Client> for AsyncClient {
     fn from(client: Client) -> Self {
         client.inner.is_async.store(true, Ordering::Relaxed);
@@ -85,7 +85,7 @@ impl AsyncClient {
         self.client.join(config)
     }
 
-    /// Creates a worker of a queue.
+    /// Creates a worker for a queue.
     ///
     /// # Errors
     /// As for [`Client::queue`].
@@ -106,7 +106,7 @@ impl AsyncClient {
         self.client.consumer_with(config)
     }
 
-    /// The counters, the depth of the producer's queue, and a histogram of its latency.
+    /// Returns the counters, the producer's queue depth and its latency histogram.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.client.metrics()
@@ -136,11 +136,11 @@ impl AsyncProducer {
         Self { producer: Producer::new(Arc::clone(inner)) }
     }
 
-    /// Waits until the memory budget has room, then sends the record. Await the [`Delivery`] for its acknowledgment.
-    /// A call that is canceled has sent nothing.
+    /// Waits for space in the memory budget, then sends the record. Await the [`Delivery`] for its acknowledgment. If
+    /// the call is canceled, nothing was sent.
     ///
     /// # Errors
-    /// If the record was not accepted; then nothing happened.
+    /// Fails if the record was not accepted, in which case nothing was sent.
     pub async fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
         self.when_accepted(record, || self.try_send(record)).await
     }
@@ -154,7 +154,8 @@ impl AsyncProducer {
         self.send(record).await?.await
     }
 
-    /// Like [`send`](Self::send), without a handle. If the record fails, the next [`flush`](Self::flush) or `close` says so.
+    /// Like [`send`](Self::send), without a handle. If the record fails, the next [`flush`](Self::flush) or `close`
+    /// reports it.
     ///
     /// # Errors
     /// If the record was not accepted.
@@ -175,8 +176,8 @@ impl AsyncProducer {
         .await
     }
 
-    /// Like [`Producer::send_all`], but awaits room in the memory budget. A call that is canceled may have sent the first
-    /// records.
+    /// Like [`Producer::send_all`], but waits asynchronously for space in the memory budget. If the call is canceled,
+    /// the first records may already have been sent.
     pub async fn send_all(&self, records: &[Record<'_>]) -> Deliveries {
         let (deliveries, mut next) =
             (Deliveries::new(&self.producer.inner.shared, records.len()), 0);
@@ -188,13 +189,13 @@ impl AsyncProducer {
         deliveries
     }
 
-    /// Repeats `attempt` whenever records have left the memory budget, until it returns a value.
+    /// Retries `attempt` whenever space is freed in the memory budget, until it returns a value.
     async fn retry_with_room<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
         let mut room: Option<Arc<Signal<()>>> = None;
         loop {
             match (attempt(), room.take()) {
                 (Some(outcome), _) => return outcome,
-                // Tries once more after it has asked for the signal, since room may have come in between.
+                // Try once more after registering for the signal, because space may have been freed in between.
                 (None, None) => room = Some(self.producer.inner.shared.lock().await_room()),
                 (None, Some(room)) => poll_fn(|context| room.poll(context)).await,
             }
@@ -209,7 +210,7 @@ impl AsyncProducer {
         self.producer.try_send(record)
     }
 
-    /// Sends lingering batches, and waits until all records sent before are delivered or failed.
+    /// Sends lingering batches, and waits until all previously sent records are delivered or have failed.
     ///
     /// # Errors
     /// As for [`Producer::flush`].

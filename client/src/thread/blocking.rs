@@ -1,4 +1,5 @@
-//! Waits for a future of the client on a plain thread, which reads the sockets meanwhile if it can: see `poller`.
+//! Blocks a plain thread on one of the client's futures. While it waits, the thread reads the sockets if it can: see
+//! `poller`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,26 +12,28 @@ use super::poller::Reader;
 use super::signal::Signal;
 use crate::Error;
 
-/// Resolution of a wait for the sockets. The last part of a timeout is spent on a condition variable, which is exact.
+/// Timeout resolution when waiting on the sockets. The remainder of a timeout is spent on a condition variable, which
+/// is exact.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Marks the thread while it has the sockets. The thread sets it before it locks `woken`, and a waker reads it
-    /// afterwards. So either the thread sees the signal, or the waker sees the mark.
+    /// Marks the thread while it holds the sockets. The thread sets the mark before it locks `woken`, and a waker reads
+    /// it afterwards, so either the thread sees the signal or the waker sees the mark.
     reading_thread: ThreadMark,
     socket_waker: Arc<mio::Waker>,
 }
 
-/// Closes the client if a read panics, as a panic on the IO thread does: the remaining events are lost.
+/// Closes the client if a read panics, because the remaining events are lost. A panic on the IO thread has the same
+/// effect.
 struct StopOnPanic<'a>(&'a Shared);
 
 impl Shared {
-    /// Runs a future on this thread. None: it was not ready by `until`.
+    /// Runs a future on this thread. Returns `None` if it is not ready by `until`.
     ///
     /// # Errors
-    /// [`Error::WouldDeadlock`] if this thread would have to wait, and must not.
+    /// [`Error::WouldDeadlock`] if the future is pending and this thread must not block.
     pub(super) fn block_until<R>(
         &self,
         until: Option<Instant>,
@@ -70,7 +73,7 @@ impl Blocked {
         let guard = StopOnPanic(shared);
         while !self.woken.is_set() && shared.poller.may_lend() {
             let left = socket_timeout(until);
-            // After an error the IO thread continues, and reports it if it lasts.
+            // After an error the IO thread takes over, and reports the error if it persists.
             if left == Some(Duration::ZERO) || reader.wait(left).is_err() {
                 break;
             }
@@ -81,7 +84,7 @@ impl Blocked {
     }
 }
 
-/// How long a thread may wait for the sockets. None: without limit.
+/// How long a thread may wait on the sockets, or `None` for no limit.
 fn socket_timeout(until: Option<Instant>) -> Option<Duration> {
     until.map(|until| until.saturating_duration_since(Instant::now() + RESOLUTION))
 }

@@ -1,7 +1,7 @@
 //! The cell through which one record's result reaches its [`Delivery`](super::Delivery).
 //!
-//! A fast producer has many thousands of records in flight, so their cells leave the processor's caches. Cells are therefore
-//! small and allocated in pages, and all records of a batch refer to one result.
+//! A fast producer has many thousands of records in flight, so their cells fall out of the CPU caches. Cells are
+//! therefore small and allocated in pages, and all records of a batch refer to one result.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
@@ -11,7 +11,7 @@ use super::delivery::Report;
 use super::failures::Failure;
 use crate::Error;
 
-/// Cells of a page. Each keeps the whole page of 1 KiB allocated, with the results that were never taken from it.
+/// Cells per page. Any one cell keeps its whole 1 KiB page allocated, including results that were never taken.
 const PAGE_CELLS: usize = 32;
 
 /// The result of a batch. Here [`Report::offset`] is the offset of the batch's first record.
@@ -39,9 +39,9 @@ enum State {
 /// Hands out the cells of one client. A cell serves at most one accepted record.
 #[derive(Debug, Default)]
 pub(super) struct CellAllocator {
-    /// The next cell of the current page. None if a new page is needed.
+    /// The next cell of the current page, or `None` if a new page is needed.
     next: Option<Cell>,
-    /// The cell of a rejected record. Retries of `try_send` would otherwise use up pages.
+    /// The cell of a rejected record, kept for reuse. Otherwise, retries of `try_send` would use up pages.
     unused: Option<Cell>,
 }
 
@@ -66,12 +66,12 @@ impl CellAllocator {
 }
 
 impl Cell {
-    /// None if the client has ended.
+    /// Returns `None` if the client is gone.
     pub fn client(&self) -> Option<Arc<Shared>> {
         self.page.client.upgrade()
     }
 
-    /// Stores the result of the batch in which the record is at `position`, and wakes the waiting task.
+    /// Stores the batch's result and the record's `position` in that batch, and wakes the waiting task.
     pub fn complete(&self, result: &BatchResult, position: u32) {
         let before =
             std::mem::replace(&mut *self.lock(), State::Done(Arc::clone(result), position));
@@ -84,7 +84,7 @@ impl Cell {
         !matches!(*self.lock(), State::InFlight(_))
     }
 
-    /// Ready with the result of [`Self::take`] once the record is delivered or failed.
+    /// Returns the result of [`Self::take`] once the record is delivered or has failed.
     pub fn poll(&self, context: &mut Context<'_>) -> Poll<Result<Report, Error>> {
         let mut state = self.lock();
         match &mut *state {

@@ -1,4 +1,4 @@
-//! Flushes, and the end of a client: by `close`, or by the drop of its last handle.
+//! Flushing and client shutdown, either through `close` or when the last handle is dropped.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::Error;
 use crate::engine::AdminReply;
 use crate::error::report_at_drop;
 
-/// Time for the callbacks of the records that fail at the end of a close.
+/// Time allowed for the callbacks of records that fail at the end of a close.
 const LAST_CALLBACKS_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
@@ -23,15 +23,15 @@ impl Client {
         self.inner.shared.close(self.inner.close_timeout)
     }
 
-    /// Ends the client for all its clones and handles, within this time.
+    /// Closes the client, including all its clones and handles, within the given timeout.
     ///
-    /// Records in flight are delivered, members commit their finished records and leave, and workers complete their answers.
-    /// Records that are left at the end fail. Later calls return [`Error::Closed`], and streams end.
-    /// Slow delivery callbacks may add 2 s.
+    /// In-flight records are delivered, group members commit their finished records and leave, and workers finish
+    /// sending their job acknowledgments. Any records still pending at the timeout fail. Later calls return
+    /// [`Error::Closed`], and streams end. Slow delivery callbacks may add 2 s.
     ///
     /// # Errors
     /// - [`Error::RecordsFailed`] with the failures that no handle, callback or flush has returned.
-    /// - Otherwise the reason for which a member or a worker could not finish. Some records will be processed again.
+    /// - Otherwise, the error that kept a member or worker from finishing. Some records will be processed again.
     /// - [`Error::WouldDeadlock`] inside a callback. The client stays open.
     pub fn close_within(self, timeout: Duration) -> Result<(), Error> {
         self.inner.shared.close(timeout)
@@ -62,7 +62,7 @@ impl AsyncClient {
 }
 
 impl Shared {
-    /// Sends lingering batches. Returns the signal of the flush's end, unless this thread must not wait for it.
+    /// Sends lingering batches. Returns a signal for the flush's completion, unless this thread must not wait for it.
     pub(super) fn begin_flush(&self) -> Option<Arc<Signal<()>>> {
         if self.is_stepping_here() {
             return None;
@@ -91,7 +91,7 @@ impl Shared {
         self.failures.report_since(&mut seen).and(outcome)
     }
 
-    /// Finishes the work in progress, and ends the IO thread. The error is that of a member or a worker.
+    /// Finishes the work in progress and stops the IO thread. Any error comes from a group member or a worker.
     fn stop(&self, timeout: Duration) -> Result<(), Error> {
         let until = Instant::now().checked_add(timeout);
         let departures = self.dismiss_members(timeout);
@@ -112,13 +112,13 @@ impl Shared {
             // Only a callback that blocks can hold up the IO thread.
             let until = until.map(|until| until.max(Instant::now() + LAST_CALLBACKS_MAX));
             self.stopped.wait_until(until).ok_or(Error::DeadlineExceeded { sent: true })?;
-            // The wait has taken the signal, which the next handle needs too.
+            // Waiting consumed the signal, so set it again for the next handle.
             self.stopped.set(());
         }
         outcome
     }
 
-    /// Makes all members leave, and all workers drain. Returns a signal for the end of each.
+    /// Makes all group members leave and all workers drain. Returns a completion signal for each.
     fn dismiss_members(&self, timeout: Duration) -> Vec<Arc<Signal<Result<AdminReply, Error>>>> {
         let mut step = self.step();
         let core = &mut *step.core;
@@ -130,7 +130,7 @@ impl Shared {
         departures
     }
 
-    /// Runs [`Self::stop`] and `then` on another thread, or on this one if the system refuses a thread.
+    /// Runs [`Self::stop`] and `then` on another thread, or on this one if no thread can be spawned.
     fn stop_in_background(
         self: &Arc<Self>,
         timeout: Duration,
@@ -160,12 +160,12 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let timeout = self.close_timeout;
         if !*self.is_async.get_mut() && !self.shared.is_io_thread() {
-            // A member that could not commit only causes repetitions.
+            // If a member fails to commit, the only consequence is that records are processed again.
             _ = self.shared.stop(timeout);
             return self.shared.log_unreported_failures();
         }
 
-        // The process may end before the other thread can report anything.
+        // The process may exit before the other thread can report anything.
         let records = self.shared.lock().engine.records_in_flight();
         if records > 0 {
             report_at_drop(format_args!(

@@ -11,8 +11,8 @@ use super::worker::with_worker;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
 
-/// A commit, a leave or the answer to a job, in progress.
-/// Await it, [`wait`](Self::wait) for it, or drop it: the request goes on in any case.
+/// A commit, group leave or job acknowledgment in progress. Await it, [`wait`](Self::wait) for it, or drop it: the
+/// request proceeds either way.
 #[derive(Debug)]
 pub struct Completion {
     inner: Arc<Inner>,
@@ -46,13 +46,14 @@ impl Completion {
         std::future::poll_fn(|context| self.answer.poll(context)).await
     }
 
-    /// Blocks until the request is durable on a quorum, or has failed. That takes at most about 30 s. The final answer to a
-    /// job waits out an outage of any length, unless its worker is closed or dropped.
+    /// Blocks until the request is durable on a quorum or has failed, which takes at most about 30 s. A job's final
+    /// acknowledgment waits out an outage of any length, unless its worker is closed or dropped.
     ///
     /// # Errors
-    /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions belong to another member by now, or the
-    /// reason for which the coordinator could not be asked. For a job: [`Error::LeaseEnded`], or an error that is not
-    /// [definite](Error::is_definite) if the answer may have taken effect. [`Error::WouldDeadlock`] inside a callback.
+    /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions now belong to another member. Also
+    /// fails if the coordinator cannot be reached. For a job: [`Error::LeaseEnded`], or an error that is not
+    /// [definite](Error::is_definite) if the acknowledgment may have taken effect. [`Error::WouldDeadlock`] inside a
+    /// callback.
     pub fn wait(self) -> Result<(), Error> {
         Arc::clone(&self.inner).block_on(self)
     }
@@ -71,7 +72,7 @@ impl Future for Completion {
 }
 
 impl Inner {
-    /// Runs requests to their end on this thread.
+    /// Runs requests to completion on this thread.
     pub(super) fn block_on<R>(
         &self,
         requests: impl Future<Output = Result<R, Error>>,

@@ -18,10 +18,10 @@ use crate::engine::{
 };
 use crate::{Error, Offset};
 
-/// Reads its assigned partitions, each in the order of offsets. Fetches ahead.
+/// Reads its assigned partitions, each in offset order, with prefetching.
 ///
-/// It returns single records or whole batches, in any mixture: no record is lost or repeated. Inside a callback of the
-/// same client, the blocking calls do not wait: they return only records that are already fetched.
+/// It returns single records or whole batches, and you can mix the two without losing or repeating a record. Inside a
+/// callback of the same client, the blocking calls do not wait: they return only records that are already fetched.
 ///
 /// | | records | batches |
 /// | --- | --- | --- |
@@ -52,16 +52,16 @@ pub struct Consumer {
     current: Option<BatchRecords>,
 }
 
-/// An error of one assigned partition. Other partitions are not affected. This one stops until it is
-/// [sought](Consumer::seek) or [unassigned](Consumer::unassign).
+/// An error in one assigned partition. Other partitions are not affected. Reading from this partition stops until you
+/// [seek](Consumer::seek) or [unassign](Consumer::unassign) it.
 ///
-/// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading continues by itself
-/// when a broker answers again. [`Error::Closed`] concerns all partitions, and has an empty topic.
+/// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading resumes automatically
+/// when a broker responds again. [`Error::Closed`] applies to all partitions, and has an empty topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumeError {
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// Number of the partition in its topic, from 0.
+    /// Partition number within the topic, starting at 0.
     pub partition: u32,
     /// The cause of the failure.
     pub error: Error,
@@ -103,8 +103,8 @@ impl Consumer {
         result
     }
 
-    /// Starts to read a partition, or seeks it if it is assigned already. Returns at once: a topic or partition that
-    /// does not exist is reported as an error in place of a record.
+    /// Starts reading a partition, or seeks if it is already assigned. Returns immediately, so a nonexistent topic or
+    /// partition is reported later, as an error in place of a record.
     pub fn assign(&mut self, topic: &str, partition: u32, position: Position) {
         if self.assignment(topic, partition).is_some() {
             return self.seek(topic, partition, position);
@@ -116,8 +116,9 @@ impl Consumer {
         self.assignments.insert((topic.into(), partition), assignment);
     }
 
-    /// Reads all partitions of a topic, without a group: every consumer that does so gets every record. Partitions that are
-    /// added later are found within 5 s, and read from their beginning. Returns at once, like [`assign`](Self::assign).
+    /// Reads all partitions of a topic, without a group: every consumer that does so gets every record. Partitions that
+    /// are added later are discovered within 5 s and read from the beginning. Returns immediately, like
+    /// [`assign`](Self::assign).
     pub fn subscribe(&mut self, topic: &str, position: Position) {
         self.step(|Step { core, now, .. }| {
             let core = &mut **core;
@@ -168,7 +169,7 @@ impl Consumer {
         }
     }
 
-    /// Offset of the next record that is returned from a partition, once known.
+    /// Offset of the next record to be returned from a partition, once known.
     #[must_use]
     pub fn position(&self, topic: &str, partition: u32) -> Option<Offset> {
         let assignment = self.assignment(topic, partition)?;
@@ -180,8 +181,8 @@ impl Consumer {
         }
     }
 
-    /// The number of offsets between the position and the end of each partition, as of its latest fetch. Asks no broker.
-    /// A partition is missing until its first fetch is answered.
+    /// The number of offsets between the position and the end of each partition, as of its latest fetch. Sends no
+    /// request. A partition is omitted until its first fetch completes.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<TopicPartition, u64> {
         self.inner.shared.lock().engine.lag(self.id, self.current.as_ref())
@@ -192,22 +193,22 @@ impl Consumer {
         named.or_else(|| self.inner.shared.lock().engine.assignment(self.id, topic, partition))
     }
 
-    /// Returns the next batch. Waits at most `timeout`; None if there was no batch by then.
+    /// Returns the next batch, or `None` if none arrives within `timeout`.
     ///
     /// The batch is validated and shares the receive buffer, so records are not copied. It may be kept or sent to
     /// another thread.
     ///
     /// # Errors
-    /// An error of one partition. Other partitions are not affected.
+    /// An error in a single partition. Other partitions are not affected.
     pub fn poll(&mut self, timeout: Duration) -> Result<Option<FetchedBatch>, ConsumeError> {
         self.give_back();
         self.wait(Instant::now().checked_add(timeout))
     }
 
-    /// Returns the next record. Waits at most `timeout`; None if there was no record by then.
+    /// Returns the next record, or `None` if none arrives within `timeout`.
     ///
     /// # Errors
-    /// An error of one partition. Other partitions are not affected.
+    /// An error in a single partition. Other partitions are not affected.
     pub fn next_record(
         &mut self,
         timeout: Duration,
@@ -215,15 +216,15 @@ impl Consumer {
         self.record_until(Instant::now().checked_add(timeout))
     }
 
-    /// Returns an iterator over records, which waits without limit for the next one.
+    /// Returns an iterator over records, which waits indefinitely for the next one.
     pub fn records(&mut self) -> Records<&mut Self> {
         Records { consumer: self, patience: None }
     }
 
-    /// Returns the next batch, as a future. It waits without limit.
+    /// Returns a future for the next batch, which waits indefinitely.
     ///
     /// # Errors
-    /// An error of one partition. Other partitions are not affected.
+    /// An error in a single partition. Other partitions are not affected.
     pub async fn next_batch(&mut self) -> Result<FetchedBatch, ConsumeError> {
         poll_fn(|context| self.poll_next_batch(context)).await
     }
@@ -233,7 +234,7 @@ impl Consumer {
         Batches { consumer: self }
     }
 
-    /// Polls for the next batch, for implementations of streams.
+    /// Polls for the next batch. Useful for implementing a stream.
     pub fn poll_next_batch(
         &mut self,
         context: &mut Context<'_>,
@@ -284,7 +285,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the next batch. None: there was none by `until`.
+    /// Returns the next batch, or `None` if none arrives by `until`.
     fn wait(&self, until: Option<Instant>) -> Result<Option<FetchedBatch>, ConsumeError> {
         loop {
             if let Some(taken) = self.take() {
@@ -300,14 +301,14 @@ impl Consumer {
         }
     }
 
-    /// A partition that cannot deliver records now, unless waiting is pointless, because the client has ended or this
-    /// is the IO thread.
+    /// Returns a partition that cannot deliver records right now. Returns `None` if waiting is pointless, because the
+    /// client is closed or this is the IO thread.
     fn unreachable_partition(&self) -> Option<(Arc<str>, u32)> {
         let partition = self.inner.shared.lock().engine.unreachable_partition(self.id);
         partition.filter(|_| self.inner.shared.may_wait())
     }
 
-    /// Returns the unread rest of the current batch to the engine, which applies pauses and seeks.
+    /// Returns the unread remainder of the current batch to the engine, which applies pauses and seeks.
     fn give_back(&mut self) {
         if let Some(records) = self.current.take()
             && records.len() > 0
@@ -351,7 +352,8 @@ impl Drop for Consumer {
 /// Minimum interval between checks of whether the brokers can be reached.
 const IDLE_CHECK_MIN: Duration = Duration::from_millis(10);
 
-/// Blocking iterator over records. An error of one partition is an item, and the other partitions continue after it.
+/// Blocking iterator over records. A partition's error is yielded as an item, and the other partitions continue after
+/// it.
 #[derive(Debug)]
 pub struct Records<C = Consumer> {
     consumer: C,

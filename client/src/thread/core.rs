@@ -1,6 +1,7 @@
 //! The engine and its sockets behind one lock, and the rules for the threads that share them.
 //!
-//! Each client has one *IO thread*, from `connect` until it is closed or its last handle is dropped. All other threads are *callers*.
+//! Each client has one IO thread, from `connect` until it is closed or its last handle is dropped. All other threads
+//! are callers.
 //!
 //! | work | thread |
 //! | --- | --- |
@@ -15,27 +16,28 @@
 //!
 //! 1. [`Shared::step`] takes the lock and reads the clock.
 //! 2. The thread calls the engine, which appends effects.
-//! 3. [`Step::finish`] carries the effects out. So a sender writes its batch itself, without a hop to the IO thread.
+//! 3. [`Step::finish`] executes the effects, so a sender writes its batch itself, without a hop to the IO thread.
 //! 4. It then releases the lock and delivers the results. If one of them has a callback, the IO thread delivers them.
 //!
 //! The IO thread ends its own steps with [`Step::collect_results`], and then delivers all results.
 //!
-//! # The loan of the sockets
+//! # Borrowing the sockets
 //!
-//! On Linux, a caller that blocks for a result reads the sockets itself, while the IO thread sleeps. The answer then wakes
-//! one thread instead of two. Further callers wait for a signal. Delivery callbacks end all loans.
+//! On Linux, a caller that blocks for a result reads the sockets itself, while the IO thread sleeps. The reply then
+//! wakes one thread instead of two. Any other callers wait for a signal. Using delivery callbacks disables borrowing.
 //!
 //! # Calls from inside the client
 //!
 //! The application's code runs inside the client in two places, and may call the client from there:
 //!
-//! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread delivers.
+//! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread
+//!   delivers.
 //! - A `tracing` subscriber runs inside a step. Its thread holds the lock, and must not take it again.
 //!
 //! In both places a call that waits for a result returns [`Error::WouldDeadlock`]: see [`Shared::check_may_block`]. A
 //! subscriber may also send records. It must not use the client otherwise, since other calls take the lock unchecked.
 //!
-//! Read on in `io.rs` for the loop of the IO thread, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
+//! See `io.rs` for the IO thread's loop, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -55,8 +57,8 @@ use crate::net::links::Links;
 use crate::net::security::Security;
 use crate::net::socket::{ReadHalf, Sockets};
 
-/// A timer that is no longer needed is moved if it would fire within this time, and otherwise stays. This is less than the 1 ms
-/// for which a batch gathers, so the timer of one batch also serves the next few, which saves their system calls.
+/// A timer that is no longer needed is only rearmed if it would fire within this time. This is less than the 1 ms for
+/// which a batch accumulates records, so one batch's timer also serves the next few, which saves system calls.
 const TIMER_SOON_NANOS: u64 = 400_000;
 
 /// State shared by all threads of a client.
@@ -67,7 +69,7 @@ pub(super) struct Shared {
     stepping_thread: ThreadMark,
     /// Set by the IO thread when it starts. Detects calls from callbacks.
     pub io_thread: ThreadMark,
-    /// Signaled when records leave the producer's memory budget.
+    /// Signaled when space is freed in the producer's memory budget.
     room: Condvar,
     pub poller: Poller,
     pub failures: Failures,
@@ -82,14 +84,14 @@ pub(super) struct Core {
     pub effects: Effects<Token>,
     sockets: Sockets,
     clock: Clock,
-    /// Names to look up. Only timers order that, so the IO thread finds them right away.
+    /// Host names to resolve. Only timers request lookups, so the IO thread sees them right away.
     pub lookups: Vec<String>,
     pub notifications: Notifications,
     pub cells: CellAllocator,
     pub io: IoState,
     /// Number of threads that wait for memory budget.
     waiting_for_room: usize,
-    /// The IO thread is to close the client, or has done so.
+    /// Whether the IO thread has been asked to close the client, or has already done so.
     pub is_stopping: bool,
 }
 
@@ -98,7 +100,7 @@ pub(super) struct Core {
 pub(super) struct IoState {
     /// Whether it is asleep or about to sleep.
     pub is_asleep: bool,
-    /// Time at which it will wake by itself. None: only when woken.
+    /// When the thread will wake on its own, or `None` if it sleeps until woken.
     pub sleeps_until: Option<Monotonic>,
 }
 
@@ -177,7 +179,7 @@ impl Shared {
         self.io_thread.is_this_thread()
     }
 
-    /// Fails if the client needs this thread to make progress, so that a wait for a result would never end.
+    /// Fails if the client depends on this thread to make progress, in which case waiting for a result would deadlock.
     pub(super) fn check_may_block(&self) -> Result<(), Error> {
         if self.is_io_thread() || self.is_stepping_here() {
             return Err(Error::WouldDeadlock);
@@ -185,7 +187,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether results may still come while this thread waits.
+    /// Whether results can still arrive while this thread waits.
     pub(super) fn may_wait(&self) -> bool {
         !self.lock().is_stopping && !self.is_io_thread()
     }
@@ -195,9 +197,9 @@ impl Shared {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the lock for a call of the engine.
+    /// Takes the lock in order to call the engine.
     pub(super) fn step(&self) -> Step<'_> {
-        // Read under the lock, so that the time never goes back between two steps.
+        // Read the clock under the lock, so that time never goes backward between two steps.
         let mut core = self.lock();
         let now = core.clock.now();
         Step { shared: self, held: SteppingGuard::new(self), core, now }
@@ -224,7 +226,7 @@ impl Shared {
 }
 
 impl<'a> Step<'a> {
-    /// Carries out the effects, releases the lock and delivers the results. Results with callbacks are left to the IO
+    /// Executes the effects, releases the lock and delivers the results. Results with callbacks are left to the IO
     /// thread.
     pub(super) fn finish(mut self) {
         self.carry_out();
@@ -259,7 +261,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Carries out the effects, and adds the results to `pending`. For the IO thread.
+    /// Executes the effects, and adds the results to `pending`. Used by the IO thread.
     pub(super) fn collect_results(&mut self, pending: &mut PendingNotifications) {
         self.carry_out();
         self.core.notifications.take_all(pending);
@@ -273,11 +275,11 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Releases the lock until records leave the memory budget, or until `until`.
+    /// Releases the lock until space is freed in the memory budget, or until `until`.
     pub(super) fn wait_for_room(mut self, until: Instant) -> Step<'a> {
         self.core.waiting_for_room += 1;
-        // Not every release is signaled: records that failed at their deadline free their memory later. So wake up
-        // regularly.
+        // Wake up periodically, because not every release is signaled: records that failed at their deadline free their
+        // memory later.
         let left = until.saturating_duration_since(Instant::now()).min(Duration::from_millis(100));
         let Self { shared, held, core, .. } = self;
         drop(held);
@@ -311,12 +313,12 @@ impl Core {
         self.notifications.on_memory_used(self.engine.memory_used());
     }
 
-    /// Returns a signal for the next time that records leave the memory budget.
+    /// Returns a signal that is set the next time space is freed in the memory budget.
     pub(super) fn await_room(&mut self) -> Arc<Signal<()>> {
         let signal = Arc::default();
         let senders = &mut self.notifications.senders;
         if senders.len() == senders.capacity() {
-            // Forgets canceled sends. The spare room keeps this rare.
+            // Prune canceled sends. Reserving spare capacity keeps this rare.
             senders.retain(|sender| sender.strong_count() > 0);
             senders.reserve(senders.len());
         }
@@ -324,7 +326,7 @@ impl Core {
         signal
     }
 
-    /// None: the link is closed.
+    /// Returns `None` if the link is closed.
     pub(super) fn read_half(&mut self, link: LinkId) -> Option<ReadHalf> {
         self.sockets.get(link).map(|socket| socket.read_half())
     }

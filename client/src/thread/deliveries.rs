@@ -11,9 +11,10 @@ use super::failures::Failure;
 use super::signal::Signal;
 use crate::Error;
 
-/// Handle of the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
+/// Handle for the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
 ///
-/// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it. The reports are in the order of the records.
+/// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it. The reports are in the order of the
+/// records.
 #[derive(Debug)]
 #[must_use = "wait for the results of the records, or flush the producer"]
 pub struct Deliveries {
@@ -43,7 +44,7 @@ pub(super) struct Results {
 
 #[derive(Debug)]
 struct Collected {
-    /// None: the record is in flight.
+    /// `None` while the record is in flight.
     results: Vec<Option<Result<Report, Failure>>>,
     missing: usize,
 }
@@ -65,13 +66,13 @@ impl Deliveries {
     /// If any record was not accepted, or has failed. Inside a callback of the same client, records that are still in
     /// flight have [`Error::WouldDeadlock`].
     pub fn wait(self) -> Result<Vec<Report>, SendAllError> {
-        // A client reports all its records before it ends.
+        // A client reports all its records before it shuts down.
         if !self.results.complete.is_set()
             && let Some(client) = self.client.upgrade()
         {
             let complete = poll_fn(|context| self.results.complete.poll(context));
             if let Err(error) = client.block_until(None, complete) {
-                // A copy, since the records in flight will still store their results.
+                // Clone, because records still in flight will store their results later.
                 let results = self.results.lock().results.clone();
                 return summarize(results, &error);
             }

@@ -18,11 +18,11 @@ use crate::{Durability, Error, Leader, Offset, StageTimes};
 pub struct Report {
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// Number of the partition in its topic, from 0.
+    /// Partition number within the topic, starting at 0.
     pub partition: u32,
-    /// None at level `none`, which is not acknowledged.
+    /// `None` at durability level `none`, which has no acknowledgment.
     pub offset: Option<Offset>,
-    /// Level reached, at least the one requested.
+    /// Durability level reached, which is at least the one requested.
     pub level: Durability,
     /// Time of the append at the leader, ms since the Unix epoch. 0 at level `none`.
     pub append_time_ms: i64,
@@ -32,8 +32,8 @@ pub struct Report {
     pub stages: Option<StageTimes>,
 }
 
-/// Handle of a record in flight. Dropping it does not cancel the record, and neither does a timeout around it: use
-/// [`Record::deadline`](crate::Record::deadline). A failure that the handle has not returned fails the next flush.
+/// Handle for a record in flight. Dropping it does not cancel the record, and neither does a timeout around it: use
+/// [`Record::deadline`](crate::Record::deadline). If the handle never returns a failure, the next flush reports it.
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it.
 ///
@@ -55,14 +55,14 @@ pub struct Delivery {
     cell: Cell,
 }
 
-/// Callback with the tag and the result of a record.
+/// Callback that receives a record's tag and result.
 pub(super) type Callback = dyn Fn(u64, Result<&Report, &Error>) + Send + Sync;
 
 /// Recipient of a record's delivery report.
 pub(super) enum Token {
     Unreported,
     Handle(Cell),
-    /// One of the records of a `send_all`, by its position there.
+    /// One record of a `send_all`, identified by its index.
     OneOf(Arc<Results>, usize),
     Callback(Arc<Callback>, u64),
 }
@@ -91,7 +91,7 @@ impl Delivery {
     /// Blocks until the record is delivered or failed, at most for the delivery timeout.
     ///
     /// # Errors
-    /// The reason of the failure: see [`Error::is_definite`]. Inside a callback of the same client,
+    /// The cause of the failure: see [`Error::is_definite`]. Inside a callback of the same client,
     /// [`Error::WouldDeadlock`] if the record is still in flight.
     pub fn wait(mut self) -> Result<Report, Error> {
         self.wait_until(None).unwrap_or(Err(Error::Closed))
@@ -106,7 +106,7 @@ impl Delivery {
     }
 
     fn wait_until(&mut self, until: Option<Instant>) -> Option<Result<Report, Error>> {
-        // A client reports all its records before it ends.
+        // A client reports all its records before it shuts down.
         if !self.is_done()
             && let Some(client) = self.cell.client()
         {
@@ -136,7 +136,7 @@ impl Token {
     }
 }
 
-/// A result that is still to be reported.
+/// A result that has yet to be reported.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Delivered(Delivered<Token>),
@@ -144,7 +144,7 @@ pub(super) enum Outcome {
     Objective(ObjectiveReport, Listener),
 }
 
-/// Callback for an objective that is missed, or met again.
+/// Callback for when the latency objective is missed or met again.
 #[derive(Clone)]
 pub(super) struct Listener(pub Arc<dyn Fn(&ObjectiveReport) + Send + Sync>);
 
@@ -203,7 +203,7 @@ impl Outcome {
                 tokens
             }
             Self::Failed(Failed { mut tokens, error, topic, .. }) => {
-                // The next flush may be hours away. An outage has a warning of its own.
+                // Warn now, because the next flush may be hours away. Outages have their own warning.
                 let is_forgotten = tokens.iter().any(|token| matches!(token, Token::Unreported));
                 let must_warn = is_forgotten && !error.may_retry() && !failures.has_new(&topic);
 

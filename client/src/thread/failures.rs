@@ -1,8 +1,8 @@
 //! [`Failures`]: counts the failed records whose result the application has not received, for `flush` and `close`.
 //!
-//! A failure is *new* until its handle returns it, or until a flush does. A flush makes it *reported*. Each producer also
-//! remembers the reported failures as of its own last flush. So if two parts of a program share a client, the flush of one
-//! never hides a failure from the other.
+//! A failure counts as new until its handle or a flush returns it. A flush marks it as reported. Each producer also
+//! remembers the reported failures as of its own last flush, so if two parts of a program share a client, a flush in
+//! one never hides a failure from the other.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use crate::{Error, FailedRecords};
 
 type ByTopic = BTreeMap<Arc<str>, FailedRecords>;
 
-/// The failures of one client. Its lock is the last one that a thread takes.
+/// The failures of one client. Its lock comes last in the lock order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failures(Arc<Mutex<State>>);
 
@@ -19,15 +19,15 @@ pub(super) struct Failures(Arc<Mutex<State>>);
 struct State {
     new: ByTopic,
     reported: ReportedTotals,
-    /// Number of times that the new failures have become reported ones.
+    /// Number of times that the new failures have been marked as reported.
     round: u64,
 }
 
-/// The sums of all reported failures at one moment.
+/// A snapshot of the totals of all reported failures.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReportedTotals(Arc<ByTopic>);
 
-/// The error of some records, as their handles keep it.
+/// The error for a set of records, as stored in their handles.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     error: Error,
@@ -84,7 +84,8 @@ impl Failures {
 }
 
 impl Failure {
-    /// Returns the error of one record to the application. No later flush counts that record, unless one has already.
+    /// Returns one record's error to the application. Later flushes do not count that record, unless a flush already
+    /// has.
     pub(super) fn receive(self) -> Error {
         let mut state = self.failures.lock();
         if state.round == self.round
@@ -100,7 +101,7 @@ impl Failure {
     }
 }
 
-/// Returns the counts of a topic, whose latest cause is now this one.
+/// Returns a topic's counts, and records `cause` as its latest cause.
 fn entry<'a>(all: &'a mut ByTopic, topic: &Arc<str>, cause: &Error) -> &'a mut FailedRecords {
     let empty = || FailedRecords {
         topic: Arc::clone(topic),

@@ -1,4 +1,4 @@
-//! The member of a consumer group, for blocking code, iterators, futures and streams.
+//! A consumer group member, for blocking code, iterators, futures and streams.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ use crate::engine::{
 };
 use crate::{Error, Offset, Position};
 
-/// Reads a share of the partitions of its group, from the group's committed offsets on.
+/// Reads a share of its group's partitions, starting at the group's committed offsets.
 ///
 /// Every record is processed at least once, since commits cover only records that are [done](Received::done). They may
 /// finish in any order and on any thread. After a crash, the records since the last commit are returned again. The
@@ -39,9 +39,9 @@ use crate::{Error, Offset, Position};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer commits
-/// and leaves the group in the background, once its records in progress have ended. [`close`](Self::close) does not
-/// wait for those, and tells the outcome.
+/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer
+/// commits and leaves the group in the background, once its in-progress records are done or dropped.
+/// [`close`](Self::close) does not wait for those records, and returns the outcome.
 pub struct GroupConsumer {
     membership: Arc<Membership>,
     group: Arc<str>,
@@ -63,9 +63,9 @@ pub struct Membership {
 }
 
 impl Client {
-    /// Joins a consumer group. Returns at once: partitions are assigned in the background.
+    /// Joins a consumer group. Returns immediately: partitions are assigned in the background.
     ///
-    /// Dropping the last handle of a blocking client waits up to 3 s for commits and the leave. Async programs use
+    /// Dropping the last handle of a blocking client waits up to 3 s to commit and leave the group. Async programs use
     /// [`AsyncClient::join`](super::AsyncClient::join), whose handles never wait.
     ///
     /// # Errors
@@ -90,8 +90,9 @@ impl Client {
 }
 
 impl GroupConsumer {
-    /// Sets a callback for assigned, revoked and lost partitions. It runs inside the call that asks for the next record.
-    /// A commit that it begins for revoked partitions completes before another member gets them, even if it is not awaited.
+    /// Sets a callback for assigned, revoked and lost partitions. It runs inside the call that asks for the next
+    /// record. A commit that the callback starts for revoked partitions completes before another member gets them, even
+    /// if it is not awaited.
     #[must_use]
     pub fn on_rebalance(
         mut self,
@@ -101,21 +102,23 @@ impl GroupConsumer {
         self
     }
 
-    /// Waits for the next record. Canceling loses no record.
+    /// Waits for the next record. Cancel-safe: no record is lost.
     ///
     /// # Errors
     /// The consumer stays usable after each of these:
-    /// - [`Error::UnknownTopic`], once for a listed topic that does not exist. It is read as soon as it does.
+    /// - [`Error::UnknownTopic`], once for a listed topic that does not exist. The topic is read as soon as it is
+    ///   created.
     /// - [`Error::NotDone`], once for a partition: a record was dropped, and automatic commits stop before it.
-    /// - [`Error::RecordsLost`]: retention or a trim was faster than the group.
-    /// - Another error of one partition, a refusal by the coordinator, or a minute without contact to it.
+    /// - [`Error::RecordsLost`]: retention or a trim deleted records before the group read them.
+    /// - Any other partition error, a refusal by the coordinator, or a minute without contact with the coordinator.
     ///
-    /// A refusal with `FencedInstance` is final, and every later call returns it: a successor has the instance id.
+    /// A refusal with `FencedInstance` means that another member has taken over the instance id. It is fatal, and every
+    /// later call returns it.
     pub async fn recv(&mut self) -> Result<GroupRecord, GroupError> {
         poll_fn(|context| self.poll(context, |member| member.next_record())).await
     }
 
-    /// Like [`recv`](Self::recv), for a whole batch. That is faster for small records.
+    /// Like [`recv`](Self::recv), but returns a whole batch, which is faster for small records.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -123,7 +126,7 @@ impl GroupConsumer {
         poll_fn(|context| self.poll(context, |member| member.next_batch())).await
     }
 
-    /// Blocks for [`recv`](Self::recv). None if there was no record within `timeout`.
+    /// Blocking form of [`recv`](Self::recv). Returns `None` if no record arrives within `timeout`.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -133,7 +136,7 @@ impl GroupConsumer {
         waited.map_err(|error| self.error(error))?.transpose()
     }
 
-    /// Blocks for [`recv_batch`](Self::recv_batch). None if there was no batch within `timeout`.
+    /// Blocking form of [`recv_batch`](Self::recv_batch). Returns `None` if no batch arrives within `timeout`.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -197,9 +200,10 @@ impl Membership {
         self.begin(|member| member.commit())
     }
 
-    /// Commits one partition up to `offset`, the next record to process, with a text of up to 4 KiB. An offset below the
-    /// committed one changes nothing: only [`Admin::reset_group`](crate::Admin::reset_group) goes back. An offset beyond
-    /// the partition's end fails with [`Error::OffsetOutOfRange`]. This call also covers records that are not done.
+    /// Commits one partition up to `offset`, the next record to process, with up to 4 KiB of metadata text. An offset
+    /// below the committed one has no effect, because only [`Admin::reset_group`](crate::Admin::reset_group) can
+    /// rewind. An offset beyond the partition's end fails with [`Error::OffsetOutOfRange`]. This call also commits
+    /// records that are not done.
     pub fn commit_offset(
         &self,
         topic: &str,
@@ -210,7 +214,7 @@ impl Membership {
         self.begin(|member| member.commit_offset(topic, partition, offset, text))
     }
 
-    /// The partitions that the member reads now, sorted.
+    /// The partitions currently assigned to the member, sorted.
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.act(|member| member.assignment()).unwrap_or_default()
@@ -252,10 +256,11 @@ impl Membership {
         self.act(|member| member.pause(topic, partition, false)).ok_or(Error::Closed)?
     }
 
-    /// Continues each partition at its committed offset, so that dropped records and those of an aborted transaction are returned again.
+    /// Rewinds each partition to its committed offset, so that dropped records and those of an aborted transaction are
+    /// returned again.
     ///
-    /// If the outcome of the last commit is unknown, the member joins its group again. It then gets its partitions with
-    /// the true offsets, once that transaction has ended.
+    /// If the outcome of the last commit is unknown, the member rejoins its group. It then gets its partitions with the
+    /// actual offsets once that transaction has ended.
     pub fn rewind_to_committed(&self) {
         self.act(|member| member.rewind_to_committed());
     }
@@ -289,8 +294,9 @@ impl std::ops::Deref for GroupConsumer {
     }
 }
 
-/// A stream of records, which ends only when the client is closed. Any adapter is safe, also one that reads ahead.
-/// But a transaction commits every returned record. With transactions or `assume_done_on_next_recv`, use a plain loop.
+/// A stream of records, which ends only when the client is closed. Any adapter is safe, even one that reads ahead.
+/// However, a transaction commits every returned record, so use a plain loop with transactions or
+/// `assume_done_on_next_recv`.
 impl futures_core::Stream for GroupConsumer {
     type Item = Result<GroupRecord, GroupError>;
 

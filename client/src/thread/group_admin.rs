@@ -15,7 +15,7 @@ use crate::engine::{AdminReply, AdminRequest, PartitionOffsets, TopicPartition};
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Offset, Position};
 
-/// Offset lookups in flight at once. A broker takes 256 waiting requests per connection.
+/// Maximum concurrent offset lookups. A broker accepts 256 outstanding requests per connection.
 pub(super) const LOOKUPS_MAX: usize = 64;
 
 /// How far a group is behind in one partition.
@@ -26,21 +26,22 @@ pub struct PartitionLag {
     pub partition: GroupPartition,
     /// High watermark of the partition.
     pub end: Offset,
-    /// Last stable offset. If it is below `end`, an open transaction stops members that read committed there.
+    /// Last stable offset. If it is below `end`, an open transaction is blocking read-committed members at this offset.
     pub stable_end: Offset,
-    /// Number of records that the group has yet to read, as in [`PartitionOffsets::backlog`]. Without a committed offset, or
-    /// with one beyond the end: all. `None`: a Kafka client owns the partition and has committed nothing, so it may have started anywhere.
+    /// Number of records that the group has yet to read, as in [`PartitionOffsets::backlog`]. All records count if
+    /// there is no committed offset, or if it is beyond the end. `None` if a Kafka client owns the partition and has
+    /// committed nothing, because it may have started anywhere.
     pub lag: Option<u64>,
-    /// Time since the append of the first of these records, by the leader's clock. Zero without a lag. `None`: that
-    /// record is unreadable, the lag is unknown, or the committed offset lies beyond the end.
+    /// Time since the first of these records was appended, by the leader's clock. Zero if there is no lag. `None` if
+    /// that record is unreadable, the lag is unknown, or the committed offset is beyond the end.
     pub lag_time: Option<Duration>,
-    /// Number of offsets that retention or a trim deleted before the group read them, since its last reset. Includes those
-    /// that no member has come across yet.
+    /// Number of offsets that retention or a trim deleted before the group read them, since its last reset. Includes
+    /// those that no member has encountered yet.
     pub lost: u64,
 }
 
 impl PartitionLag {
-    /// The position whose offsets [`Self::new`] needs.
+    /// The position to look up in order to get the offsets for [`Self::new`].
     pub(super) fn position(partition: &GroupPartition) -> Offset {
         partition.committed.as_ref().map(|committed| committed.offset).unwrap_or_default()
     }
@@ -60,7 +61,8 @@ impl PartitionLag {
         Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost }
     }
 
-    /// Whether the committed offset is beyond the end, so that the group would skip the next records. A reset cures that.
+    /// Whether the committed offset is beyond the end, so that the group would skip the next records. A reset fixes
+    /// that.
     #[must_use]
     pub fn is_beyond_end(&self) -> bool {
         Self::position(&self.partition) > self.end
@@ -94,7 +96,7 @@ impl AsyncAdmin {
     /// Lists all groups, sorted by name.
     ///
     /// # Errors
-    /// The reason for which one of the coordinators could not be asked.
+    /// Fails if one of the coordinators cannot be reached.
     pub async fn list_groups(&self) -> Result<Vec<GroupSummary>, Error> {
         let mut all = Vec::new();
         for home in 0..GROUP_HOMES {
@@ -104,10 +106,10 @@ impl AsyncAdmin {
         Ok(all)
     }
 
-    /// Lists the groups that one partition of the topic `__groups` stores, sorted by name.
+    /// Lists the groups stored in one partition of the `__groups` topic, sorted by name.
     ///
     /// # Errors
-    /// The reason for which the leader of that partition could not be asked.
+    /// Fails if that partition's leader cannot be reached.
     pub async fn list_groups_of_home(&self, home: u32) -> Result<Vec<GroupSummary>, Error> {
         let (mut all, mut next) = (Vec::new(), Some(String::new()));
         while let Some(after) = next {
@@ -125,7 +127,7 @@ impl AsyncAdmin {
     /// Returns the state and the members of a group.
     ///
     /// # Errors
-    /// A refusal with `UnknownGroup`, or the reason for which the coordinator could not be asked.
+    /// Fails if the coordinator refuses with `UnknownGroup`, or cannot be reached.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescribeReply, Error> {
         match self.ask_group(GroupRequest::Describe(GroupDescribe { group: group.into() })).await? {
             GroupReply::Describe(reply) => Ok(reply),
@@ -152,11 +154,11 @@ impl AsyncAdmin {
         Ok(all)
     }
 
-    /// Like [`group_offsets`](Self::group_offsets), with the end of each partition and the distance to it, in records and
-    /// in time.
+    /// Like [`group_offsets`](Self::group_offsets), but also returns each partition's end offset and lag, in records
+    /// and in time.
     ///
     /// # Errors
-    /// As for [`describe_group`](Self::describe_group), or the reason for which a leader could not be asked.
+    /// As for [`describe_group`](Self::describe_group). Also fails if a leader cannot be reached.
     pub async fn group_lag(&self, group: &str) -> Result<Vec<PartitionLag>, Error> {
         let partitions = self.group_offsets(group).await?;
         let query = |it| Position::Offset(PartitionLag::position(it));
@@ -167,11 +169,11 @@ impl AsyncAdmin {
         Ok(lags.map(|(partition, bounds)| PartitionLag::new(partition, bounds)).collect())
     }
 
-    /// Computes a reset of all partitions of a topic, and changes nothing. Pass the result, or a part of it, to
-    /// [`reset_group`](Self::reset_group). The group need not exist.
+    /// Computes an offset reset for all partitions of a topic, without applying it. Pass the result, or a part of it,
+    /// to [`reset_group`](Self::reset_group). The group need not exist.
     ///
     /// # Errors
-    /// [`Error::UnknownTopic`], or the reason for which the coordinator or a leader could not be asked.
+    /// Fails with [`Error::UnknownTopic`], or if the coordinator or a leader cannot be reached.
     pub async fn plan_reset(
         &self,
         group: &str,
@@ -207,11 +209,11 @@ impl AsyncAdmin {
         Ok(resets.collect())
     }
 
-    /// Sets committed offsets, also backwards. The group must have no members.
+    /// Sets committed offsets, forward or backward. The group must have no members.
     ///
     /// # Errors
-    /// A refusal with `GroupNotEmpty`, or the reason for which the coordinator could not be asked. A part of the offsets
-    /// may be set then: repeat the call with the same plan.
+    /// Fails if the coordinator refuses with `GroupNotEmpty`, or cannot be reached. Some of the offsets may already
+    /// have been set, so retry with the same plan.
     pub async fn reset_group(&self, group: &str, plan: &[Reset]) -> Result<(), Error> {
         for part in plan.chunks(GROUP_PAGE_MAX) {
             let offset = |it: &Reset| CommittedOffset {
@@ -226,29 +228,30 @@ impl AsyncAdmin {
         Ok(())
     }
 
-    /// Removes the member with this id or instance id, so that other members get its partitions at once. A member that is
-    /// still running joins again.
+    /// Removes the member with this id or instance id, so that other members get its partitions immediately. A member
+    /// that is still running will rejoin.
     ///
     /// # Errors
-    /// A refusal with `UnknownGroup` or `UnknownMember`, or the reason for which the coordinator could not be asked.
+    /// Fails if the coordinator refuses with `UnknownGroup` or `UnknownMember`, or cannot be reached.
     pub async fn remove_group_member(&self, group: &str, member: &str) -> Result<(), Error> {
         let removal = GroupRemoveMember { group: group.into(), member: member.into() };
         removal.check().map_err(|error| Error::InvalidArgument(error.reason))?;
         self.ask_group(GroupRequest::RemoveMember(removal)).await.map(drop)
     }
 
-    /// Deletes a group without members, and its offsets.
+    /// Deletes an empty group and its offsets.
     ///
     /// # Errors
-    /// A refusal with `UnknownGroup` or `GroupNotEmpty`, or the reason for which the coordinator could not be asked.
+    /// Fails if the coordinator refuses with `UnknownGroup` or `GroupNotEmpty`, or cannot be reached.
     pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
         self.ask_group(GroupRequest::Delete(GroupDelete { group: group.into() })).await.map(drop)
     }
 
-    /// Deletes many dead groups, or their offsets of a topic. Returns the groups that were kept because they are in use.
+    /// Deletes dead groups in bulk, or their offsets for one topic. Returns the groups that were kept because they are
+    /// in use.
     ///
     /// # Errors
-    /// The reason for which a coordinator could not be asked. Some groups may be pruned then: repeat the call.
+    /// Fails if a coordinator cannot be reached. Some groups may already have been pruned, so retry the call.
     pub async fn prune_groups(&self, requests: &[GroupPrune]) -> Result<Vec<String>, Error> {
         requests
             .iter()
@@ -268,7 +271,7 @@ impl AsyncAdmin {
                 let Err(error) = answer.await else { continue };
                 match error.code() {
                     Some(ErrorCode::GroupNotEmpty) => kept.push(request.group.clone()),
-                    // The group has expired meanwhile, or an earlier call has deleted it.
+                    // The group has expired in the meantime, or an earlier call deleted it.
                     Some(ErrorCode::UnknownGroup) => {}
                     _ => return Err(error),
                 }

@@ -22,7 +22,7 @@ pub struct Lag {
     pub records: u64,
     /// Maximum of the known [`PartitionLag::lag_time`]s.
     pub time: Duration,
-    /// A partition has a lag of unknown age, as when its records are only in the bucket.
+    /// Whether the time lag of some partition is unknown, for example because its records are only in the bucket.
     pub has_unknown_time: bool,
     /// Sum of [`PartitionLag::lost`].
     pub lost: u64,
@@ -34,12 +34,12 @@ pub struct Lag {
 pub struct RankedGroup {
     /// Name, state and number of members.
     pub group: GroupSummary,
-    /// The lag by topic. `None`: the coordinator or a leader did not answer in time.
+    /// The lag by topic, or `None` if the coordinator or a leader did not respond in time.
     pub topics: Option<BTreeMap<String, Lag>>,
 }
 
 impl Lag {
-    /// Returns the lag of both together.
+    /// Returns the combined lag.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -69,8 +69,8 @@ impl RankedGroup {
         Some(self.topics.as_ref()?.values().copied().fold(Lag::default(), Lag::and))
     }
 
-    /// Greater for a group that needs more attention. Whole seconds keep the order of groups that keep up from changing
-    /// with every call.
+    /// Sort key that is greater for a group that needs more attention. Time is rounded to whole seconds, so that groups
+    /// that are keeping up do not change order with every call.
     fn urgency(&self) -> impl Ord + use<> {
         let Lag { records, time, has_unknown_time, lost } = self.lag().unwrap_or_default();
         let is_stuck = self.group.state == GroupState::Stuck;
@@ -86,20 +86,19 @@ impl RankedGroup {
     }
 }
 
-/// The answers of partition leaders during one ranking. Groups at the same offset share an answer.
+/// Caches partition leaders' replies during one ranking. Groups at the same offset share a reply.
 #[derive(Default)]
 struct Lookups {
     answers: BTreeMap<(PartitionId, Offset), PartitionOffsets>,
-    /// Not asked again, since each attempt may wait for the timeout.
+    /// Partitions that are not retried, because each attempt may take the full timeout.
     failed: BTreeSet<PartitionId>,
 }
 
 impl AsyncAdmin {
-    /// Looks up the lag of these groups, and sorts them: stuck groups first, then those with a lag of unknown age,
-    /// then by lag in seconds, then by lag in records.
-    /// Groups whose lag is unknown come before those without a lag.
+    /// Looks up the lag of these groups, and sorts them: stuck groups first, then those with a lag of unknown age, then
+    /// by lag in seconds, then by lag in records. Groups whose lag is unknown come before those without a lag.
     ///
-    /// No further request is sent after `time_max`. The lag of the remaining groups is then unknown.
+    /// No more requests are sent after `time_max`, which leaves the lag of the remaining groups unknown.
     ///
     /// # Errors
     /// Only the blocking form fails, with [`Error::WouldDeadlock`].
@@ -127,7 +126,7 @@ impl AsyncAdmin {
         Ok(ranked)
     }
 
-    /// Asks for the offsets of all groups at once. `None`: no answer.
+    /// Requests the offsets of all groups concurrently. An element is `None` if there was no reply.
     async fn offsets_of_groups(&self, groups: &[GroupSummary]) -> Vec<Option<Vec<GroupPartition>>> {
         let ask = |group: &GroupSummary| {
             let first_page = GroupOffsets { group: group.name.clone(), first: PartitionId(0) };
@@ -153,7 +152,7 @@ impl Lookups {
         (partition.id, PartitionLag::position(partition))
     }
 
-    /// Asks the leaders about the positions that have no answer yet.
+    /// Queries the leaders for the positions that have not been looked up yet.
     async fn ask(
         &mut self,
         admin: &AsyncAdmin,
@@ -187,7 +186,7 @@ impl Lookups {
         }
     }
 
-    /// `None` if a partition has no answer.
+    /// Returns `None` if the reply for any partition is missing.
     fn lag_by_topic(&self, partitions: Vec<GroupPartition>) -> Option<BTreeMap<String, Lag>> {
         let mut topics: BTreeMap<String, Lag> = BTreeMap::new();
         for partition in partitions {

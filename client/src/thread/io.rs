@@ -11,13 +11,13 @@ use super::notifications::{Answer, PendingNotifications};
 use super::signal::Signal;
 use crate::engine::{Effect, Event};
 
-/// State of the IO thread. Dropping it closes the client, even in a panic, and wakes every waiting thread.
+/// State of the IO thread. Dropping it closes the client, even during a panic, and wakes every waiting thread.
 pub(super) struct IoThread {
     shared: Arc<Shared>,
     pending: PendingNotifications,
     /// Emptied token vectors, on their way back to the engine.
     used: Vec<Vec<Token>>,
-    /// Last, so that the thread has released the client by then.
+    /// Declared last, so that the thread has released the client by the time this is dropped.
     _stopped: SetOnDrop,
 }
 
@@ -26,9 +26,9 @@ struct SetOnDrop(Arc<Signal<()>>);
 /// The IO thread's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
-    /// Goes on without sleeping.
+    /// Continue without sleeping.
     Continue,
-    /// Sleeps until an event, and at most for this time if there is one.
+    /// Sleep until an event arrives or the optional timeout expires.
     Sleep(Option<Duration>),
     Stop,
 }
@@ -53,7 +53,7 @@ impl IoThread {
             match (next, &self.shared.poller.standby) {
                 (Next::Stop, _) => return,
                 (Next::Continue, _) => {}
-                // `prepare` has set the timer of the standby.
+                // `prepare` has set the standby's timer.
                 (Next::Sleep(_), Some(standby)) => standby.sleep(),
                 // Without a standby, the thread sleeps on the sockets.
                 (Next::Sleep(time), None) => timeout = time,
@@ -113,7 +113,8 @@ impl IoThread {
         reader.handle_events(shared, |mut step, has_next| {
             step.collect_results(pending);
             drop(step);
-            // The last results wait until the sockets are free, so that a thread that they wake can borrow them.
+            // Hold back the last results until the sockets are released, so that a thread woken by a result can borrow
+            // the sockets.
             if has_next {
                 deliver(shared, pending, used);
             }

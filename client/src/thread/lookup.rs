@@ -1,4 +1,4 @@
-//! Work that blocks, on threads of its own: name lookups, and the search for an address that accepts connections.
+//! Blocking work that runs on its own threads: name lookups, and the search for an address that accepts connections.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream};
@@ -34,10 +34,11 @@ pub(super) fn report(shared: &Shared, name: &str, found: Result<Vec<SocketAddr>,
     step.finish();
 }
 
-/// Head start of each bootstrap address before the next one, so that the order counts among those that answer.
+/// Head start that each bootstrap address gets over the next one, so that earlier addresses win among those that
+/// respond.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-/// Returns a bootstrap address that accepts connections: as configured, and resolved.
+/// Returns a bootstrap address that accepts connections, in both its configured and its resolved form.
 pub(super) fn find_listener(
     config: &Config,
     timeout: Duration,
@@ -74,7 +75,7 @@ pub(super) fn find_listener(
     Err(io::Error::new(kind, Unreachable { attempts }))
 }
 
-/// Tries the addresses of a name in turn. They share the time.
+/// Tries each address of a host name in turn. They share the timeout.
 fn probe(name: &str, timeout: Duration) -> io::Result<SocketAddr> {
     let found = net::resolve(name).map_err(|why| io::Error::new(ErrorKind::NotFound, why))?;
     let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NO_THREAD: usize = 0;
 
-/// Names one thread, or none. Like an `Option<ThreadId>` that any thread can read without a lock.
+/// Identifies one thread, or none. Like an `Option<ThreadId>` that any thread can read without a lock.
 ///
-/// It orders no other memory. A thread always knows whether it is marked, since only that thread sets and clears its mark.
+/// It provides no ordering for other memory accesses. A thread always knows whether it is marked, since only that
+/// thread sets and clears its mark.
 #[derive(Debug, Default)]
 pub(super) struct ThreadMark(AtomicUsize);
 

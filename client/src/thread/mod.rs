@@ -71,11 +71,12 @@ use crate::engine::{
 use crate::net::security::Security;
 use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
-/// A client of a cluster. Cheap to clone. End it with [`close`](Self::close), which returns the failures that the
-/// application has not received. Dropping the last clone or handle closes it too, but can only log them.
+/// A client for one cluster. Cheap to clone. Shut it down with [`close`](Self::close), which returns the failures that
+/// the application has not received. Dropping the last clone or handle closes it too, but can only log them.
 ///
-/// Create **one client per process**, and clone it for threads and tasks. Each client has its own IO thread, connections
-/// and batches, so many clients are slower than one that is shared. A child of `fork` must create its own client.
+/// Create **one client per process**, and clone it for threads and tasks. Each client has its own IO thread,
+/// connections and batches, so many clients are slower than a single shared one. A child of `fork` must create its own
+/// client.
 ///
 /// ```no_run
 /// use corelog::{Client, Record};
@@ -95,9 +96,9 @@ struct Inner {
     shared: Arc<Shared>,
     delivery_max: Duration,
     close_timeout: Duration,
-    /// The client may be dropped on an async runtime, so another thread waits for its end.
+    /// Whether the client may be dropped on an async runtime, in which case another thread waits for the shutdown.
     is_async: AtomicBool,
-    /// Zero point of the deadlines of transactions.
+    /// Reference time for transaction deadlines.
     started: Instant,
 }
 
@@ -122,7 +123,7 @@ pub struct Builder {
     connect_timeout: Duration,
     close_timeout: Duration,
     listener: Option<Listener>,
-    /// The error is that of a profile that the environment names. `connect` reports it.
+    /// An error means that the profile named in the environment could not be loaded. `connect` reports it.
     profile: Result<Profile, String>,
 }
 
@@ -164,8 +165,8 @@ impl Client {
         Admin::new(Arc::clone(&self.inner))
     }
 
-    /// Waits until a broker has accepted the client, for 30 s at most. Other calls log in by themselves: this one lets a
-    /// program check its profile when it starts.
+    /// Waits until a broker has accepted the client, for at most 30 s. Other calls log in automatically, but this one
+    /// lets a program check its profile at startup.
     ///
     /// # Errors
     /// As for [`AsyncAdmin::login`].
@@ -173,13 +174,14 @@ impl Client {
         self.admin().login()
     }
 
-    /// Measured latency, and whether it meets the [objective](Builder::objective). None: no objective is set.
+    /// Measured latency, and whether it meets the [objective](Builder::objective). Returns `None` if no objective is
+    /// set.
     #[must_use]
     pub fn objective(&self) -> Option<ObjectiveReport> {
         self.inner.shared.lock().engine.objective()
     }
 
-    /// The counters, the depth of the producer's queue, and a histogram of its latency.
+    /// Returns the counters, the producer's queue depth and its latency histogram.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.inner.shared.lock().engine.metrics()
@@ -200,7 +202,7 @@ impl Client {
 
 impl Builder {
     /// A builder with the [profile](Self::profile) that `CORELOG_PROFILE` names, and the [addresses](Self::address) in
-    /// `CORELOG_BROKER`. Without both variables it connects to `127.0.0.1:7420`. If the profile cannot be loaded,
+    /// `CORELOG_BROKER`. If neither variable is set, it connects to `127.0.0.1:7420`. If the profile cannot be loaded,
     /// [`connect`](Self::connect) fails.
     #[must_use]
     pub fn from_env() -> Self {
@@ -215,8 +217,8 @@ impl Builder {
         }
     }
 
-    /// Adds bootstrap addresses: `"host:port"`, several separated by commas, or a [`SocketAddr`]. Host names are resolved
-    /// again every 30 s, and whenever a broker does not answer.
+    /// Adds bootstrap addresses: `"host:port"`, several separated by commas, or a [`SocketAddr`]. Host names are
+    /// resolved again every 30 s, and whenever a broker does not respond.
     #[must_use]
     pub fn address(mut self, list: impl Display) -> Self {
         for text in list.to_string().split(',').map(str::trim).filter(|text| !text.is_empty()) {
@@ -228,16 +230,16 @@ impl Builder {
         self
     }
 
-    /// Uses the TLS settings and the credentials of a profile. Its addresses count only if [`address`](Self::address)
-    /// adds none.
+    /// Uses the TLS settings and the credentials of a profile. Its addresses are used only if
+    /// [`address`](Self::address) adds none.
     #[must_use]
     pub fn profile(mut self, profile: &Profile) -> Self {
         self.profile = Ok(profile.clone());
         self
     }
 
-    /// For the admin port: the address of the browser for which this client acts. Brokers believe it only from a client
-    /// with the admin port's certificate.
+    /// For the admin port: the address of the browser on whose behalf this client acts. Brokers only trust it from a
+    /// client that has the admin port's certificate.
     #[must_use]
     #[doc(hidden)]
     pub fn on_behalf_of(mut self, address: IpAddr) -> Self {
@@ -259,34 +261,35 @@ impl Builder {
         self
     }
 
-    /// Durability level of records that set none. Default `quorum_durable`.
+    /// Durability level for records that do not set one. Default `quorum_durable`.
     #[must_use]
     pub fn durability(mut self, level: Durability) -> Self {
         self.config.producer.durability = level;
         self
     }
 
-    /// Maximum time that a batch waits for more records. Default 0, which adapts to the load: a lone record leaves at
-    /// once, and later ones [gather](Self::gather) until it is acknowledged, for 1 ms at most.
+    /// Maximum time that a batch waits for more records. The default of 0 adapts to the load: a lone record is sent
+    /// immediately, and later ones [accumulate](Self::gather) until it is acknowledged, for at most 1 ms.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> Self {
         self.config.producer.linger_nanos = nanos(linger);
         self
     }
 
-    /// Latency objective: 99 of 100 records are to be delivered within this time. The client measures that, and changes
-    /// no setting. [`Client::objective`] returns the figures, and [`on_objective`](Self::on_objective) reports a miss.
+    /// Sets a latency objective: 99% of records should be delivered within this time. The client only measures latency,
+    /// and does not adjust any setting. [`Client::objective`] returns the figures, and
+    /// [`on_objective`](Self::on_objective) reports a miss.
     ///
     /// # Panics
-    /// [`connect`](Self::connect) does, if it is zero.
+    /// [`connect`](Self::connect) panics if the objective is zero.
     #[must_use]
     pub fn objective(mut self, p99: Duration) -> Self {
         self.config.producer.objective_nanos = Some(nanos(p99));
         self
     }
 
-    /// Sets a callback for the times when the objective is missed, and when it is met again.
-    /// It runs on the client's IO thread, so it must be quick.
+    /// Sets a callback that is called when the objective is missed, and when it is met again. It runs on the client's
+    /// IO thread, so it must be quick.
     #[must_use]
     pub fn on_objective(
         mut self,
@@ -303,15 +306,15 @@ impl Builder {
         self
     }
 
-    /// Maximum time from `send` to delivery or failure. Default 30 s. Also the time after which a consumer reports
-    /// that it reaches no broker.
+    /// Maximum time from `send` to delivery or failure. Default 30 s. Also the time after which a consumer reports that
+    /// it cannot reach any broker.
     #[must_use]
     pub fn delivery_timeout(mut self, timeout: Duration) -> Self {
         self.config.producer.delivery_nanos_max = nanos(timeout);
         self
     }
 
-    /// Partition choice for records without key and partition. Default sticky.
+    /// How records with neither a key nor a partition are assigned to partitions. Default sticky.
     #[must_use]
     pub fn partitioner(mut self, partitioner: Partitioner) -> Self {
         self.config.producer.partitioner = partitioner;
@@ -326,36 +329,38 @@ impl Builder {
         self
     }
 
-    /// Maximum bytes of records that are sent and not yet delivered or failed. Default 64 MiB.
+    /// Maximum total size in bytes of records that have been sent but are not yet delivered or failed. Default 64 MiB.
     #[must_use]
     pub fn memory_max(mut self, bytes: usize) -> Self {
         self.config.producer.memory_bytes_max = bytes;
         self
     }
 
-    /// Maximum time that each `close` waits, and so does the drop of the last handle. Default 3 s: that outlasts a failover,
-    /// and three handles close one after the other within the 10 s that Docker grants.
+    /// Maximum time that `close`, or dropping the last handle, waits. The default of 3 s outlasts a failover, and lets
+    /// three handles close one after another within Docker's 10 s grace period.
     #[must_use]
     pub fn close_timeout(mut self, timeout: Duration) -> Self {
         self.close_timeout = timeout;
         self
     }
 
-    /// Maximum time that a small batch gathers records while an earlier one of its partition is unanswered. Default 1 ms.
+    /// Maximum time that a small batch accumulates records while an earlier batch for its partition is unacknowledged.
+    /// Default 1 ms.
     #[must_use]
     pub fn gather(mut self, time: Duration) -> Self {
         self.config.producer.gather_nanos = nanos(time);
         self
     }
 
-    /// Maximum size of a batch, from 4 KiB to 16 MiB. Default 256 KiB. A single larger record travels alone.
+    /// Maximum size of a batch, from 4 KiB to 16 MiB. Default 256 KiB. A record that exceeds it is sent in a batch of
+    /// its own.
     #[must_use]
     pub fn batch_bytes_max(mut self, bytes: usize) -> Self {
         self.config.producer.batch_bytes_max = bytes;
         self
     }
 
-    /// Time after which the client looks for added partitions, as Kafka's `metadata.max.age.ms`. Default 60 s.
+    /// Interval at which the client checks for new partitions, like Kafka's `metadata.max.age.ms`. Default 60 s.
     #[must_use]
     pub fn metadata_age_max(mut self, age: Duration) -> Self {
         self.config.topic_nanos_max = nanos(age);
@@ -370,11 +375,12 @@ impl Builder {
         self
     }
 
-    /// Checks that one of the addresses accepts connections, and starts the client. The login follows with the first
-    /// request, or with [`Client::login`].
+    /// Checks that one of the addresses accepts connections, and starts the client. The client logs in on its first
+    /// request, or on [`Client::login`].
     ///
     /// # Errors
-    /// If none does: the error names each address and the cause. Otherwise as [`connect_lazy`](Self::connect_lazy).
+    /// Fails if no address accepts connections, with an error that lists each address and its cause. Otherwise as
+    /// [`connect_lazy`](Self::connect_lazy).
     pub fn connect(self) -> Result<Client, IoError> {
         let (builder, security) = self.prepare()?;
         let listener = lookup::find_listener(&builder.config, builder.connect_timeout)?;
@@ -385,18 +391,18 @@ impl Builder {
     ///
     /// # Errors
     /// `InvalidInput` if there is no address, or one is not `host:port`. `InvalidData` if the profile cannot be used.
-    /// Other kinds if the operating system refuses a thread or descriptors.
+    /// Other kinds if the operating system cannot provide a thread or file descriptors.
     pub fn connect_lazy(self) -> Result<Client, IoError> {
         let (builder, security) = self.prepare()?;
         builder.start(security, None)
     }
 
-    /// Creates a producer without a thread, which the application polls. It connects with its first record.
+    /// Creates a producer without a thread, which the application polls. It connects when the first record is sent.
     /// This call blocks only to resolve host names.
     ///
     /// # Errors
-    /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if none of the host names can be resolved. `InvalidInput` with
-    /// [`on_objective`](Self::on_objective), whose callback needs the IO thread.
+    /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if none of the host names can be resolved.
+    /// `InvalidInput` with [`on_objective`](Self::on_objective), whose callback needs the IO thread.
     pub fn polled(self) -> Result<PolledProducer, IoError> {
         if self.listener.is_some() {
             return Err(IoError::new(
@@ -436,7 +442,7 @@ impl Builder {
         Err(IoError::new(ErrorKind::InvalidInput, wrong))
     }
 
-    /// `first`: the bootstrap address to begin with, as configured and resolved.
+    /// `first` is the bootstrap address to try first, in its configured and its resolved form.
     fn start(
         self,
         security: Security,

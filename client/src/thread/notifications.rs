@@ -1,7 +1,7 @@
-//! Results of the engine on their way to waiting threads, tasks and callbacks.
+//! Passes the engine's results to waiting threads, tasks and callbacks.
 //!
-//! Results are delivered after the lock is released, possibly by several threads at once. A flush may complete only when
-//! all earlier results have been delivered, so the deliveries in progress are tracked.
+//! Results are delivered after the lock is released, possibly by several threads at once. A flush may complete only
+//! when all earlier results have been delivered, so the deliveries in progress are tracked.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,7 +21,7 @@ pub(super) struct Notifications {
     /// Tasks that wait for memory budget, and the bytes in use after the last step.
     pub senders: Vec<Weak<Signal<()>>>,
     memory_used: usize,
-    /// Callback for changes of the latency objective.
+    /// Callback for when the latency objective is missed or met again.
     pub listener: Option<Listener>,
     outcomes: Vec<Outcome>,
     answers: Vec<Answer>,
@@ -32,7 +32,7 @@ pub(super) struct Notifications {
     tracker: DeliveryTracker,
 }
 
-/// Results of one step, to be delivered by the thread that made it.
+/// Results of one step, to be delivered by the thread that ran the step.
 #[derive(Debug)]
 pub(super) struct StepResults {
     outcomes: Vec<Outcome>,
@@ -52,7 +52,7 @@ impl StepResults {
 }
 
 impl Notifications {
-    /// Adds the result that an effect contains. Effects of connections contain none.
+    /// Adds the result that an effect carries. Connection effects carry none.
     pub(super) fn add(&mut self, effect: Effect<Token>) {
         match effect {
             Effect::Connect { .. }
@@ -144,7 +144,7 @@ impl Notifications {
     }
 }
 
-/// Results that were taken out of the lock together. Lower numbers were taken earlier.
+/// Identifies a set of results that were taken together under the lock. Lower numbers were taken earlier.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Ticket(u64);
 
@@ -153,7 +153,7 @@ pub(super) struct Ticket(u64);
 #[allow(clippy::large_enum_variant, reason = "an answer lives only until the lock is released")]
 pub(super) enum Answer {
     Request(Arc<Signal<Result<AdminReply, Error>>>, Result<AdminReply, Error>),
-    /// A consumer has a batch or error to take, or a sender has room.
+    /// A consumer has a batch or error to take, or there is space for a sender.
     Readable(Arc<Signal<()>>),
 }
 
@@ -170,7 +170,7 @@ impl Answer {
 #[derive(Debug, Default)]
 struct DeliveryTracker {
     next: u64,
-    /// Tickets in progress. Few: one per delivering thread, and a few of the IO thread.
+    /// Tickets in progress. There are only a few: one per delivering thread, plus a few for the IO thread.
     open: Vec<Ticket>,
     /// Finished flushes, each with the last ticket that it waits for.
     flushes: Vec<(Ticket, Arc<Signal<()>>)>,

@@ -1,7 +1,7 @@
 //! Waits for the sockets and reads them, on one thread at a time.
 //!
-//! That is the IO thread, unless an application's thread blocks for an answer. Then that thread *borrows* the sockets, so
-//! the answer wakes one thread instead of two. This is the pattern of Schmidt et al., "Leader/Followers" (2000).
+//! This is normally the IO thread. But an application thread that blocks for a reply borrows the sockets, so that the
+//! reply wakes one thread instead of two. This is the pattern from Schmidt et al., "Leader/Followers" (2000).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,16 +22,16 @@ const WAKER: mio::Token = mio::Token(0);
 pub(super) struct Poller {
     reader: Mutex<Reader>,
     pub registry: Arc<Registry>,
-    /// Ends a [`Reader::wait`].
+    /// Interrupts a [`Reader::wait`].
     pub waker: Arc<Waker>,
-    /// The place where the IO thread sleeps. None outside Linux.
+    /// What the IO thread sleeps on. `None` on systems other than Linux.
     pub standby: Option<Standby>,
-    /// False once all reads belong on the IO thread.
+    /// False once all reads must happen on the IO thread.
     may_lend: AtomicBool,
     is_lent: AtomicBool,
 }
 
-/// The right to read the sockets.
+/// Exclusive access for reading the sockets.
 pub(super) struct Reader {
     poll: Poll,
     events: Events,
@@ -66,7 +66,7 @@ impl Poller {
         self.may_lend.store(false, Ordering::Relaxed);
     }
 
-    /// None: another thread reads the sockets.
+    /// Returns `None` if another thread is reading the sockets.
     pub fn reader(&self) -> Option<MutexGuard<'_, Reader>> {
         match self.reader.try_lock() {
             Ok(reader) => Some(reader),
@@ -109,7 +109,8 @@ impl Reader {
         self.poll.poll(&mut self.events, timeout)
     }
 
-    /// Passes the events to the engine. `finish` ends each step of the engine; its flag says that another one follows.
+    /// Passes the events to the engine. `finish` is called to end each engine step, with a flag that says whether
+    /// another step follows.
     pub fn handle_events(&mut self, shared: &Shared, mut finish: impl FnMut(Step<'_>, bool)) {
         let mut events = self.events.iter().filter(|event| event.token() != WAKER).peekable();
         while let Some(event) = events.next() {

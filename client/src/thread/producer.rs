@@ -12,7 +12,7 @@ use super::failures::ReportedTotals;
 use super::{AsyncClient, Client, Deliveries, Inner, alarm};
 use crate::{Error, Record};
 
-/// Records that [`Producer::send_all`] adds under one lock. Full batches leave between two such steps.
+/// Number of records that [`Producer::send_all`] adds per lock acquisition. Full batches are sent between these steps.
 const RECORDS_PER_STEP: usize = 1024;
 
 /// Sends records. Cheap to clone, and usable from any thread. Records sent by one thread keep their order within a
@@ -31,14 +31,14 @@ const RECORDS_PER_STEP: usize = 1024;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A [`tracing`] subscriber may send log lines as records, except those of this client itself: a send from inside one
-/// of them returns [`Error::Full`].
+/// A [`tracing`] subscriber may send log lines as records, except for this client's own: a send from inside one of its
+/// log events returns [`Error::Full`].
 #[derive(Debug)]
 pub struct Producer {
     pub(super) inner: Arc<Inner>,
     /// The client's failures as of this handle's creation, or its last flush.
     seen: ReportedTotals,
-    /// The producer has sent a record without a handle since its last flush.
+    /// Whether the producer has sent a record without a handle since its last flush.
     has_unflushed: AtomicBool,
 }
 
@@ -61,7 +61,8 @@ impl Producer {
     /// Sends a record. Blocks while the memory budget is used up, at most for the delivery timeout.
     ///
     /// # Errors
-    /// If the record was not accepted; then nothing happened. Later failures are reported by the [`Delivery`].
+    /// Fails if the record was not accepted, in which case nothing was sent. Later failures are reported by the
+    /// [`Delivery`].
     pub fn send(&self, record: &Record<'_>) -> Result<Delivery, Error> {
         self.accept_with_handle(record, true)
     }
@@ -74,8 +75,9 @@ impl Producer {
         self.accept_with_handle(record, false)
     }
 
-    /// Sends many records with one handle. Records for the same partition share batches from the first one on, and the
-    /// caller is woken once. Blocks like [`send`](Self::send). This is no transaction: each record has its own result.
+    /// Sends many records with one handle. Records for the same partition share batches starting with the very first
+    /// record, and the caller is woken once. Blocks like [`send`](Self::send). This is not a transaction: each record
+    /// has its own result.
     ///
     /// ```no_run
     /// # use corelog::{Client, Record};
@@ -109,7 +111,8 @@ impl Producer {
         results.complete(at, Err(failure));
     }
 
-    /// Sends the records from position `next` on. Returns the position of the first one that the budget has no room for.
+    /// Sends the records starting at index `next`. Returns the index of the first one that does not fit in the memory
+    /// budget.
     pub(super) fn accept_while_room(
         &self,
         records: &[Record<'_>],
@@ -137,7 +140,7 @@ impl Producer {
         next
     }
 
-    /// Sends a record without a handle. If it fails, the next [`flush`](Self::flush) or `close` says so.
+    /// Sends a record without a handle. If it fails, the next [`flush`](Self::flush) or `close` reports it.
     ///
     /// # Errors
     /// If the record was not accepted.
@@ -154,12 +157,12 @@ impl Producer {
         self.accept(record, Token::Unreported, may_block)
     }
 
-    /// Creates a producer that reports deliveries to a callback instead of handles. That needs no allocation per record
-    /// and wakes no thread.
+    /// Creates a producer that reports deliveries to a callback instead of handles, which needs no allocation per
+    /// record and wakes no thread.
     ///
     /// The callback runs on the client's IO thread and gets the tag that the record was sent with. It must be quick and
-    /// must not block. Sends from inside it never block either, but return [`Error::Full`]. A call that would
-    /// wait for a result of this client returns [`Error::WouldDeadlock`].
+    /// must not block. Sends from inside it never block either, but return [`Error::Full`]. A call that would wait for
+    /// a result of this client returns [`Error::WouldDeadlock`].
     #[must_use]
     pub fn on_delivery(
         &self,
@@ -170,13 +173,14 @@ impl Producer {
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }
 
-    /// Sends lingering batches, and waits until all records sent before are delivered or failed and reported: every
-    /// handle is done and every callback has run. That takes at most the delivery timeout, or a record's longer deadline.
+    /// Sends lingering batches, and waits until the outcome of every previously sent record has been reported: every
+    /// handle is done and every callback has run. That takes at most the delivery timeout, or a record's longer
+    /// deadline.
     ///
     /// # Errors
-    /// - [`Error::RecordsFailed`] if records have failed since this producer's last flush, and no handle or callback has
-    ///   returned that. It counts the records of all producers of the client. Each task flushes the clone that it has sent
-    ///   with, so the flush of another task cannot take its failures away.
+    /// - [`Error::RecordsFailed`] if records have failed since this producer's last flush, and no handle or callback
+    ///   has returned the failure. The error counts records from all of the client's producers. Each task should flush
+    ///   the clone that it sent with, so that another task's flush cannot consume its failures.
     /// - [`Error::WouldDeadlock`] inside a callback of the same client. Lingering batches are still sent.
     pub fn flush(&mut self) -> Result<(), Error> {
         self.inner.shared.begin_flush().ok_or(Error::WouldDeadlock)?.wait_until(None);
@@ -198,11 +202,11 @@ impl Producer {
         self.close_within(timeout)
     }
 
-    /// Flushes for at most this time. If the producer is the last handle of its client, it closes the client too.
+    /// Flushes with the given timeout. If the producer is the last handle of its client, this also closes the client.
     ///
     /// # Errors
-    /// As for [`flush`](Self::flush). [`Error::DeadlineExceeded`] if records are left, which the client keeps sending
-    /// for its other handles. [`Client::close`] ends them for certain.
+    /// As for [`flush`](Self::flush). [`Error::DeadlineExceeded`] if records are still pending. The client keeps
+    /// sending those for its other handles, whereas [`Client::close`] guarantees that none remain pending.
     pub fn close_within(mut self, timeout: Duration) -> Result<(), Error> {
         let shared = Arc::clone(&self.inner.shared);
         shared.check_may_block()?;
@@ -215,7 +219,7 @@ impl Producer {
             AsyncClient { client }.close_within(timeout).await
         } else {
             let flushed = alarm::within(timeout, self.flush_async()).await;
-            // The failures so far stay new, since their counts would not cover the records that are left.
+            // Do not mark the failures so far as reported, because their counts would not cover the pending records.
             flushed.ok_or(Error::DeadlineExceeded { sent: true })?
         };
         self.report_failures().and(outcome)
@@ -304,7 +308,7 @@ impl CallbackProducer {
     /// Sends a record. Blocks while the memory budget is used up, except on the IO thread.
     ///
     /// # Errors
-    /// If the record was not accepted; then the callback is not called.
+    /// Fails if the record was not accepted, in which case the callback is not called.
     pub fn send(&self, record: &Record<'_>, tag: u64) -> Result<(), Error> {
         self.producer.accept(record, Token::Callback(Arc::clone(&self.callback), tag), true)
     }
@@ -312,12 +316,12 @@ impl CallbackProducer {
     /// Like [`send`](Self::send), but returns [`Error::Full`] instead of blocking.
     ///
     /// # Errors
-    /// If the record was not accepted; then the callback is not called.
+    /// Fails if the record was not accepted, in which case the callback is not called.
     pub fn try_send(&self, record: &Record<'_>, tag: u64) -> Result<(), Error> {
         self.producer.accept(record, Token::Callback(Arc::clone(&self.callback), tag), false)
     }
 
-    /// Like [`Producer::flush`]: returns after the callbacks of all records sent before.
+    /// Like [`Producer::flush`]: returns after the callbacks for all previously sent records have run.
     ///
     /// # Errors
     /// As for [`Producer::flush`].

@@ -1,7 +1,7 @@
 //! Administration of queues: create, alter, describe, delete, release, cancel.
 //!
-//! Each partition stores its own part of a queue. A change goes through the partitions in order, and may be repeated if
-//! it fails on the way. Partitions that lack the queue take its settings from partition 0.
+//! Each partition stores its own part of a queue. A change is applied to the partitions in order, and can be retried if
+//! it fails partway. Partitions that lack the queue take its settings from partition 0.
 
 use std::ops::Range;
 
@@ -15,11 +15,11 @@ use crate::engine::{AdminReply, AdminRequest, QueueConfig};
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Offset, Position, Refusal};
 
-/// The first record of a new queue.
+/// Where a new queue starts reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum QueueStart {
-    /// The oldest record of the topic. Records that a deleted queue of the same name has finished are left out.
+    /// The oldest record of the topic. Records that a deleted queue of the same name has finished are skipped.
     Beginning,
     /// The oldest record of the topic, even if a deleted queue of the same name has finished it.
     Replay,
@@ -28,7 +28,7 @@ pub enum QueueStart {
 }
 
 impl AsyncAdmin {
-    /// Returns the settings in force, with the overrides of a share group.
+    /// Returns the effective settings, including a share group's overrides.
     pub(super) async fn settings_in_force(
         &self,
         topic: &str,
@@ -38,10 +38,11 @@ impl AsyncAdmin {
         status.and_then(|status| status.settings).ok_or_else(|| unknown_queue(topic, queue))
     }
 
-    /// Creates a queue on an existing topic. Returns the settings in force: an existing queue keeps its own.
+    /// Creates a queue on an existing topic, and returns its effective settings. An existing queue keeps its own
+    /// settings.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`], a refusal, or the reason for which a leader could not be asked.
+    /// Fails with [`Error::InvalidArgument`], or if a leader refuses the request or cannot be reached.
     pub async fn create_queue(
         &self,
         config: &QueueConfig,
@@ -52,7 +53,7 @@ impl AsyncAdmin {
         self.configure_queue(config, request).await
     }
 
-    /// Replaces the settings of a queue, also while it is in use. Running leases keep their deadlines.
+    /// Replaces the settings of a queue, even while it is in use. Active leases keep their deadlines.
     ///
     /// # Errors
     /// As for [`create_queue`](Self::create_queue), and a refusal with `UnknownQueue`.
@@ -63,10 +64,11 @@ impl AsyncAdmin {
             .map(drop)
     }
 
-    /// Returns the stored settings of a queue. [`describe_queue`](Self::describe_queue) also shows the overrides of a share group.
+    /// Returns the stored settings of a queue. [`describe_queue`](Self::describe_queue) also shows the overrides of a
+    /// share group.
     ///
     /// # Errors
-    /// A refusal with `UnknownQueue`, or the reason for which a leader could not be asked.
+    /// Fails if a leader refuses with `UnknownQueue`, or cannot be reached.
     pub async fn queue_settings(&self, topic: &str, queue: &str) -> Result<QueueSettings, Error> {
         let status = self.ask_status(topic, 0, describe(queue, 0)?).await?.pop();
         status
@@ -77,7 +79,7 @@ impl AsyncAdmin {
     /// Returns the names of a topic's queues, sorted.
     ///
     /// # Errors
-    /// The reason for which a leader could not be asked.
+    /// Fails if a leader cannot be reached.
     pub async fn list_queues(&self, topic: &str) -> Result<Vec<String>, Error> {
         let all =
             self.ask_status(topic, 0, QueueRequest::Describe(QueueDescribe::default())).await?;
@@ -104,7 +106,7 @@ impl AsyncAdmin {
                 all.push(status);
                 continue;
             }
-            // No worker has reached this partition yet, so all its records wait.
+            // No worker has reached this partition yet, so all its records are waiting.
             let settings = all.first().ok_or_else(|| unknown_queue(topic, queue))?.settings.clone();
             let bounds = self.offsets(topic, partition, Position::End).await?;
             let offsets = bounds.log_start.0..bounds.committed_end.0;
@@ -125,11 +127,11 @@ impl AsyncAdmin {
         Ok(all)
     }
 
-    /// Returns the offsets that a queue has not finished in a partition, as ascending ranges. Offsets without a record may be
-    /// among them. If no worker has reached the partition yet, that is all offsets.
+    /// Returns the offsets that a queue has not finished in a partition, as ascending ranges. The ranges may include
+    /// offsets without a record. If no worker has reached the partition yet, they cover all offsets.
     ///
     /// # Errors
-    /// A refusal, or the reason for which the leader could not be asked.
+    /// Fails if the leader refuses the request, or cannot be reached.
     pub async fn unfinished_jobs(
         &self,
         topic: &str,
@@ -167,8 +169,8 @@ impl AsyncAdmin {
         }
     }
 
-    /// Makes the leased and retrying jobs with these offsets due at once. Returns their number. The delivery of a leased job
-    /// does not count, and its worker can no longer answer it.
+    /// Makes the leased and retrying jobs with these offsets due immediately, and returns how many there were. A leased
+    /// job's current delivery is not counted, and its worker can no longer acknowledge it.
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -182,8 +184,8 @@ impl AsyncAdmin {
         self.edit_queue(topic, queue, partition, EditAction::Release, offsets).await
     }
 
-    /// Finishes the unfinished jobs with these offsets, without a further delivery and without dead letters. Returns their
-    /// number. Other queues and the consumers of the topic still get the records.
+    /// Finishes the unfinished jobs with these offsets, without redelivering or dead-lettering them, and returns how
+    /// many there were. Other queues and the consumers of the topic still get the records.
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -197,7 +199,7 @@ impl AsyncAdmin {
         self.edit_queue(topic, queue, partition, EditAction::Cancel, offsets).await
     }
 
-    /// [Cancels](Self::cancel_jobs) all unfinished jobs of a queue. Returns their number.
+    /// [Cancels](Self::cancel_jobs) all unfinished jobs of a queue, and returns how many there were.
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -218,7 +220,7 @@ impl AsyncAdmin {
         Range { start: first, end }: Range<Offset>,
     ) -> Result<u64, Error> {
         let settings = self.queue_settings(topic, queue).await?;
-        // A partition that no worker has reached lacks the queue.
+        // The queue does not exist yet on a partition that no worker has reached.
         if partition > 0 {
             let create = QueueConfig { settings, ..QueueConfig::named(topic, queue) }.creation();
             self.ask_status(topic, partition, QueueRequest::Configure(create)).await?;

@@ -1,4 +1,4 @@
-//! Reads a topic up to its present end, for programs that rebuild a table from it.
+//! Reads a topic up to its current end, for programs that rebuild a table from it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use crate::{Error, Offset};
 #[derive(Debug)]
 pub struct ReadToEnd {
     consumer: Consumer,
-    /// The partitions that are not read to their end yet, with that end.
+    /// The partitions that have not been fully read yet, with their end offsets.
     ends: BTreeMap<u32, Offset>,
     current: Option<BatchRecords>,
 }
 
 impl Client {
-    /// Returns the records that a topic has now, each partition in the order of its offsets. The iterator blocks, and ends
-    /// after the last of them. It also finds the end of a compacted topic, whose last offsets may have no records.
-    /// It reads committed, so a partition ends in front of its oldest open transaction.
+    /// Returns the records currently in a topic, in offset order within each partition. The iterator blocks, and ends
+    /// after the last of them. It also finds the end of a compacted topic, whose last offsets may have no records. It
+    /// uses read-committed isolation, so a partition ends before its oldest open transaction.
     ///
     /// ```no_run
     /// # let client = corelog::Builder::from_env().connect()?;
@@ -32,8 +32,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The reason for which the ends could not be found. An error while reading is an item, and ends its partition. Only
-    /// after [`Error::Unreachable`] does that partition continue.
+    /// Fails if the end offsets cannot be looked up. A read error is yielded as an item and ends its partition, except
+    /// for [`Error::Unreachable`], after which the partition continues.
     pub fn read_to_end(&self, topic: &str) -> Result<ReadToEnd, Error> {
         let (admin, mut consumer, mut ends) = (self.admin(), self.consumer(), BTreeMap::new());
         let partitions: Vec<u32> = (0..admin.describe_topic(topic)?.settings.partitions).collect();
@@ -60,7 +60,7 @@ impl Iterator for ReadToEnd {
             if self.ends.is_empty() {
                 return None;
             }
-            // A last stable offset lies between two batches, so no record of the last batch is beyond the end.
+            // A last stable offset always falls on a batch boundary, so no record in the last batch is beyond the end.
             match self.consumer.poll(Duration::MAX).transpose()? {
                 Ok(batch) => {
                     if self.ends.get(&batch.partition).is_some_and(|end| batch.end_offset >= *end) {

@@ -1,4 +1,4 @@
-//! The records and batches of a group, which are committed only after the application has called them done.
+//! A consumer group's records and batches, which are only committed after the application has marked them done.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -9,24 +9,26 @@ use super::group::Membership;
 use crate::engine::{Commits, ConsumerId, Hold, Member};
 use crate::{ConsumedRecord, FetchedBatch};
 
-/// A record of a group. It may move to another task or thread.
+/// A record received through a consumer group. It can be moved to another task or thread.
 pub type GroupRecord = Received<ConsumedRecord>;
 
-/// A batch of a group. Its records are done together.
+/// A batch received through a consumer group. Its records are marked done together.
 pub type GroupBatch = Received<FetchedBatch>;
 
 /// A record or a batch that a [`GroupConsumer`](super::GroupConsumer) has returned. It dereferences to its content.
 ///
-/// Call [`done`](Self::done) when the work on it is complete. If it is dropped before, as by an error, a panic or a canceled
-/// task, the group gets it again after a restart or a rebalance. The member reports [`Error::NotDone`](crate::Error::NotDone).
+/// Call [`done`](Self::done) when the work on it is complete. If it is dropped before that, for example because of an
+/// error, a panic or a canceled task, the group receives it again after a restart or a rebalance. The member reports
+/// [`Error::NotDone`](crate::Error::NotDone).
 #[must_use = "call `done` after the work, or the group commits nothing from here on"]
 pub struct Received<D> {
     content: D,
-    /// None once it is done, or if the member needs no such call.
+    /// `None` once this is marked done, or if the member does not require that.
     hold: Option<Hold>,
     member: ConsumerId,
     client: Weak<Shared>,
-    /// Keeps a dropped consumer in its group for the last automatic commit. Adapters drop a stream before its last records.
+    /// Keeps a dropped consumer in its group for the last automatic commit, because stream adapters drop a stream
+    /// before its last records.
     _membership: Option<Arc<Membership>>,
 }
 
@@ -42,8 +44,8 @@ impl<D> Received<D> {
         }
     }
 
-    /// Lets the next commit cover this, once all earlier records of its partition are done too. Sends nothing, and does
-    /// not wait. Has no effect after the member has closed, or has lost the partition.
+    /// Lets the next commit cover this record or batch, once all earlier records of its partition are done too. Sends
+    /// nothing, and does not wait. Has no effect after the member has closed, or has lost the partition.
     pub fn done(mut self) {
         self.end(|member, hold| member.on_done(hold));
     }

@@ -1,7 +1,8 @@
 //! Sends dead letters back to their queue.
 //!
-//! A queue `redrive-…` on the dead-letter topic remembers which letters were sent back. A redrive works that queue off: it
-//! accepts the letters that it has sent, and chosen ones of other queues. It releases the rest for the next redrive.
+//! A `redrive-…` queue on the dead-letter topic tracks which dead letters have been sent back. A redrive drains that
+//! queue: it accepts the dead letters that it has sent back, as well as selected ones that belong to other queues, and
+//! releases the rest for the next redrive.
 
 use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
 use corelog_protocol::message::{
@@ -19,10 +20,10 @@ use crate::{
 
 /// Dead letters that a redrive leases at a time.
 const REDRIVE_RECORDS: u32 = 200;
-/// Delay of a letter that was not chosen. It must outlast the redrive; the next one cuts it short.
+/// Delay for a dead letter that was not selected. It must outlast this redrive, and the next redrive cuts it short.
 const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
-/// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default chooses all.
+/// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default selects all.
 ///
 /// ```
 /// let mut timeouts = corelog::queue::DeadLetters::default();
@@ -31,13 +32,13 @@ const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct DeadLetters {
-    /// Partitions and offsets in the dead-letter topic. Empty: any.
+    /// Partitions and offsets in the dead-letter topic. An empty list matches all.
     pub places: Vec<(u32, Offset)>,
-    /// The job was given up at this time or later, in ms since the Unix epoch.
+    /// Matches jobs that were dead-lettered at or after this time, in ms since the Unix epoch.
     pub since_ms: Option<i64>,
-    /// The job was given up before this time.
+    /// Matches jobs that were dead-lettered before this time.
     pub until_ms: Option<i64>,
-    /// The header `corelog-reason` contains this text.
+    /// Matches if the `corelog-reason` header contains this text.
     pub reason: Option<String>,
 }
 
@@ -45,9 +46,10 @@ pub struct DeadLetters {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Redriven {
-    /// Number of letters that were sent back.
+    /// Number of dead letters that were sent back.
     pub count: u64,
-    /// Partitions and offsets of the chosen letters that stay, because they are truncated or fit no batch.
+    /// Partitions and offsets of selected dead letters that were not sent back, because they are truncated or too large
+    /// for a batch.
     pub too_large: Vec<(u32, Offset)>,
 }
 
@@ -61,12 +63,12 @@ impl DeadLetters {
 }
 
 impl AsyncAdmin {
-    /// Sends the chosen dead letters of a queue back to their partitions, for this queue only.
+    /// Sends the selected dead letters of a queue back to their partitions, for this queue only.
     ///
     /// Each letter is sent back once. An interrupted call, or two calls at the same time, may send some twice.
     ///
-    /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect with
-    /// [`Compression::Zstd`](crate::Compression::Zstd).
+    /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect
+    /// with [`Compression::Zstd`](crate::Compression::Zstd).
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
@@ -120,7 +122,7 @@ impl AsyncAdmin {
     ) -> Result<(), Error> {
         self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
             .await?;
-        // The letters that earlier calls left are due from now on, so they come before any letter beyond `end`.
+        // Make the dead letters left by earlier calls due now, so that they come before any beyond `end`.
         self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
             .await?;
         // Jobs that fail again during this call wait for the next one.
@@ -178,8 +180,8 @@ impl AsyncAdmin {
         Ok(())
     }
 
-    /// Sends the letters that come from this queue, and waits until they are durable. Returns their number, and the offsets of
-    /// those that cannot be sent.
+    /// Sends back the dead letters that came from this queue, and waits until they are durable. Returns how many were
+    /// sent, and the offsets of those that cannot be sent.
     async fn send_back(
         &self,
         letters: &[&QueueRecord],
@@ -208,7 +210,7 @@ impl AsyncAdmin {
             sends.push((letter.offset, producer.send(&record).await));
         }
 
-        // Each result is received, or the application's next flush would report it.
+        // Consume every result, or the application's next flush would report the failures.
         let mut count = 0;
         let mut outcome = Ok(());
         for (offset, send) in sends {

@@ -14,21 +14,24 @@ use super::worker::{Job, Outstanding, QueueWorker};
 use super::{AsyncClient, Client, alarm};
 use crate::engine::{Ack, QueueConfig, QueueError};
 
-/// A blocked runner looks at its flag so often. A signal handler can set a flag, but cannot wake a thread.
+/// How often a blocked runner checks its flag. It has to poll, because a signal handler can set a flag but cannot wake
+/// a thread.
 const FLAG_PERIOD: Duration = Duration::from_millis(50);
 
 /// The result of a handler. `Ok` accepts the job. An error releases it for another delivery, after the queue's backoff.
 pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-/// Runs a handler for each job of a queue, with a limit of concurrency and a clean shutdown.
+/// Runs a handler for each job of a queue, with a concurrency limit and a clean shutdown.
 ///
 /// - The runner leases only as many jobs as it can start, and keeps their leases while they run.
-/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, releases the job, and is the reason of its dead letter. A handler may
-///   also answer the job itself, for example with [`Job::reject`], and the runner then adds no answer.
-/// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but keeps its place until it ends.
-///   [`Job::lease_lost`] tells it when to give up.
+/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, releases the job, and becomes the
+///   job's dead-letter reason. A handler may also acknowledge the job itself, for example with [`Job::reject`], in
+///   which case the runner does not.
+/// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but occupies its concurrency slot until it
+///   returns. [`Job::lease_lost`] tells it when to give up.
 /// - The runner waits out outages of any length.
-/// - At shutdown it starts no further job, lets the running ones [finish](Self::shutdown_grace), and returns when their answers are durable.
+/// - At shutdown it starts no new jobs, lets the running ones [finish](Self::shutdown_grace), and returns when their
+///   acknowledgments are durable.
 ///
 /// ```no_run
 /// # async fn send_mail(_: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
@@ -48,13 +51,13 @@ pub struct JobRunner {
     shutdown_grace: Duration,
 }
 
-/// A job whose handler has not ended.
+/// A job whose handler is still running.
 struct Running<F> {
     handler: Pin<Box<F>>,
     job: Outstanding,
 }
 
-/// A job for a thread, and the place for its result.
+/// A job for a thread, and the signal that receives its result.
 type Task = (Job, Arc<Signal<JobResult>>);
 
 impl Client {
@@ -82,8 +85,9 @@ impl JobRunner {
         Self { concurrency: jobs.max(1), ..self }
     }
 
-    /// Sets the time that running handlers get at the end. Default 5 s, which leaves time for the answers within the 10 s
-    /// that Docker grants. Slower handlers are dropped, and their jobs are given back without counting as failed.
+    /// Sets how long running handlers get to finish at shutdown. Default 5 s, which leaves time for the acknowledgments
+    /// within Docker's 10 s grace period. Slower handlers are dropped, and their jobs are released without counting as
+    /// failed.
     ///
     /// [`run_on_threads`](Self::run_on_threads) cannot stop a handler, and always waits for it.
     pub fn shutdown_grace(self, time: Duration) -> Self {
@@ -96,9 +100,9 @@ impl JobRunner {
     /// the running jobs.
     ///
     /// # Errors
-    /// Waiting cannot help: the topic or queue was deleted, access is denied, or the queue has other settings than the
-    /// chosen ones. The running jobs have finished by then. Or the brokers stayed unreachable during the shutdown, so that
-    /// finished jobs will run again.
+    /// Fails on a permanent error, after the running jobs have finished: the topic or queue was deleted, access is
+    /// denied, or the queue's settings differ from the requested ones. Also fails if the brokers stayed unreachable
+    /// during the shutdown, in which case finished jobs will run again.
     pub async fn run_until<F: Future<Output = JobResult>>(
         self,
         shutdown: impl Future,
@@ -123,7 +127,7 @@ impl JobRunner {
         });
         alarm::within(self.shutdown_grace, finished).await;
         for Running { handler, job } in running {
-            // The handler ends first, so that the job never runs twice at a time.
+            // Drop the handler first, so that the job never runs twice concurrently.
             drop(handler);
             tracing::warn!(topic = config.topic, receipt = %job.receipt(), "giving back a job that outlasts the shutdown");
             job.answer(&Ack::Return);
@@ -133,7 +137,7 @@ impl JobRunner {
         outcome.and(closed)
     }
 
-    /// Fills the free places with new jobs. Is ready only with an error that ends the run.
+    /// Fills the free slots with new jobs. Only becomes ready with an error that ends the run.
     fn start_jobs<F>(
         &self,
         worker: &QueueWorker,
@@ -141,7 +145,7 @@ impl JobRunner {
         handler: &mut impl FnMut(Job) -> F,
         context: &mut Context<'_>,
     ) -> Poll<QueueError> {
-        // A death is blamed on an isolated job, so no further job may start beside it.
+        // If the worker dies, the isolated job gets the blame, so no other job may start alongside it.
         while running.len() < self.concurrency && (running.is_empty() || !worker.holds_isolated()) {
             let jobs =
                 match std::task::ready!(worker.poll(context, self.concurrency - running.len())) {
@@ -165,7 +169,7 @@ impl JobRunner {
         Poll::Pending
     }
 
-    /// Runs blocking handlers on as many threads as the concurrency, until `shutdown` is true.
+    /// Runs blocking handlers on one thread per concurrency slot, until `shutdown` is true.
     ///
     /// ```no_run
     /// # use std::sync::atomic::AtomicBool;
@@ -179,7 +183,7 @@ impl JobRunner {
     /// As for [`run_until`](Self::run_until).
     ///
     /// # Panics
-    /// If the system refuses a thread.
+    /// If a thread cannot be spawned.
     pub fn run_on_threads(
         self,
         shutdown: &AtomicBool,
@@ -196,7 +200,7 @@ impl JobRunner {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
             });
-            // The threads end when this future is dropped with its sender.
+            // The threads exit when this future, which owns the sender, is dropped.
             let mut run = pin!(self.shutdown_grace(Duration::MAX).run_until(flag, move |job| {
                 let result = Arc::new(Signal::default());
                 sender.send((job, Arc::clone(&result))).expect("the receiver outlives the threads");
@@ -214,7 +218,7 @@ impl JobRunner {
 
 const PANICKED: &str = "the handler has panicked";
 
-/// Polls each handler once, and answers the jobs of those that have ended.
+/// Polls each handler once, and acknowledges the jobs whose handlers have finished.
 fn poll_handlers<F: Future<Output = JobResult>>(
     config: &QueueConfig,
     running: &mut Vec<Running<F>>,
@@ -240,7 +244,7 @@ fn answer(config: &QueueConfig, job: Outstanding, result: JobResult) {
     }
 }
 
-/// The life of one thread.
+/// The main loop of one handler thread.
 fn work_off(tasks: &Mutex<Receiver<Task>>, handler: &impl Fn(Job) -> JobResult) {
     // The closure releases the lock before the handler runs.
     let next = || tasks.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();

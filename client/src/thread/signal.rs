@@ -14,7 +14,7 @@ pub(super) struct Signal<V> {
 struct State<V> {
     value: Option<V>,
     waker: Option<Waker>,
-    /// A thread has begun to wait since the last value. Without one, the system call that notifies it is saved.
+    /// Whether a thread has started waiting since the last value. If not, the system call to notify it is skipped.
     has_blocked: bool,
 }
 
@@ -50,7 +50,7 @@ impl<V> Signal<V> {
         self.lock().value.is_some()
     }
 
-    /// Waits for the value and takes it. None: it was not set by `until`.
+    /// Waits for the value and takes it. Returns `None` if it is not set by `until`.
     pub(super) fn wait_until(&self, until: Option<Instant>) -> Option<V> {
         let mut state = self.lock();
         loop {

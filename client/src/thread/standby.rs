@@ -1,7 +1,7 @@
-//! Where the IO thread sleeps. The *standby* is an epoll instance with a timer, a waker and the client's sockets.
+//! What the IO thread sleeps on. The standby is an epoll instance with a timer, a waker and the client's sockets.
 //!
-//! Another thread can take the sockets out, or move the timer, without waking the IO thread. Only Linux has this. On
-//! other systems the IO thread sleeps on the sockets themselves.
+//! It lets another thread remove the sockets or reset the timer without waking the IO thread. It exists only on Linux.
+//! On other systems, the IO thread sleeps on the sockets directly.
 
 #[cfg(target_os = "linux")]
 pub(super) use linux::Standby;
@@ -26,7 +26,7 @@ mod linux {
     /// The timer, the waker and the sockets.
     const SOURCES: usize = 3;
 
-    /// The IO thread does not ask which source has woken it.
+    /// The IO thread does not care which source woke it.
     const NO_DATA: EventData = EventData::new_u64(0);
 
     #[derive(Debug)]
@@ -39,7 +39,7 @@ mod linux {
     }
 
     impl Standby {
-        /// `sockets`: the epoll instance of the sockets.
+        /// `sockets` is the epoll instance that holds the sockets.
         pub fn new(sockets: &Arc<mio::Registry>) -> io::Result<Option<Self>> {
             let epoll = epoll::create(CreateFlags::CLOEXEC)?;
             let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
@@ -65,7 +65,7 @@ mod linux {
 
         /// Replaces the timer.
         pub fn wake_after(&self, time: Duration) {
-            // A time of zero would stop the timer.
+            // A zero duration would disarm the timer.
             let it_value =
                 Timespec { tv_sec: time.as_secs() as _, tv_nsec: time.subsec_nanos().max(1) as _ };
             let once = Itimerspec { it_value, it_interval: Timespec::default() };
@@ -73,7 +73,7 @@ mod linux {
                 .expect("the timer and the time are valid");
         }
 
-        /// Sets whether events of the sockets end the sleep, including those that are pending.
+        /// Sets whether socket events, including those already pending, wake the IO thread.
         pub fn watch(&self, is_watched: bool) {
             let flags = if is_watched { EventFlags::IN } else { EventFlags::empty() };
             epoll::modify(&self.epoll, &*self.sockets, NO_DATA, flags)
@@ -82,7 +82,7 @@ mod linux {
     }
 }
 
-/// Outside Linux the type has no values.
+/// On systems other than Linux, the type is uninhabited.
 #[cfg(not(target_os = "linux"))]
 mod other {
     use std::io;

@@ -9,8 +9,8 @@ use super::consumer::{ConsumeError, Consumer};
 use crate::Error;
 use crate::engine::{ConsumedRecord, FetchedBatch};
 
-/// Stream of records, in the order of offsets within each partition. An error of one partition is an item, and the
-/// other partitions continue after it.
+/// Stream of records, in offset order within each partition. A partition's error is yielded as an item, and the other
+/// partitions continue after it.
 impl Stream for Consumer {
     type Item = Result<ConsumedRecord, ConsumeError>;
 

@@ -1,4 +1,5 @@
-//! Decompresses a consumer's batches on its own thread, outside the client's lock. So no producer waits for that.
+//! Decompresses a consumer's batches on the consumer's own thread, outside the client's lock, so that producers never
+//! wait for decompression.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,7 +11,7 @@ use crate::engine::{ConsumerId, Unpacked, Unpacking};
 #[derive(Debug)]
 pub(super) struct Unpacker {
     consumer: ConsumerId,
-    /// Never contended. It keeps the consumer `Sync`.
+    /// Never contended. The mutex only exists to keep the consumer `Sync`.
     codec: Mutex<Codec>,
 }
 

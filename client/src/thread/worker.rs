@@ -1,4 +1,4 @@
-//! The worker of a queue and its jobs, for blocking code, iterators, futures and streams.
+//! A queue worker and its jobs, for blocking code, iterators, futures and streams.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -48,23 +48,24 @@ pub struct QueueWorker {
     readable: Arc<Signal<()>>,
 }
 
-/// A leased record. It may move to another thread or task. Dropping it without an answer releases it.
+/// A leased record. It can be moved to another thread or task. Dropping it without acknowledging it releases it.
 ///
 /// The client renews the lease while the job is held, up to [`QueueConfig::processing_max`].
 ///
-/// Each answer returns a [`Completion`]. Awaiting that sends the answer at once, and tells whether it is durable.
-/// Otherwise the answer travels with the worker's next fetch, or after at most 25 ms.
+/// Each acknowledgment returns a [`Completion`]. Awaiting it sends the acknowledgment immediately, and reports whether
+/// it is durable. Otherwise the acknowledgment is sent with the worker's next fetch, or after at most 25 ms.
 #[derive(Debug)]
 pub struct Job {
-    /// None once the job is answered.
+    /// `None` once the job is acknowledged.
     handle: Option<Arc<Handle>>,
     receipt: Receipt,
     record: QueueRecord,
-    /// Set if a runner answers the job, unless its handler does. True once one of them has done so.
+    /// Present if a runner acknowledges the job unless its handler does. True once either of them has done so.
     is_answered: Option<Arc<AtomicBool>>,
 }
 
-/// A runner's part of a job that it has passed to a handler. Dropping it releases the job, unless that is answered.
+/// The runner's handle to a job that it has passed to a handler. Dropping it releases the job, unless the job has been
+/// acknowledged.
 #[derive(Debug)]
 pub(super) struct Outstanding {
     handle: Arc<Handle>,
@@ -72,7 +73,7 @@ pub(super) struct Outstanding {
     is_answered: Arc<AtomicBool>,
 }
 
-/// Ends a watch of a lease if its future is dropped.
+/// Stops watching a lease if the future is dropped.
 struct Watching<'a> {
     handle: &'a Handle,
     call: Option<RequestId>,
@@ -87,11 +88,12 @@ struct Handle {
     queue: String,
 }
 
-/// Ends the worker's demand if a wait is canceled.
+/// Withdraws the worker's demand for jobs if a wait is canceled.
 struct Waiting<'a>(Option<&'a Handle>);
 
 impl Client {
-    /// Creates a worker of a queue. Its first wait creates the queue, which then begins at the topic's oldest record.
+    /// Creates a worker for a queue. The first wait for a job creates the queue, which then starts at the topic's
+    /// oldest record.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a name or a setting is out of bounds.
@@ -114,16 +116,17 @@ impl Client {
 }
 
 impl QueueWorker {
-    /// Waits for the next job. Canceling loses no job.
+    /// Waits for the next job. Cancel-safe: no job is lost.
     ///
     /// # Errors
-    /// The topic or the queue was deleted, the queue has other settings than the chosen ones, or a partition has failed for
-    /// 30 s. The worker stays usable.
+    /// The topic or the queue was deleted, the queue's settings differ from the requested ones, or a partition has been
+    /// failing for 30 s. The worker stays usable.
     pub async fn recv(&mut self) -> Result<Job, QueueError> {
         Ok(self.recv_batch(1).await?.remove(0))
     }
 
-    /// Like [`recv`](Self::recv), for at least one job and at most `count` or 1,000. Their leases run at the same time.
+    /// Like [`recv`](Self::recv), but returns between one and `count` jobs, and never more than 1,000. Their leases run
+    /// concurrently.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -134,7 +137,7 @@ impl QueueWorker {
         jobs
     }
 
-    /// Blocks for [`recv`](Self::recv). None if there was no job within `timeout`.
+    /// Blocking form of [`recv`](Self::recv). Returns `None` if no job arrives within `timeout`.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -143,7 +146,7 @@ impl QueueWorker {
         waited.map_err(|error| self.config.error(None, error))?.transpose()
     }
 
-    /// Blocks for [`recv_batch`](Self::recv_batch). Empty if there was no job within `timeout`.
+    /// Blocking form of [`recv_batch`](Self::recv_batch). Returns an empty list if no job arrives within `timeout`.
     ///
     /// # Errors
     /// As for [`recv`](Self::recv).
@@ -163,10 +166,11 @@ impl QueueWorker {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
-    /// Gives one answer to many jobs of this worker. Each succeeds or fails by itself, and the completion has the first error.
+    /// Applies the same acknowledgment to many of this worker's jobs. Each succeeds or fails independently, and the
+    /// completion returns the first error.
     pub fn answer(&self, jobs: impl IntoIterator<Item = Job>, ack: &Ack) -> Completion {
         let receipt_of = |mut job: Job| {
-            // A job of another worker must leave that worker's renewals.
+            // Detach a job that belongs to another worker, so that its own worker stops renewing it.
             if !Arc::ptr_eq(job.handle(), &self.handle) || matches!(ack, Ack::Renew(_)) {
                 return job.detach();
             }
@@ -187,8 +191,9 @@ impl QueueWorker {
         self.close_within(timeout)
     }
 
-    /// Completes when all answers so far have ended. Async programs await this before they exit. It fails if an answer
-    /// is still open after `timeout`, or after 30 s without a broker. That job may then run again.
+    /// Completes when all acknowledgments so far have finished. Async programs should await this before they exit. It
+    /// fails if an acknowledgment is still pending after `timeout`, or after 30 s without a broker, in which case that
+    /// job may run again.
     pub fn close_within(self, timeout: Duration) -> Completion {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
             engine.worker(now, self.handle.id, effects, |worker| worker.drain_within(timeout))
@@ -199,7 +204,7 @@ impl QueueWorker {
         self.handle.act(|worker| worker.holds_isolated()).unwrap_or(false)
     }
 
-    /// Gives back the records that arrive from now on.
+    /// Returns any records that arrive from now on to the queue.
     pub(super) fn stop_fetching(&self) {
         self.handle.act(|worker| worker.cancel());
     }
@@ -232,19 +237,19 @@ impl QueueWorker {
 }
 
 impl Job {
-    /// None: the record has no key.
+    /// The record's key, or `None` if it has none.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         self.record.key.as_deref()
     }
 
-    /// None is null, which differs from an empty value.
+    /// The record's value. `None` means null, which differs from an empty value.
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
         self.record.value.as_deref()
     }
 
-    /// Number of this delivery, from 1.
+    /// Delivery count, starting at 1.
     #[must_use]
     pub fn deliveries(&self) -> u32 {
         self.record.deliveries
@@ -262,12 +267,13 @@ impl Job {
         self.receipt
     }
 
-    /// The job is done. After a successful completion, the queue never delivers it again.
+    /// Marks the job as done. After a successful completion, the queue never delivers it again.
     pub fn accept(self) -> Completion {
         self.finish(&Ack::Accept)
     }
 
-    /// The job has failed, and is delivered again after the queue's backoff. After its last delivery it is rejected.
+    /// Marks the job as failed, so that it is redelivered after the queue's backoff. If this was its last allowed
+    /// delivery, it is rejected instead.
     pub fn release(self) -> Completion {
         self.finish(&Ack::Release(None))
     }
@@ -277,28 +283,31 @@ impl Job {
         self.finish(&Ack::Fail(reason.into()))
     }
 
-    /// Like [`release`](Self::release), with another delay.
+    /// Like [`release`](Self::release), with a custom delay.
     pub fn release_after(self, delay: Duration) -> Completion {
         self.finish(&Ack::Release(Some(delay)))
     }
 
-    /// The job can never succeed, and becomes a dead letter with this reason.
+    /// Rejects a job that can never succeed. It becomes a dead letter with this reason.
     pub fn reject(self, reason: &str) -> Completion {
         self.finish(&Ack::Reject(reason.into()))
     }
 
-    /// Gives the job back untouched, for example at a shutdown. It is due at once, and this delivery does not count.
+    /// Returns the job to the queue unprocessed, for example at shutdown. It is due again immediately, and this
+    /// delivery is not counted.
     pub fn give_back(self) -> Completion {
         self.finish(&Ack::Return)
     }
 
-    /// Keeps the lease for at least `length` from now, even if this process stops for that long. Held jobs need no such call.
+    /// Extends the lease to at least `length` from now, even if this process is paused for that long. Held jobs are
+    /// renewed automatically and do not need this.
     pub fn renew(&self, length: Duration) -> Completion {
         self.handle().ack(&[self.receipt], &Ack::Renew(Some(length)))
     }
 
-    /// The time at which the lease ends, unless a renewal is confirmed before. It is not in the future if the lease has ended,
-    /// or may have. A broker also ends the lease 5 s after the worker's connection has closed, if the worker stays away.
+    /// The time at which the lease expires, unless a renewal is confirmed first. If the lease has or may have ended,
+    /// this time is not in the future. A broker also ends the lease 5 s after the worker's connection closes, unless
+    /// the worker reconnects.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         // The clock is read first, so that the result is never too late.
@@ -306,17 +315,18 @@ impl Job {
             + self.handle().act(|worker| worker.time_left(self.receipt)).unwrap_or_default()
     }
 
-    /// Whether a broker has said that the lease has ended: it has expired, or an operator has released or canceled the job.
-    /// Unlike the [`deadline`](Self::deadline), an outage does not change this.
+    /// Whether a broker has reported that the lease has ended, because it expired or because an operator released or
+    /// canceled the job. Unlike the [`deadline`](Self::deadline), this is not affected by an outage.
     #[must_use]
     pub fn has_lease_ended(&self) -> bool {
         self.handle().act(|worker| worker.has_lease_ended(self.receipt)).unwrap_or(true)
     }
 
-    /// Completes when another worker may have the job: a renewal was refused, or the [`deadline`](Self::deadline) has passed.
+    /// Completes when another worker may have the job: a renewal was refused, or the [`deadline`](Self::deadline) has
+    /// passed.
     ///
-    /// A handler that must not run twice at a time stops then. After an outage of the brokers the lease may still be valid, and
-    /// an answer is worth a try.
+    /// A handler that must not run twice concurrently should stop at that point. After a broker outage the lease may
+    /// still be valid, so acknowledging the job is worth a try.
     pub async fn lease_lost(&self) {
         let handle = self.handle();
         let mut watching = Watching { handle, call: None };
@@ -329,8 +339,8 @@ impl Job {
         _ = ended.await;
     }
 
-    /// Lets the lease run on without the job and without renewals, also after this process has ended. [`QueueWorker::ack`] takes
-    /// the receipt, also in another process.
+    /// Detaches the lease from the job. The lease is no longer renewed, but keeps running even after this process
+    /// exits. Pass the receipt to [`QueueWorker::ack`], in this or another process.
     #[must_use]
     pub fn detach(mut self) -> Receipt {
         self.disarm().act(|worker| worker.detach(self.receipt));
@@ -348,14 +358,15 @@ impl Job {
         (&self.handle().topic, &self.handle().queue)
     }
 
-    /// Keeps a runner from answering the job, since a transaction has it now. Dropping the job releases it again.
+    /// Keeps a runner from acknowledging the job, because a transaction now owns it. From here on, dropping the job
+    /// releases it.
     pub(super) fn take_from_runner(&mut self) {
         if let Some(is_answered) = self.is_answered.take() {
             is_answered.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Ends the job without an answer: its transaction decides about it.
+    /// Drops the job without acknowledging it, because its transaction decides the outcome.
     pub(super) fn forget(mut self) {
         self.disarm().act(|worker| worker.forget(self.receipt));
     }
@@ -364,7 +375,7 @@ impl Job {
         self.disarm().ack(&[self.receipt], ack)
     }
 
-    /// Keeps both the drop and a runner from answering the job.
+    /// Keeps both `Drop` and a runner from acknowledging the job.
     fn disarm(&mut self) -> Arc<Handle> {
         if let Some(is_answered) = &self.is_answered {
             is_answered.store(true, Ordering::Relaxed);
@@ -382,7 +393,7 @@ impl Outstanding {
         self.receipt
     }
 
-    /// Answers the job, unless it has an answer.
+    /// Acknowledges the job, unless it has already been acknowledged.
     pub(super) fn answer(&self, ack: &Ack) {
         if !self.is_answered.swap(true, Ordering::Relaxed) {
             self.handle.ack(&[self.receipt], ack);
@@ -415,7 +426,7 @@ pub(super) fn with_worker<R>(
     result
 }
 
-/// A stream of jobs, which ends only when the client is closed. A job without an answer is delivered again.
+/// A stream of jobs, which ends only when the client is closed. An unacknowledged job is redelivered.
 impl futures_core::Stream for QueueWorker {
     type Item = Result<Job, QueueError>;
 

@@ -1,5 +1,5 @@
-//! The integration tests of the client, as one program, since each program is linked by itself.
-//! Only `log_shipping.rs` stands apart: it sets the global `tracing` subscriber.
+//! The client's integration tests. They form a single binary, since each binary is linked separately. Only
+//! `log_shipping.rs` is separate, because it sets the global `tracing` subscriber.
 
 mod kafka_partitions;
 mod peer;

@@ -22,7 +22,7 @@ const PARTITIONS: u32 = 2;
 pub struct Peer {
     logs: Mutex<[(u64, Vec<u8>); PARTITIONS as usize]>,
     appended: Condvar,
-    /// Number of produce requests to read and then answer by closing the connection.
+    /// Number of produce requests after which the broker closes the connection instead of responding.
     pub cuts: AtomicU64,
     pub shards_seen: Mutex<Vec<u16>>,
 }
@@ -32,7 +32,7 @@ impl Peer {
         Self::start_with(|socket| socket)
     }
 
-    /// `wrap` makes the stream of each connection.
+    /// `wrap` creates the stream for each connection.
     pub fn start_with<S: Read + Write + Send + 'static>(
         wrap: impl Fn(TcpStream) -> S + Send + 'static,
     ) -> (Arc<Self>, SocketAddr) {
@@ -100,7 +100,7 @@ impl Peer {
             FrameKind::Ping => {
                 FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
-            // Groups and queues get no answer.
+            // Group and queue requests get no response.
             FrameKind::QueueFetch | FrameKind::QueueWatch => Vec::new(),
             FrameKind::TopicDescribe
                 if TopicDescribe::decode(control).unwrap().name == GROUPS_TOPIC =>

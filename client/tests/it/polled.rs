@@ -1,4 +1,4 @@
-//! The producer without a thread. All its work is on the test's thread, so the test can count it.
+//! The threadless producer. All its work runs on the test's thread, so the test can count it.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -22,16 +22,16 @@ struct Counting;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: the system's allocator does all the work.
+// SAFETY: the system allocator does all the work.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller keeps the same contract.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: `alloc` has got this pointer from the system's allocator.
+        // SAFETY: `alloc` got this pointer from the system allocator.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

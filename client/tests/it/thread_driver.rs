@@ -96,8 +96,8 @@ fn callbacks_run_in_order_within_a_level_and_flush_waits_for_all() {
         producer.send(&record(0, "v").level(level), tag).unwrap();
     }
     producer.flush().unwrap();
-    // Records of level `none` complete when they are written, so they may be reported before earlier records of another
-    // level. Within a level the reports keep the order of the sends.
+    // Records at level `none` complete when they are written, so they may be reported before earlier records at another
+    // level. Within a level, reports are in send order.
     let mut next = [0, 500];
     for _ in 0..1000 {
         let (tag, outcome) = results.recv_timeout(PATIENCE).unwrap();
@@ -119,7 +119,7 @@ fn callback_may_send_the_next_record() {
     let producer = client.producer().on_delivery(move |tag, outcome| {
         outcome.unwrap();
         if tag < 200 {
-            // Level `none` completes at once, and must not run the callback from inside the callback.
+            // Level `none` completes immediately, and must not run the callback from inside the callback.
             let level = if tag % 2 == 0 { Durability::None } else { Durability::LeaderMemory };
             let guard = shared.lock().unwrap();
             guard.as_ref().unwrap().try_send(&record(0, "v").level(level), tag + 1).unwrap();
@@ -130,7 +130,7 @@ fn callback_may_send_the_next_record() {
     *next.lock().unwrap() = Some(producer.clone());
     producer.send(&record(0, "v"), 0).unwrap();
     assert_eq!(results.recv_timeout(PATIENCE), Ok(200));
-    // The callback holds the client: release it.
+    // Release the callback, because it holds a reference to the client.
     next.lock().unwrap().take();
 }
 
@@ -180,7 +180,7 @@ impl<F: Fn()> Wake for OnWake<F> {
     }
 }
 
-/// Sends a record, and lets the client's IO thread run `act` when the record is delivered.
+/// Sends a record, and makes the client's I/O thread run `act` when the record is delivered.
 fn run_on_io_thread(producer: &Producer, act: impl Fn() + Send + Sync + 'static) {
     let waker = Waker::from(Arc::new(OnWake(act)));
     let is_pending = || {
@@ -194,7 +194,7 @@ fn producers_of_three_clients(address: SocketAddr) -> Vec<Producer> {
     (0..3).map(|_| Client::builder().address(address).connect().unwrap().producer()).collect()
 }
 
-/// Returns the IO thread of each producer, which must deliver a record for that.
+/// Returns the I/O thread of each producer, found by delivering a record through it.
 fn io_threads(producers: &[Producer]) -> HashSet<ThreadId> {
     let thread_of = |producer| {
         let (sender, threads) = std::sync::mpsc::channel();
@@ -306,7 +306,7 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
     }
     assert!(refused > 0);
     producer.flush().unwrap();
-    // These records may get the cell of a refused one.
+    // These records may reuse the cell of a rejected record.
     deliveries.extend((0..2).map(|_| producer.send(&record(0, &value)).unwrap()));
     for (offset, delivery) in (200..).zip(deliveries) {
         assert_eq!(delivery.wait().unwrap().offset, Some(Offset(offset)));
@@ -317,7 +317,7 @@ fn full_memory_budget_blocks_send_and_refuses_try_send() {
 #[test]
 fn unreachable_address_fails_at_the_deadline_and_drop_does_not_hang() {
     let address = closed_address();
-    // On a busy machine, a short deadline can pass before the first attempt to connect.
+    // On a busy machine, a short deadline can pass before the first connection attempt.
     let mut timeout = Duration::from_millis(100);
     loop {
         let client =

@@ -34,7 +34,7 @@ impl Authority {
         (params.signed_by(&key, &self.0).unwrap(), key)
     }
 
-    /// `clients`: the authority of the clients' certificates, if they need one.
+    /// `clients` is the CA for client certificates, if they are required.
     fn server(&self, name: &str, clients: Option<&Self>) -> Arc<ServerConfig> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |authority| {
@@ -72,7 +72,8 @@ fn connect(profile: &Profile) -> Client {
     Client::builder().profile(profile).connect().unwrap()
 }
 
-/// The records are more than the sockets hold, so writes end within TLS records. Some connections are cut meanwhile.
+/// The records exceed the socket buffers, so writes end in the middle of TLS records. Some connections are dropped
+/// along the way.
 #[test]
 fn small_and_large_records_pass_through_tls_in_order() {
     let authority = Authority::new();
@@ -114,7 +115,7 @@ fn records_of_level_none_have_left_the_client_when_they_count_as_delivered() {
     assert!(consumer.poll(PATIENCE).unwrap().is_some());
 }
 
-/// A server with another name, or another authority.
+/// A server with a different name, or a different CA.
 #[test]
 fn server_with_a_wrong_certificate_gets_no_byte_of_plaintext() {
     let authority = Authority::new();

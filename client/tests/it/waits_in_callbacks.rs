@@ -1,4 +1,4 @@
-//! Blocking calls inside a delivery callback. The callback runs on the IO thread, so their results could never arrive.
+//! Blocking calls inside a delivery callback. The callback runs on the I/O thread, so their results could never arrive.
 
 use std::mem::ManuallyDrop;
 use std::sync::mpsc;
@@ -18,7 +18,7 @@ fn in_callback<R: Send + 'static>(call: fn(&Client) -> R) -> R {
     let (sender, results) = mpsc::channel();
     let inside = client.clone();
     let producer = client.producer().on_delivery(move |_, _| sender.send(call(&inside)).unwrap());
-    // If the IO thread hangs, dropping the last handle would hang too, and the test would never fail.
+    // If the I/O thread hangs, dropping the last handle would hang too, and the test would never fail.
     let client = ManuallyDrop::new(client);
     producer.send(&record(0, "v"), 0).unwrap();
     let result = results.recv_timeout(PATIENCE).expect("the callback returns");

@@ -1,13 +1,13 @@
-//! The terms of access control, as clients and brokers share them. The model is Kafka's.
+//! Access control types shared by clients and brokers. The model is the same as Kafka's.
 //!
 //! - A [`Principal`] is an identity, such as `User:shop`, or a role, such as `Role:admin`.
-//! - A *resource* is a topic, a group, a transactional id or the cluster: a [`ResourceKind`] and a name.
-//! - A [`Rule`] allows or denies one [`Operation`] on the resources that match a [`Pattern`]. Kafka calls it an ACL.
-//! - A [`Membership`] gives a principal the rules of a role. A role cannot be a member of another role.
+//! - A resource is a topic, a group, a transactional id or the cluster, identified by a [`ResourceKind`] and a name.
+//! - A [`Rule`] (an ACL in Kafka) allows or denies one [`Operation`] on the resources that match a [`Pattern`].
+//! - A [`Membership`] applies a role's ACL rules to a principal. A role cannot be a member of another role.
 //! - A [`Quota`] limits the load of a principal or a client id, or the disk space of topics.
 //!
-//! A rule that denies wins over a rule that allows. Without a rule, a request is denied. The [`BuiltInRole`]s need no
-//! rules. The broker's controller stores the rules and makes the decisions.
+//! A deny rule takes precedence over an allow rule, and a request that matches no rule is denied. The [`BuiltInRole`]s
+//! need no rules. The broker's controller stores the rules and makes the decisions.
 
 mod principal;
 mod quota;

@@ -5,30 +5,31 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Maximum length of the name of a user or a role.
+/// Maximum length of a user or role name.
 pub const USER_NAME_BYTES_MAX: usize = 128;
 
-/// Maximum length of a whole principal. Names from certificates and tokens may be longer than those of users.
+/// Maximum length of a whole principal. Names from certificates and tokens may be longer than user names.
 pub const PRINCIPAL_BYTES_MAX: usize = 512;
 
 const USER: &str = "User:";
 const ROLE: &str = "Role:";
 
-/// No user name has a `=`, so the holder of a token can never pass for a user with a password.
+/// User names cannot contain `=`, so a token holder can never impersonate a password user.
 const TOKEN_PREFIX: &str = "JWT=";
 
-/// A name that breaks a rule. The message states the rule and never quotes the name, which may come from a stranger.
+/// An invalid name. The message states the violated rule and never quotes the name, which may come from an
+/// unauthenticated client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{rule}")]
 pub struct NameError {
-    /// The broken rule, for people.
+    /// Human-readable description of the violated rule.
     pub rule: &'static str,
 }
 
-/// Checks the name of a user or a role.
+/// Validates a user or role name.
 ///
 /// # Errors
-/// Unless the name has 1 to [`USER_NAME_BYTES_MAX`] bytes of `A-Za-z0-9._@-`.
+/// Fails unless the name consists of 1 to [`USER_NAME_BYTES_MAX`] bytes from `A-Za-z0-9._@-`.
 pub fn check_user_name(name: &str) -> Result<(), NameError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
     if (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
@@ -39,7 +40,7 @@ pub fn check_user_name(name: &str) -> Result<(), NameError> {
     })
 }
 
-/// An identity or a role. A clone shares the text, which has no control characters.
+/// An identity or a role. Clones share the same string, which contains no control characters.
 ///
 /// | Text | Meaning |
 /// | --- | --- |
@@ -55,7 +56,7 @@ impl Principal {
     /// The text of [`Self::everyone`].
     pub const EVERYONE: &str = "User:*";
 
-    /// Reads a principal in one of the forms of the table above.
+    /// Parses a principal in one of the forms in the table above.
     ///
     /// # Errors
     /// If the text has none of these forms.
@@ -87,10 +88,10 @@ impl Principal {
         check_user_name(name).map(|()| Self([ROLE, name].concat().into()))
     }
 
-    /// The principal of a client certificate. `name` is like `CN=shop`, `CN=shop,O=acme` or `URI=spiffe://shop`.
+    /// The principal of a client certificate. `name` looks like `CN=shop`, `CN=shop,O=acme` or `URI=spiffe://shop`.
     ///
     /// # Errors
-    /// If the name is that of a user or a token, is empty or too long, or has a control character.
+    /// If the name is a user or token name, is empty or too long, or has a control character.
     pub fn certificate(name: &str) -> Result<Self, NameError> {
         if !name.contains('=') || name.starts_with(TOKEN_PREFIX) {
             return Err(NameError { rule: "the name of a certificate begins like CN= or URI=" });
@@ -106,7 +107,7 @@ impl Principal {
         Self::parse(&[USER, TOKEN_PREFIX, subject].concat())
     }
 
-    /// The principal of a rule that applies to every client that has logged in.
+    /// The principal that matches every authenticated client in an ACL rule.
     #[must_use]
     pub fn everyone() -> Self {
         Self(Self::EVERYONE.into())
@@ -118,13 +119,13 @@ impl Principal {
         &self.0
     }
 
-    /// The name, if a user with a password can have it.
+    /// Returns the name if it is valid for a password user.
     #[must_use]
     pub fn user_name(&self) -> Option<&str> {
         self.0.strip_prefix(USER).filter(|name| check_user_name(name).is_ok())
     }
 
-    /// The name, if only a certificate can have it.
+    /// Returns the name if it can only come from a certificate.
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         let name = self.0.strip_prefix(USER)?;
@@ -147,7 +148,7 @@ impl Principal {
 /// Checks a name from a certificate or a token, with its prefix.
 fn check_external_name(name: &str) -> Result<(), NameError> {
     let (prefix, value) = name.split_once('=').unwrap_or_default();
-    // A subject begins with the keyword or the number of an attribute.
+    // A subject starts with an attribute's keyword or numeric OID.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.';
     if prefix.is_empty() || !prefix.bytes().all(is_allowed) {
         return Err(NameError { rule: "a name with a '=' begins like CN=, URI= or JWT=" });
@@ -181,14 +182,15 @@ impl fmt::Display for Principal {
     }
 }
 
-/// A role whose rights need no rules.
+/// A role whose permissions need no ACL rules.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum BuiltInRole {
-    /// Passes every check, even against a rule that denies.
+    /// Passes every check, even if a deny rule matches.
     Admin,
     /// May describe every resource and its configs.
     Monitor,
-    /// Has the rights of `Monitor`, and AlterConfigs on the cluster, which operations such as a drain need.
+    /// Has the permissions of `Monitor`, plus AlterConfigs on the cluster, which is required for operations such as a
+    /// drain.
     Operator,
 }
 
@@ -206,7 +208,7 @@ impl BuiltInRole {
         }
     }
 
-    /// Returns the built-in role of this name.
+    /// Returns the built-in role with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
@@ -219,7 +221,7 @@ impl BuiltInRole {
     }
 }
 
-/// One member of one role. A role exists as long as a membership or a rule names it.
+/// One member of one role. A role exists as long as a membership or an ACL rule refers to it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Membership {
     /// A principal like `Role:admin`.
@@ -232,7 +234,7 @@ impl Membership {
     /// Makes `member` a member of the role with this name.
     ///
     /// # Errors
-    /// If the name is invalid, or the member is no identity.
+    /// If the name is invalid, or the member is not an identity.
     pub fn new(role: &str, member: Principal) -> Result<Self, NameError> {
         let membership = Self { role: Principal::role(role)?, member };
         membership.check().map(|()| membership)
@@ -241,7 +243,7 @@ impl Membership {
     /// Checks the kinds of both principals, as the broker does.
     ///
     /// # Errors
-    /// If `role` is no role, or `member` is no identity.
+    /// If `role` is not a role, or `member` is not an identity.
     pub fn check(&self) -> Result<(), NameError> {
         if self.role.role_name().is_none() {
             return Err(NameError { rule: "only a role has members" });

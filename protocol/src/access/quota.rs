@@ -5,30 +5,30 @@ use std::fmt;
 use super::{NameError, Pattern, Principal, WILDCARD};
 use crate::message::{CLIENT_LABEL_BYTES_MAX, check_topic_name};
 
-/// The highest limit of any quota but that of disk space.
+/// The maximum limit for all quotas except disk quotas.
 pub const QUOTA_LIMIT_MAX: u64 = 1 << 40;
 
-/// Maximum number of quotas on disk space. Brokers tell each other the use of each, once a second.
+/// Maximum number of disk quotas. Brokers exchange the usage of each one once per second.
 pub const DISK_QUOTAS_MAX: usize = 1_024;
 
-/// The thing that a quota limits. All kinds but `Partitions` and `Disk` hold for each broker by itself.
+/// What a quota limits. All kinds except `Partitions` and `Disk` apply per broker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum QuotaKind {
     /// Bytes of produced batches per second.
     BytesIn = 1,
     /// Bytes of fetched records per second, from topics and from queues.
     BytesOut = 2,
-    /// Requests per second. Each batch is one. Heartbeats, commits and acknowledgments do not count.
+    /// Requests per second. Each batch counts as one request. Heartbeats, commits and acknowledgments do not count.
     Requests = 3,
     /// Open connections.
     Connections = 4,
     /// New producer ids per minute. An id counts once for each partition that it writes to.
     ProducerIds = 5,
-    /// Partitions of the topics that the principal has created, in the whole cluster.
+    /// Number of partitions in the topics that the principal has created, cluster-wide.
     Partitions = 6,
-    /// Bytes of the records that some topics keep together, in the whole cluster. Each record counts once.
+    /// Total size in bytes of the records retained by a set of topics, cluster-wide. Each record counts once.
     Disk = 7,
-    /// Estimated processor time for requests, in percent of one core. Kafka calls this `request_percentage`.
+    /// Estimated CPU time for requests, in percent of one core. Kafka calls this `request_percentage`.
     CpuPercent = 8,
 }
 
@@ -57,7 +57,7 @@ impl QuotaKind {
         self as u8
     }
 
-    /// The name, as in the options of `corelog quota`.
+    /// The name used in the options of `corelog quota`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -76,21 +76,23 @@ impl QuotaKind {
 /// The clients or topics that a quota is set for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum QuotaEntity {
-    /// An identity, or [`Principal::everyone`] for the default. Each identity gets the whole default for itself.
+    /// An identity, or [`Principal::everyone`] for the default. The default applies to each identity separately.
     User(Principal),
     /// The clients with one client id. A client chooses its id, so this guards against mistakes, not against attacks.
     Client {
-        /// Only the clients of this user, or of each user by itself. `None`: the clients of all users together.
+        /// Restricts the quota to this user's clients, or to each user's clients separately. With `None`, the clients
+        /// of all users share the quota.
         user: Option<Principal>,
         /// Kafka's `client.id`, or the name of a native client. [`WILDCARD`] is the default for each id.
         id: Box<str>,
     },
-    /// All topics that match, together.
+    /// All matching topics combined.
     Topics(Pattern),
 }
 
 impl QuotaEntity {
-    /// The entities whose quotas may hold for a client, in Kafka's order. For each kind, the first quota wins.
+    /// The entities whose quotas may apply to a client, in Kafka's order of precedence. For each kind, the first quota
+    /// wins.
     #[must_use]
     pub fn candidates(user: Option<&Principal>, client_id: Option<&str>) -> Vec<Self> {
         let clients_of = |user: Option<Principal>| {
@@ -107,7 +109,7 @@ impl QuotaEntity {
         candidates
     }
 
-    /// The user, if the entity names one. Only a cluster with a key has such entities.
+    /// The user, if the entity names one. Only a cluster with a cluster key has such entities.
     #[must_use]
     pub fn user(&self) -> Option<&Principal> {
         match self {
@@ -126,7 +128,7 @@ impl QuotaEntity {
         }
     }
 
-    /// The topics, if the entity names some.
+    /// The topic pattern, if the entity has one.
     #[must_use]
     pub fn topics(&self) -> Option<&Pattern> {
         match self {
@@ -138,7 +140,7 @@ impl QuotaEntity {
     /// Checks that the entity can have a quota of this kind.
     ///
     /// # Errors
-    /// If a name is invalid, or the kind belongs to other entities.
+    /// If a name is invalid, or the kind does not apply to this type of entity.
     pub fn check(&self, kind: QuotaKind) -> Result<(), NameError> {
         let is_client_id = |id: &str| {
             (1..=CLIENT_LABEL_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control)
@@ -168,7 +170,7 @@ impl QuotaEntity {
         Err(NameError { rule })
     }
 
-    /// The text in messages and in the metadata. Only a user's is a principal.
+    /// The string form used in messages and in the metadata. Only a user entity's string is a principal.
     #[must_use]
     pub fn to_wire(&self) -> String {
         match self {
@@ -177,7 +179,7 @@ impl QuotaEntity {
         }
     }
 
-    /// Reads the text of [`Self::to_wire`].
+    /// Parses the output of [`Self::to_wire`].
     ///
     /// # Errors
     /// If a principal in it is invalid.
@@ -217,9 +219,9 @@ impl fmt::Display for QuotaEntity {
 pub struct Quota {
     /// The clients or topics that are limited.
     pub entity: QuotaEntity,
-    /// The thing that is limited.
+    /// What is limited.
     pub kind: QuotaKind,
-    /// 1 to [`QUOTA_LIMIT_MAX`], in the unit of the kind. Disk space may be more.
+    /// 1 to [`QUOTA_LIMIT_MAX`], in the unit of the kind. Disk quotas may be higher.
     pub limit: u64,
 }
 
@@ -239,12 +241,12 @@ impl Quota {
     }
 }
 
-/// The measured use of a quota on disk space.
+/// The measured usage of a disk quota.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskQuotaUse {
-    /// The topics of the quota.
+    /// The topics that the quota covers.
     pub topics: Pattern,
-    /// Size of one copy of the records that they keep.
+    /// Size of the records that they retain, counting one replica.
     pub bytes: u64,
 }
 

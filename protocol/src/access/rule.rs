@@ -1,17 +1,17 @@
-//! Rules and their parts. All numbers are those of Kafka's protocol.
+//! ACL rules and their parts. All numeric values match the Kafka protocol.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use super::{NameError, Principal};
 
-/// The name of the one resource of the kind [`ResourceKind::Cluster`], as in Kafka.
+/// The name of the only [`ResourceKind::Cluster`] resource, as in Kafka.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 
 /// The literal pattern that matches every name.
 pub const WILDCARD: &str = "*";
 
-/// Maximum length of the name in a [`Pattern`]. Topics, groups and queues have no longer names.
+/// Maximum length of the name in a [`Pattern`]. No topic, group or queue name is longer than this.
 pub const RESOURCE_NAME_BYTES_MAX: usize = 249;
 
 macro_rules! numbered {
@@ -24,7 +24,7 @@ macro_rules! numbered {
         }
 
         impl $enum {
-            /// All values, by number.
+            /// All values, ordered by number.
             pub const ALL: &'static [Self] = &[$( Self::$name, )*];
 
             /// The number in both protocols.
@@ -65,9 +65,9 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// The action that a request needs on a resource.
+    /// The operation that a request needs permission for on a resource.
     Operation {
-        /// In a rule: every operation.
+        /// In an ACL rule, matches every operation.
         All = 2,
         /// Fetching from a topic, and being a member of a group or a worker of a queue.
         Read = 3,
@@ -77,11 +77,11 @@ numbered! {
         Create = 5,
         /// Deleting a topic, its records, a group or a queue.
         Delete = 6,
-        /// Adding partitions to a topic. On the cluster: changing users, roles and rules.
+        /// Adding partitions to a topic. On the cluster: changing users, roles and ACL rules.
         Alter = 7,
         /// Seeing that a resource exists, and its state.
         Describe = 8,
-        /// Stored for Kafka's tools. No request needs it: brokers prove themselves with the cluster key.
+        /// Stored only for Kafka's tools. No request needs it, because brokers authenticate with the cluster key.
         ClusterAction = 9,
         /// Reading configs.
         DescribeConfigs = 10,
@@ -107,11 +107,11 @@ numbered! {
 }
 
 numbered! {
-    /// The effect of a rule.
+    /// The effect of an ACL rule.
     Permission {
-        /// Wins over every rule that allows.
+        /// Takes precedence over every allow rule.
         Deny = 2,
-        /// Holds unless a rule denies.
+        /// Applies unless a deny rule matches.
         Allow = 3,
     }
 }
@@ -133,7 +133,7 @@ impl Operations {
         operations.iter().fold(Self::NONE, |set, &operation| set.union(Self::from(operation)))
     }
 
-    /// Whether the set has this operation. For [`Operation::All`]: whether it has every operation.
+    /// Whether the set contains this operation. For [`Operation::All`], whether it contains every operation.
     #[inline]
     #[must_use]
     pub fn contains(self, operation: Operation) -> bool {
@@ -164,17 +164,18 @@ impl From<Operation> for Operations {
     }
 }
 
-/// The names that a rule applies to.
+/// The resource names that an ACL rule applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Pattern {
-    /// This name. [`WILDCARD`] matches every name.
+    /// Exactly this name. [`WILDCARD`] matches every name.
     Literal(Box<str>),
     /// Every name that begins with this text.
     Prefixed(Box<str>),
 }
 
 impl Pattern {
-    /// Reads the short form that `Display` writes: `orders` is literal, `orders*` is a prefix, and `*` is the wildcard.
+    /// Parses the short form that `Display` writes: `orders` is literal, `orders*` is a prefix, and `*` is the
+    /// wildcard.
     #[must_use]
     pub fn from_text(text: &str) -> Self {
         match text.strip_suffix(WILDCARD) {
@@ -183,13 +184,13 @@ impl Pattern {
         }
     }
 
-    /// The pattern for a rule about the cluster.
+    /// The pattern for an ACL rule on the cluster.
     #[must_use]
     pub fn cluster() -> Self {
         Self::Literal(CLUSTER_NAME.into())
     }
 
-    /// Returns the pattern with this number of Kafka's pattern type.
+    /// Builds a pattern from Kafka's numeric pattern type and a name.
     #[must_use]
     pub fn from_wire(pattern_type: u8, name: &str) -> Option<Self> {
         match pattern_type {
@@ -199,7 +200,7 @@ impl Pattern {
         }
     }
 
-    /// The number of Kafka's pattern type.
+    /// Kafka's numeric pattern type.
     #[must_use]
     pub const fn pattern_type(&self) -> u8 {
         match self {
@@ -235,7 +236,7 @@ impl fmt::Display for Pattern {
     }
 }
 
-/// Allows or denies an operation. Kafka calls it an ACL. Rules are listed in the order of their fields.
+/// An ACL rule, which allows or denies an operation. Rules are sorted by their fields, in declaration order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rule {
     /// An identity, a role, or everyone.
@@ -248,7 +249,7 @@ pub struct Rule {
     pub operation: Operation,
     /// Whether the rule allows or denies.
     pub permission: Permission,
-    /// The rule applies only to clients with this address. `None`: to all.
+    /// Restricts the rule to clients with this address. With `None`, it applies to all clients.
     pub host: Option<IpAddr>,
 }
 
@@ -278,7 +279,8 @@ impl Rule {
     /// Checks the pattern, as the broker does.
     ///
     /// # Errors
-    /// If the name is empty or too long, has a control character, or is not that of the cluster in a rule about it.
+    /// If the name is empty or too long, contains a control character, or is not the cluster's name in a rule on the
+    /// cluster.
     pub fn check(&self) -> Result<(), NameError> {
         let name = self.pattern.name();
         if !(1..=RESOURCE_NAME_BYTES_MAX).contains(&name.len()) {
@@ -311,14 +313,14 @@ impl Rule {
         }
     }
 
-    /// Whether the rule applies to a client with this address. An IPv4 address equals its form in IPv6.
+    /// Whether the rule applies to a client with this address. An IPv4 address also matches its IPv4-mapped IPv6 form.
     #[must_use]
     pub fn applies_to_host(&self, host: IpAddr) -> bool {
         self.host.is_none_or(|own| own.to_canonical() == host.to_canonical())
     }
 }
 
-/// Like `allow User:shop Write on Topic orders* from 10.0.0.7`.
+/// Formats as, for example, `allow User:shop Write on Topic orders* from 10.0.0.7`.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = if self.permission == Permission::Allow { "allow" } else { "deny" };
@@ -330,7 +332,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// The right that a denied request lacked.
+/// The permission that a denied request lacked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denial {
     /// The identity of the client.
@@ -343,7 +345,7 @@ pub struct Denial {
     pub name: String,
 }
 
-/// Like `User:shop lacks Write on Topic "orders"`. The name is escaped.
+/// Formats as, for example, `User:shop lacks Write on Topic "orders"`. The name is escaped.
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} lacks {} on ", self.principal, self.operation)?;

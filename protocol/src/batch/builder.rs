@@ -41,7 +41,7 @@ pub enum PushError {
     Full,
     /// The record does not fit into any batch of this size.
     TooLarge { bytes: usize, bytes_max: usize },
-    /// The difference to the first timestamp overflows 64 bits: send this batch first.
+    /// The delta from the first timestamp overflows 64 bits. Send this batch first.
     TimestampSpread,
     /// More headers than [`HEADERS_PER_RECORD_MAX`](super::HEADERS_PER_RECORD_MAX), or a name
     /// longer than [`HEADER_NAME_BYTES_MAX`](super::HEADER_NAME_BYTES_MAX).
@@ -53,7 +53,7 @@ impl BatchBuilder {
     /// The buffer grows as needed and keeps its size.
     ///
     /// # Panics
-    /// If `bytes_max` has no room for a record or is above 1 GiB, or `records_max` is 0 or above
+    /// If `bytes_max` is too small for a record or is above 1 GiB, or `records_max` is 0 or above
     /// [`RECORDS_PER_BATCH_MAX`].
     #[must_use]
     pub fn new(bytes_max: usize, records_max: u32) -> Self {
@@ -73,7 +73,7 @@ impl BatchBuilder {
     /// producer.
     ///
     /// # Panics
-    /// If id, epoch or sequence exceeds its maximum: see [`BatchHeader`].
+    /// If the id, epoch or sequence exceeds its maximum: see [`BatchHeader`].
     pub fn set_producer(&mut self, id: ProducerId, epoch: u16, base_sequence: u32) {
         assert!(is_producer_in_range(id, epoch, base_sequence));
         self.header.producer_id = id;
@@ -146,8 +146,8 @@ impl BatchBuilder {
         &self.buffer
     }
 
-    /// Finishes the batch and returns its buffer, for a send queue. The builder continues empty with `spare` as its
-    /// buffer, whose contents are discarded.
+    /// Finishes the batch and returns its buffer, for a send queue. The builder is reset and uses `spare` as its new
+    /// buffer, discarding its contents.
     pub fn take(&mut self, spare: Vec<u8>) -> Vec<u8> {
         self.finish();
         let batch = std::mem::replace(&mut self.buffer, spare);

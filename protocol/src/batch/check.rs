@@ -1,4 +1,4 @@
-//! Checks the records of a producer's batch incrementally, since one step of a shard processes 64 KiB at most.
+//! Checks the records of a producer's batch incrementally, because a shard processes at most 64 KiB per step.
 
 use super::effort::Effort;
 use super::error::{BatchError, RecordFault};
@@ -48,7 +48,7 @@ impl RecordCheck {
         if !rest.is_empty() {
             return Err(BatchError::TrailingBytes { bytes: rest.len() as u64 });
         }
-        // Lookups by time rely on this value.
+        // Timestamp lookups rely on this value.
         if self.max_timestamp != header.max_timestamp {
             return Err(BatchError::Timestamps);
         }
@@ -56,29 +56,29 @@ impl RecordCheck {
     }
 }
 
-/// Facts about the valid records of a producer's batch.
+/// Summary of the validated records in a producer's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordSummary {
-    /// The greatest timestamp of the records. Some Kafka clients write another value into the header.
+    /// The maximum record timestamp. Some Kafka clients write a different value into the header.
     pub max_timestamp: i64,
-    /// The least timestamp of the records, apart from -1, which stands for none. `i64::MAX` if no record has one.
+    /// The minimum record timestamp, ignoring -1, which means "no timestamp". `i64::MAX` if no record has one.
     pub min_timestamp: i64,
-    /// Size of the largest record, uncompressed, with its length.
+    /// Uncompressed size of the largest record, including its length field.
     pub record_bytes_max: usize,
-    /// Every record has a key.
+    /// Whether every record has a key.
     pub has_keys: bool,
-    /// The delays that the records ask of work queues.
+    /// The delivery delays that the records request from work queues.
     pub delays: Delays,
 }
 
-/// The latest due times in the headers of some records.
+/// The latest due times found in the headers of a set of records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Delays {
     /// The longest `corelog-delay-ms`.
     pub delay_ms_max: Option<i64>,
     /// The latest `corelog-not-before-ms`.
     pub not_before_ms_max: Option<i64>,
-    /// One of these headers is no integer.
+    /// Whether any of these headers is not an integer.
     pub has_invalid: bool,
 }
 
@@ -97,7 +97,8 @@ impl Delays {
         }
     }
 
-    /// The longest wait of a record that is appended at this time, in ms. `None`: no record is delayed.
+    /// The longest delay in ms of any record if the batch is appended at `now_ms`. Returns `None` if no record is
+    /// delayed.
     #[must_use]
     pub fn wait_ms_max(&self, now_ms: i64) -> Option<u64> {
         let until_due = self.not_before_ms_max.map(|due| due.saturating_sub(now_ms));
@@ -109,14 +110,14 @@ impl Delays {
 const NO_TIMESTAMP: i64 = -1;
 
 impl RecordSummary {
-    /// Whether a record has more than so many bytes behind its length.
+    /// Whether any record is larger than `bytes`, not counting its length field.
     #[must_use]
     pub fn has_record_above(&self, bytes: u32) -> bool {
         // A length is stored in zigzag form, which doubles it.
         self.record_bytes_max > bytes as usize + super::varint::varint_bytes(2 * u64::from(bytes))
     }
 
-    /// Checks all records, given uncompressed. Ignores the maximum timestamp of the header.
+    /// Checks all records, which must already be decompressed. Ignores the maximum timestamp in the header.
     pub(crate) fn of(
         header: &BatchHeader,
         mut records: &[u8],

@@ -1,25 +1,26 @@
-//! [`Effort`]: counts the work of opening batches, and ends it at a limit.
+//! [`Effort`]: measures the work of decompressing and parsing batches, and aborts it at a limit.
 
-/// The estimated work of opening batches, in units of about a nanosecond.
+/// The estimated work of decompressing and parsing batches, in units of about a nanosecond.
 ///
-/// The size of a batch says little about that work: 568 bytes can hold 8 million headers. A function that takes an effort
-/// fails soon after the limit. If the effort [is exhausted](Self::is_exhausted) then, the fault says nothing about the batch.
+/// The size of a batch says little about that work: 568 bytes can hold 8 million headers. A function that takes an
+/// `Effort` fails soon after the limit is reached. If the effort [is exhausted](Self::is_exhausted) at that point, the
+/// error does not mean that the batch is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Effort {
     spent: u64,
     limit: u64,
-    /// Work of an *item*: a record or a header.
+    /// Work per record or header.
     item_work: u64,
 }
 
 impl Effort {
-    /// An effort for a caller that only looks at each record.
+    /// A work limit for a caller that only inspects each record.
     #[must_use]
     pub const fn up_to(limit: u64) -> Self {
         Self { spent: 0, limit, item_work: 25 }
     }
 
-    /// An effort that only counts.
+    /// Counts the work without limiting it.
     #[must_use]
     pub const fn unlimited() -> Self {
         Self::up_to(u64::MAX)
@@ -37,7 +38,7 @@ impl Effort {
         self.spent
     }
 
-    /// Whether work was given up at the limit.
+    /// Whether work was aborted at the limit.
     #[must_use]
     pub const fn is_exhausted(&self) -> bool {
         self.spent > self.limit
@@ -47,7 +48,7 @@ impl Effort {
         self.limit.saturating_sub(self.spent)
     }
 
-    /// Returns false if this work exceeds the limit. It must not be done then.
+    /// Returns false if this work would exceed the limit, in which case the caller must not do it.
     #[inline]
     pub(crate) fn spend(&mut self, work: u64) -> bool {
         self.spent = self.spent.saturating_add(work).min(self.limit.saturating_add(1));

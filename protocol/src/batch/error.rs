@@ -1,4 +1,4 @@
-//! Errors of batches and records.
+//! Batch and record errors.
 
 use std::error::Error;
 use std::fmt;
@@ -16,15 +16,16 @@ pub enum BatchError {
     Attributes { attributes: u16 },
     /// Producer id, epoch or sequence is out of range, or a batch without a producer has an epoch or a sequence.
     Producer,
-    /// No offsets, more than allowed, or fewer than records. In a producer's batch also: more offsets than records.
+    /// The batch has no offsets, more than allowed, or fewer offsets than records. A producer's batch must not have
+    /// more offsets than records either.
     Offsets { count: u32, offsets: u32 },
     /// More records than `records_len` bytes can hold.
     RecordCount { count: u32, records_len: u32 },
-    /// The maximum timestamp in the header is not that of the records.
+    /// The maximum timestamp in the header does not match the records.
     Timestamps,
     /// The checksum does not match: the batch was damaged in transit or on disk.
     Crc { stored: u32, computed: u32 },
-    /// The record with this index breaks a rule.
+    /// The record at this index is invalid.
     Record { index: u32, fault: RecordFault },
     /// Bytes follow the last record.
     TrailingBytes { bytes: u64 },
@@ -32,14 +33,14 @@ pub enum BatchError {
     Compressed { compression: Compression },
 }
 
-/// The rule that a record breaks.
+/// Why a record is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordFault {
     /// The record ends before it is complete.
     Truncated,
     /// A number is too large for its field.
     Varint,
-    /// The offset delta does not ascend, or exceeds the batch's last one.
+    /// The offset delta is not increasing, or exceeds the batch's last offset delta.
     OffsetDelta,
     /// The timestamp overflows.
     Timestamp,
@@ -52,7 +53,7 @@ pub enum RecordFault {
 }
 
 impl BatchError {
-    /// Error code for the answer to the producer.
+    /// Error code for the response to the producer.
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Crc { .. } => ErrorCode::CorruptBatch,

@@ -1,4 +1,4 @@
-//! The batch header: the fixed part in front of the records.
+//! The batch header: the fixed-size part before the records.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,10 +23,10 @@ pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 /// Maximum number of offsets in a batch without records. A restore skips offsets with such a batch.
 pub const EMPTY_BATCH_OFFSETS_MAX: u32 = 1 << 30;
 
-/// The last epoch of a producer id.
+/// The maximum epoch of a producer id.
 pub const PRODUCER_EPOCH_MAX: u16 = i16::MAX as u16;
 
-/// The greatest sequence of a record. The next record has sequence 0.
+/// The maximum sequence number of a record. The next record wraps around to 0.
 pub const SEQUENCE_MAX: u32 = i32::MAX as u32;
 
 /// Returns the sequence that is `count` records after `sequence`.
@@ -112,18 +112,18 @@ impl FromStr for Compression {
     }
 }
 
-/// The attribute bits of a batch above its codec. A producer may set only [`Self::TRANSACTIONAL`].
+/// The batch attribute bits above the codec bits. A producer may set only [`Self::TRANSACTIONAL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchFlags(u8);
 
 impl BatchFlags {
     /// No flag is set.
     pub const NONE: Self = Self(0);
-    /// Every record has the time of the append, which is stored as the batch's maximum timestamp.
+    /// Every record's timestamp is the append time, which is stored as the batch's maximum timestamp.
     pub const APPEND_TIME: Self = Self(1 << 3);
     /// The batch belongs to a transaction.
     pub const TRANSACTIONAL: Self = Self(1 << 4);
-    /// The batch holds a marker of the broker instead of a producer's records.
+    /// The batch holds a marker written by the broker instead of a producer's records.
     pub const CONTROL: Self = Self(1 << 5);
 
     pub(super) const MARKER: Self = Self(Self::TRANSACTIONAL.0 | Self::CONTROL.0);
@@ -168,27 +168,28 @@ pub struct BatchHeader {
     pub compression: Compression,
     /// The other attributes. Compaction and compression keep them.
     pub flags: BatchFlags,
-    /// Length of the records as stored, compressed or not. Follows from the length of the frame or entry.
+    /// Length of the records as stored, compressed or not. Derived from the length of the frame or entry.
     pub records_len: u32,
-    /// Number of offsets that the batch covers, Kafka's last offset delta + 1: 1 to [`RECORDS_PER_BATCH_MAX`],
-    /// or without records to [`EMPTY_BATCH_OFFSETS_MAX`].
+    /// Number of offsets that the batch covers (Kafka's last offset delta + 1). From 1 to [`RECORDS_PER_BATCH_MAX`], or
+    /// up to [`EMPTY_BATCH_OFFSETS_MAX`] for a batch without records.
     pub offsets: u32,
     /// Number of records. Equals `offsets` in a producer's batch; compaction may lower it, down to 0.
     pub record_count: u32,
-    /// The records store their difference to this timestamp, ms since 1970. Usually that of the first record.
+    /// The timestamp that the records' deltas are relative to, in ms since 1970. Usually the first record's timestamp.
     pub base_timestamp: i64,
-    /// The greatest timestamp of the records, or their append time, ms since 1970. Meaningless if compaction has left none.
+    /// The maximum record timestamp, or the append time, in ms since 1970. Meaningless if compaction has removed all
+    /// records.
     pub max_timestamp: i64,
     /// The producer, for deduplication. With [`ProducerId::NONE`], sequence and epoch have no meaning.
     pub producer_id: ProducerId,
-    /// Producer's sequence of the first offset, counted per partition. At most [`SEQUENCE_MAX`].
+    /// The producer's sequence number for the first offset, counted per partition. At most [`SEQUENCE_MAX`].
     pub base_sequence: u32,
     /// Epoch of the producer id. At most [`PRODUCER_EPOCH_MAX`].
     pub producer_epoch: u16,
 }
 
-/// Returns the highest timestamp in the batch that begins with `head`, without any check. `None`: the batch has no
-/// records, or `head` is shorter than a header.
+/// Returns the highest timestamp in the batch that begins with `head`, without any check. Returns `None` if the batch
+/// has no records, or `head` is shorter than a header.
 #[inline]
 pub fn highest_timestamp(head: &[u8]) -> Option<i64> {
     let header = head.first_chunk::<BATCH_HEADER_BYTES>()?;
@@ -196,7 +197,7 @@ pub fn highest_timestamp(head: &[u8]) -> Option<i64> {
     (record_count > 0).then(|| i64::from_be_bytes(field(header, 18)))
 }
 
-/// Returns a batch without records that covers so many offsets.
+/// Returns a batch without records that covers the given number of offsets.
 ///
 /// # Panics
 /// Unless `offsets` is from 1 to [`EMPTY_BATCH_OFFSETS_MAX`].
@@ -211,7 +212,7 @@ pub fn empty_batch(offsets: u32) -> Vec<u8> {
 /// Replaces the producer of a finished batch, and updates its checksum.
 ///
 /// # Panics
-/// If `batch` is shorter than a header, or id, epoch or sequence exceeds its maximum.
+/// If `batch` is shorter than a header, or the id, epoch or sequence exceeds its maximum.
 pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, base_sequence: u32) {
     assert!(is_producer_in_range(id, epoch, base_sequence));
     batch[26..34].copy_from_slice(&id.0.to_be_bytes());
@@ -229,7 +230,7 @@ pub fn set_max_timestamp(batch: &mut [u8], max_timestamp: i64) {
     seal_body(batch);
 }
 
-/// Gives all records of a finished batch the time of its append, and updates its checksum.
+/// Sets the timestamp of all records in a finished batch to the append time, and updates its checksum.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
@@ -258,11 +259,11 @@ impl BatchHeader {
         producer_epoch: u16::MAX,
     };
 
-    /// Writes this header and the checksum into `batch`, whose records now have the encoding `compression`. The records
+    /// Writes this header and the checksum into `batch`, whose records are now encoded with `compression`. The records
     /// start at [`BATCH_HEADER_BYTES`].
     ///
     /// # Panics
-    /// If `batch` has no room for the header.
+    /// If `batch` is too short for the header.
     pub fn seal(&self, compression: Compression, batch: &mut [u8]) {
         let bytes = batch.first_chunk_mut::<BATCH_HEADER_BYTES>().expect("room for a header");
         put(bytes, 4, self.flags.attributes(compression).to_be_bytes());
@@ -276,8 +277,8 @@ impl BatchHeader {
         seal_body(batch);
     }
 
-    /// Reads the header at the start of `bytes`, and checks the rules that need no length. `records_len` counts the
-    /// given bytes after the header.
+    /// Reads the header at the start of `bytes`, and runs the checks that do not need the batch length. `records_len`
+    /// is set to the number of bytes given after the header.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some((bytes, records)) = bytes.split_first_chunk::<BATCH_HEADER_BYTES>() else {
@@ -322,8 +323,8 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// Reads and checks the header at the start of `bytes`, of a batch with `batch_len` bytes in total. Only the header
-    /// need have arrived. Accepts a compacted batch. Does not check the checksum.
+    /// Reads and checks the header at the start of `bytes`, for a batch of `batch_len` bytes in total. Only the header
+    /// needs to have arrived. Accepts a compacted batch. Does not verify the checksum.
     #[inline]
     pub fn check(bytes: &[u8], batch_len: usize) -> Result<Self, BatchError> {
         let header = Self::decode(bytes)?;
@@ -341,8 +342,8 @@ impl BatchHeader {
         }
     }
 
-    /// Checks the rules for the header of a producer's batch: a record for every offset, and no flag but that of
-    /// a transaction, which needs a producer id.
+    /// Checks the header of a producer's batch: there must be a record for every offset, and the only allowed flag is
+    /// the transactional one, which requires a producer id.
     #[inline]
     pub fn check_produced(&self) -> Result<(), BatchError> {
         let is_transactional =
@@ -356,7 +357,7 @@ impl BatchHeader {
         if count == offsets { Ok(()) } else { Err(BatchError::Offsets { count, offsets }) }
     }
 
-    /// Length of the whole batch, bytes.
+    /// Length of the whole batch in bytes.
     #[inline]
     pub const fn batch_bytes(&self) -> usize {
         BATCH_HEADER_BYTES + self.records_len as usize

@@ -8,15 +8,15 @@ use crate::ids::ProducerId;
 /// Length of every marker.
 pub const MARKER_BYTES: usize = BATCH_HEADER_BYTES + 17;
 
-/// Position of the outcome: behind five bytes of the record, it is the last of the key's four bytes.
+/// Position of the outcome: it is the last of the key's four bytes, which follow the first five bytes of the record.
 const OUTCOME_AT: usize = BATCH_HEADER_BYTES + 8;
 
 /// How a transaction has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TransactionOutcome {
-    /// Nothing of it takes effect.
+    /// None of the transaction takes effect.
     Abort = 0,
-    /// All of it takes effect.
+    /// The whole transaction takes effect.
     Commit = 1,
 }
 
@@ -24,7 +24,7 @@ impl TransactionOutcome {
     /// Returns the marker that ends a transaction of this producer. `timestamp` is in ms since 1970.
     ///
     /// # Panics
-    /// If id or epoch exceeds its maximum.
+    /// If the id or epoch exceeds its maximum.
     #[must_use]
     pub fn marker(self, producer: ProducerId, epoch: u16, timestamp: i64) -> Vec<u8> {
         // The key has a version and the outcome. The value has a version and the coordinator's epoch, which no client reads.
@@ -40,7 +40,7 @@ impl TransactionOutcome {
         batch
     }
 
-    /// Reads the outcome of a marker. `None` for any other batch.
+    /// Reads the outcome of a marker. Returns `None` for any other batch.
     #[must_use]
     pub fn of_marker(batch: &[u8]) -> Option<Self> {
         match batch.get(OUTCOME_AT).filter(|_| BatchFlags::of(batch).is_control())? {

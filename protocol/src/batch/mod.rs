@@ -1,7 +1,7 @@
 //! Batches: the unit in which records are sent and stored. Built once, by the producer.
 //!
-//! A batch is Kafka's record batch v2 from its checksum on. The broker writes the 17 bytes before the checksum, as the
-//! end of the [entry header](crate::entry).
+//! A batch is Kafka's record batch v2 starting at its checksum. The broker writes the 17 bytes before the checksum, as
+//! the end of the [entry header](crate::entry).
 //!
 //! ```text
 //! ┌──────────────┬────────┬────────┬───
@@ -13,8 +13,8 @@
 //!   once: [`BatchView::check_header`] when the header has arrived, [`BatchView::check_crc`] and
 //!   [`BatchView::check_produced`] when the whole batch has.
 //!
-//! The offset of a record is the entry's base offset plus the record's offset delta. A producer's batch has a record for
-//! every offset. Compaction leaves gaps, so readers of a log use [`BatchView::parse_stored`].
+//! The offset of a record is the entry's base offset plus the record's offset delta. A producer's batch has a record
+//! for every offset. Compaction leaves gaps, so readers of a log use [`BatchView::parse_stored`].
 
 mod builder;
 mod check;

@@ -29,7 +29,7 @@ const NULL: u8 = 1;
 /// A header of a record: a name and an optional value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'a> {
-    /// Names may repeat. In a new record, a name has at most [`HEADER_NAME_BYTES_MAX`].
+    /// Names may repeat. In a new record, a name is limited to [`HEADER_NAME_BYTES_MAX`].
     pub name: &'a str,
     /// `None` is null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
@@ -38,11 +38,11 @@ pub struct Header<'a> {
 /// A record to be added to a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NewRecord<'a> {
-    /// Timestamp, ms since 1970.
+    /// Timestamp in ms since 1970.
     pub timestamp: i64,
     /// `None` is null, which differs from an empty value.
     pub key: Option<&'a [u8]>,
-    /// `None` is null, which differs from an empty value. With a key, null marks a deletion where keys are compacted.
+    /// `None` is null, which differs from an empty value. With a key, null is a tombstone in a compacted topic.
     pub value: Option<&'a [u8]>,
     /// The headers, in order. At most [`HEADERS_PER_RECORD_MAX`].
     pub headers: &'a [Header<'a>],
@@ -51,9 +51,9 @@ pub struct NewRecord<'a> {
 /// A record of a batch. Borrows the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
-    /// The record's offset minus the entry's base offset. Ascends within a batch, with gaps after compaction.
+    /// The record's offset minus the entry's base offset. Increases within a batch, with gaps after compaction.
     pub offset_delta: u32,
-    /// Timestamp, ms since 1970: the producer's, or the append time if the batch has that flag.
+    /// Timestamp in ms since 1970: the producer's, or the append time if the batch has that flag.
     pub timestamp: i64,
     /// `None` is null, which differs from an empty value.
     pub key: Option<&'a [u8]>,
@@ -70,7 +70,7 @@ pub struct Headers<'a> {
     bytes: &'a [u8],
 }
 
-/// Returns an upper bound of the record's encoded length. Cheap, for use before the record is encoded.
+/// Returns an upper bound on the record's encoded length. Cheap, for use before the record is encoded.
 #[must_use]
 pub fn record_bytes_max(record: &NewRecord<'_>) -> usize {
     let headers: usize = record
@@ -177,8 +177,8 @@ impl<'a> Record<'a> {
         nullable_len(self.key) + nullable_len(self.value) + self.headers.bytes.len()
     }
 
-    /// Decodes a record without its batch. The encoding has only a difference to the batch's time,
-    /// so the caller gives the timestamp.
+    /// Decodes a record without its batch. The encoding only holds a delta from the batch's timestamp, so the caller
+    /// supplies the timestamp.
     ///
     /// # Errors
     /// The bytes do not begin with a valid record.
@@ -209,7 +209,7 @@ impl<'a> Record<'a> {
         Self::take_if(bytes, header, offset_delta_min, |_| true)
     }
 
-    /// As [`Self::take`]. Fails without reading the headers unless `may_read` accepts their number.
+    /// Like [`Self::take`], but fails without reading the headers unless `may_read` accepts the header count.
     #[inline(always)]
     pub(crate) fn take_if(
         bytes: &mut &'a [u8],
@@ -281,7 +281,8 @@ fn take_nullable<'a>(inner: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordFau
     }
 }
 
-/// Checks a header as [`take_header`] does. A batch can have 8 million headers, so an ASCII name costs no call here.
+/// Checks a header as [`take_header`] does. A batch can have 8 million headers, so this avoids a function call for
+/// ASCII names.
 #[inline]
 fn check_header(inner: &mut &[u8]) -> Result<(), RecordFault> {
     let len = decode_length(take_part(inner)?);

@@ -16,7 +16,7 @@ fn record_overhead_is_at_most_24_bytes() {
     let value = vec![b'v'; 16 << 20];
     for key_len in [0, 1, 126, 127, 16_382, 16_383, 1 << 20] {
         for value_len in [0, 1, 100, 126, 127, 16_383, 1 << 20, 16 << 20] {
-            // Time spans between records of up to a day, and of 30 years.
+            // Time spans between records of up to a day, and of 30 years in either direction.
             for later_ms in [0, 1, 1_000, 86_400_000, 946_080_000_000, -946_080_000_000] {
                 let mut builder = BatchBuilder::new(1 << 26, 10);
                 builder.push(&record(1_800_000_000_000, b"")).unwrap();
@@ -191,7 +191,7 @@ fn inconsistent_header_is_rejected_despite_valid_checksum() {
             Err(BatchError::Attributes { attributes })
         );
     }
-    // Without a producer, epoch and sequence are -1 or 0. With one, no field is negative.
+    // Without a producer, the epoch and sequence are -1 or 0. With a producer, no field is negative.
     for (id, epoch, sequence, is_valid) in [
         (-1, 0, 0, true),
         (-1, 1, -1, false),
@@ -338,7 +338,8 @@ fn record_check_can_be_split_into_steps() {
     while !check.advance(&view, 1000).unwrap() {
         steps += 1;
     }
-    // 57 to 59 bytes each: at least 17 a step, and never more than 1000 bytes and one record.
+    // Records are 57 to 59 bytes each, so a step covers at least 17 of them, and never more than 1000 bytes plus one
+    // record.
     assert!((58..=59).contains(&steps), "{steps}");
 }
 
@@ -379,7 +380,7 @@ fn typical_batches_have_the_documented_bytes_per_record() {
 
 #[test]
 fn base_timestamp_need_not_be_that_of_the_first_record() {
-    // The first record lies 1 ms before the base, and so has the maximum 99.
+    // The first record is 1 ms before the base, so the maximum timestamp is 99.
     let mut bytes = doctored(BATCH_HEADER_BYTES + 2, &[1]);
     set_max_timestamp(&mut bytes, 99);
     let records = BatchView::parse(&bytes).unwrap().records();

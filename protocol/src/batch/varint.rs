@@ -8,7 +8,7 @@ pub(crate) const VARINT_BYTES_MAX: usize = 10;
 /// The longest encoding of a length, a count or an offset delta. Kafka's clients cannot read a longer one.
 const SHORT_VARINT_BYTES_MAX: usize = 5;
 
-/// Encoded length of `value`, bytes.
+/// Encoded length of `value` in bytes.
 #[inline]
 pub(crate) const fn varint_bytes(value: u64) -> usize {
     // 7 bits per byte. 0 takes one byte, like 1.

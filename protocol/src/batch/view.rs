@@ -63,8 +63,8 @@ impl<'a> BatchView<'a> {
         }
     }
 
-    /// Checks the rules for a producer's batch: no flags, a record for every offset, and valid records unless they are
-    /// compressed.
+    /// Checks the rules for a producer's batch: no flags except the transactional one, a record for every offset, and
+    /// valid records unless they are compressed.
     #[inline]
     pub fn check_produced(&self) -> Result<(), BatchError> {
         match self.header.compression {
@@ -157,7 +157,7 @@ impl<'a> BatchView<'a> {
     }
 }
 
-/// Position of a record in a batch. Borrows nothing, so it can be stored beside the batch. The default is the first
+/// Position of a record in a batch. Borrows nothing, so it can be stored alongside the batch. The default is the first
 /// record.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RecordCursor {
@@ -178,7 +178,7 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// The encoded records that were not read yet.
+    /// The encoded records that have not been read yet.
     #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.bytes

@@ -1,9 +1,9 @@
-//! Cuts a short batch out of a costly one, for a reader that must bound the work of each step.
+//! Extracts a short batch from one that is expensive to process, for a reader that must bound the work per step.
 
 use super::{Codec, PackFault};
 use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchView, Compression, Effort};
 
-/// Records and headers of an excerpt together, unless its first record has more.
+/// Maximum total number of records and headers in an excerpt, unless its first record alone has more.
 const EXCERPT_ITEMS_MAX: usize = 16_384;
 /// An excerpt ends with the record that reaches this size.
 const EXCERPT_BYTES: usize = 1 << 20;
@@ -15,12 +15,12 @@ pub struct Excerpt {
     pub batch: Vec<u8>,
     /// The offset delta at which the next excerpt begins.
     pub end_delta: u32,
-    /// Encoded bytes of the records in front of the excerpt.
+    /// Encoded size of the records before the excerpt.
     pub skipped_bytes: usize,
 }
 
 impl Codec {
-    /// Returns the first records of a stored batch from this offset delta on.
+    /// Returns the first records of a stored batch starting at this offset delta.
     ///
     /// # Errors
     /// As [`Self::open`].

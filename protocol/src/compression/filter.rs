@@ -9,7 +9,8 @@ impl Codec {
     /// Calls `visitor` with each record of a stored batch, in order.
     ///
     /// # Errors
-    /// A [`PackFault`] if header, checksum, compressed data or any record is invalid. No record is visited then.
+    /// A [`PackFault`] if the header, checksum, compressed data or any record is invalid. In that case, no record is
+    /// visited.
     pub fn visit(
         &mut self,
         batch: &[u8],
@@ -20,10 +21,10 @@ impl Codec {
 
     /// Returns a stored batch with only the records that `keep` accepts: `batch` itself if it accepts all.
     ///
-    /// The kept records are copied byte for byte, and the header keeps its flags, offsets, base timestamp and producer. Its
-    /// highest timestamp becomes that of the kept records, if there are any. The codec
-    /// stays the same, unless the records are shorter uncompressed; so an empty batch is never compressed. The result can
-    /// be longer than `batch` if the producer compressed better, but never longer than the uncompressed batch.
+    /// The kept records are copied byte for byte, and the header keeps its flags, offsets, base timestamp and producer.
+    /// Its maximum timestamp is recomputed from the kept records, if there are any. The codec stays the same, unless
+    /// the records are shorter uncompressed, so an empty batch is never compressed. The result can be longer than
+    /// `batch` if the producer compressed better, but never longer than the uncompressed batch.
     ///
     /// ```
     /// use corelog_protocol::batch::{BatchBuilder, NewRecord};

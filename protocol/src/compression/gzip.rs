@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 
 use super::PackFault;
 
-/// Appends the member to `out`. Returns false if that failed; the appended bytes are then useless.
+/// Appends the member to `out`. Returns false on failure, in which case the appended bytes are invalid.
 pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {
     let mut encoder = GzEncoder::new(out, flate2::Compression::default());
     encoder.write_all(records).is_ok() && encoder.finish().is_ok()

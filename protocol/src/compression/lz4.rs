@@ -9,9 +9,9 @@ use super::PackFault;
 /// Magic number of a frame. Rejects the legacy format with its 8 MiB blocks.
 const MAGIC: [u8; 4] = 0x184d_2204u32.to_le_bytes();
 
-/// Appends the frame to `out`. Returns false if that failed; the appended bytes are then useless.
+/// Appends the frame to `out`. Returns false on failure, in which case the appended bytes are invalid.
 pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {
-    // One block if possible: LZ4 finds repetitions up to 64 KiB back, but not in another block.
+    // Use a single block if possible, because LZ4 finds matches up to 64 KiB back but not across blocks.
     let block = match records.len().div_ceil(64 << 10) {
         0..=1 => BlockSize::Max64KB,
         2..=4 => BlockSize::Max256KB,
@@ -23,14 +23,14 @@ pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {
     encoder.write_all(records).is_ok() && encoder.finish().is_ok()
 }
 
-/// The size of a block that a frame declares. The decoder prepares a buffer of that size, however short the frame is.
+/// The block size that a frame declares. The decoder allocates a buffer of that size, however short the frame is.
 pub(super) fn block_bytes(frame: &[u8]) -> u64 {
     let descriptor = frame.get(MAGIC.len() + 1).copied().unwrap_or_default();
     256 << (2 * ((descriptor >> 4) & 7))
 }
 
 /// Appends the decompressed frame to `out`, up to a total of `bytes_max`. The decoder holds two blocks of the size that
-/// the frame declares (64 KiB to 4 MiB), and the history for back references.
+/// the frame declares (64 KiB to 4 MiB), and the window for back references.
 pub(super) fn unpack(frame: &[u8], out: &mut Vec<u8>, bytes_max: usize) -> Result<(), PackFault> {
     if !frame.starts_with(&MAGIC) {
         return Err(PackFault::Garbage);
@@ -48,6 +48,6 @@ pub(super) fn unpack(frame: &[u8], out: &mut Vec<u8>, bytes_max: usize) -> Resul
         let bytes = block.len();
         decoder.consume(bytes);
     }
-    // The decoder also stops at an empty block. Trailing bytes then remain.
+    // The decoder also stops at an empty block, which leaves trailing bytes.
     if decoder.into_inner().is_empty() { Ok(()) } else { Err(PackFault::Garbage) }
 }

@@ -1,7 +1,7 @@
 //! Compression of batches, with Kafka's codecs. Producers compress and consumers decompress. The broker stores and
 //! serves the compressed data unchanged. It decompresses only to check records, or to work on them.
 //!
-//! The compressed content may be unchecked, so this module trusts nothing in it. Output ends at
+//! The compressed content may be unchecked, so this module trusts nothing in it. Output is capped at
 //! [`UNPACKED_BYTES_MAX`], the compressed data must end with the batch, and every record is validated.
 
 mod excerpt;
@@ -19,20 +19,19 @@ use std::fmt;
 pub use self::excerpt::Excerpt;
 use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, Effort, RecordSummary};
 
-/// Maximum decompressed bytes of the records of one batch. The client compresses no larger one, since an uncompressed
+/// Maximum decompressed size of a batch's records. The client never compresses a larger batch, since an uncompressed
 /// batch must fit into a frame.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 
 /// Buffers that grew beyond this for one large batch are not reused.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
-/// Work of building the tables of one block of Zstandard. A block can be as short as a few bytes.
+/// Cost of building the tables for one Zstandard block. A block can be as short as a few bytes.
 const ZSTD_BLOCK_WORK: u64 = 4_000;
-/// The blocks of gzip cannot be counted beforehand, so each compressed byte pays for a part of one.
+/// Gzip blocks cannot be counted in advance, so each compressed byte is charged a fraction of a block's cost.
 const GZIP_BYTE_WORK: u64 = 24;
 
-/// Reason for which a compressed batch cannot be decompressed. Its checksum is correct, so the producer built it that
-/// way.
+/// Why a compressed batch cannot be decompressed. Its checksum is correct, so the producer built it that way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PackFault {
     /// The records would exceed [`UNPACKED_BYTES_MAX`].
@@ -43,18 +42,18 @@ pub enum PackFault {
     Records(BatchError),
 }
 
-/// Compresses an uncompressed batch, if that makes it smaller. For tools: producers do this themselves.
+/// Compresses an uncompressed batch, if that makes it smaller. Intended for tools, since producers do this themselves.
 #[must_use]
 pub fn pack_batch(compression: Compression, mut batch: Vec<u8>) -> Vec<u8> {
     Codec::default().pack(compression, &mut batch);
     batch
 }
 
-/// Decompresses a batch and gives it a new checksum. An uncompressed batch is copied. For tools that read stored
-/// batches: consumers do this themselves.
+/// Decompresses a batch and gives it a new checksum. An uncompressed batch is copied. Intended for tools that read
+/// stored batches, since consumers do this themselves.
 ///
 /// # Errors
-/// A [`PackFault`] for any invalid input. Allocates at most three times [`UNPACKED_BYTES_MAX`] on the way.
+/// A [`PackFault`] for any invalid input. Allocates at most three times [`UNPACKED_BYTES_MAX`] in the process.
 pub fn unpack_batch(batch: &[u8]) -> Result<Vec<u8>, PackFault> {
     let check = BatchView::check_header(batch).and_then(|view| view.check_crc());
     check.map_err(PackFault::Records)?;
@@ -106,10 +105,10 @@ impl Codec {
         self.open(batch, &mut Effort::unlimited()).map(Cow::into_owned)
     }
 
-    /// As [`Self::unpack`], within an effort. An uncompressed batch is checked, and not copied.
+    /// Like [`Self::unpack`], but with a work limit. An uncompressed batch is checked but not copied.
     ///
     /// # Errors
-    /// As [`unpack_batch`], or the effort is exhausted.
+    /// As [`unpack_batch`], or if the work limit is reached.
     pub fn open<'a>(
         &mut self,
         batch: &'a [u8],
@@ -133,7 +132,7 @@ impl Codec {
     /// Checks the records of a producer's batch, compressed or not. Accepts any maximum timestamp in the header.
     ///
     /// # Errors
-    /// As [`Self::open`], or a rule for a producer's batch is broken.
+    /// As [`Self::open`], or if the batch violates a rule for producer batches.
     pub fn summarize(
         &mut self,
         batch: &BatchView<'_>,

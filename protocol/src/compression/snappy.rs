@@ -1,4 +1,4 @@
-//! Snappy, in the two forms that Kafka clients send: one raw block (librdkafka), or the stream of snappy-java.
+//! Snappy, in the two forms that Kafka clients send: one raw block (librdkafka), or snappy-java's stream format.
 //!
 //! ```text
 //! stream: magic, 8 B │ version i32 │ oldest compatible version i32 │ length i32 │ raw block │ length i32 │ …
@@ -15,10 +15,10 @@ const VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
 /// Uncompressed bytes per block of a stream, as in Kafka.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// The densest element of a block gives 64 bytes for 3.
+/// The densest element in a block expands 3 bytes to 64.
 const EXPANSION_MAX: usize = 22;
 
-/// Appends a stream to `out`. Returns false if that failed; the appended bytes are then useless.
+/// Appends a stream to `out`. Returns false on failure, in which case the appended bytes are invalid.
 pub(super) fn pack(records: &[u8], out: &mut Vec<u8>) -> bool {
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&VERSIONS);

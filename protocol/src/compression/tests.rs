@@ -85,7 +85,7 @@ fn decompression_bomb_is_refused_at_the_size_limit() {
     let mut codec = Codec::default();
     for compression in CODECS {
         for beyond in [0, 1] {
-            // One record of exactly the maximum size, and one with a byte more. Lengths take 4 bytes.
+            // One record of exactly the maximum size, and one that is a byte larger. Lengths take 4 bytes.
             let mut zeros = vec![0; UNPACKED_BYTES_MAX + beyond];
             let value = zeros.len() - 4 - 4 - 4 - 1;
             let head =

@@ -8,11 +8,11 @@ use zstd::zstd_safe::get_frame_content_size;
 
 use super::PackFault;
 
-/// 3, the default. Higher levels make a batch of 256 KiB little smaller and much slower.
+/// 3, the default. Higher levels are much slower and barely shrink a 256 KiB batch further.
 const LEVEL: i32 = zstd::DEFAULT_COMPRESSION_LEVEL;
 
-/// Maximum window, log2 of bytes. The library allocates the window that a frame declares: 2^24 is the 16 MiB that a
-/// whole batch may have.
+/// Maximum window size, as log2 of bytes. The library allocates whatever window a frame declares, and 2^24 is the
+/// 16 MiB maximum for a whole batch.
 const WINDOW_LOG_MAX: u32 = 24;
 
 /// Minimum growth of the output buffer.
@@ -26,7 +26,7 @@ pub(super) struct Zstd {
 }
 
 impl Zstd {
-    /// Appends the frame to `out` if it is smaller than the records. Returns whether it is.
+    /// Appends the frame to `out` if it is smaller than the records. Returns whether it was appended.
     pub(super) fn pack(&mut self, records: &[u8], out: &mut Vec<u8>) -> bool {
         if self.compressor.is_none() {
             self.compressor = Compressor::new(LEVEL).ok();

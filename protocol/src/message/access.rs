@@ -1,4 +1,4 @@
-//! Messages that change and list users, roles and rules. `access/tables.rs` converts them to and from their tables.
+//! Messages that change and list users, roles and ACL rules. `access/tables.rs` converts them to and from their tables.
 
 mod tables;
 
@@ -24,13 +24,13 @@ pub const ACCESS_EDITS_MAX: usize = 256;
 /// Maximum number of entries in one [`AccessDescribeReply`].
 pub const ACCESS_PAGE_MAX: usize = 1024;
 
-/// Upper bound of the encoded size of one edit, or of one entry of a page.
+/// Upper bound on the encoded size of one edit, or of one entry in a page.
 pub const ACCESS_ENTRY_BYTES_MAX: usize = 1536;
 
-/// The verifier of a password, with its mechanism.
+/// A password verifier and its mechanism.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PasswordVerifier {
-    /// The mechanism whose hash function made the keys.
+    /// The mechanism whose hash function produced the keys.
     pub mechanism: Mechanism,
     /// The salt, the iterations and the keys.
     pub verifier: Verifier,
@@ -55,37 +55,38 @@ pub enum AccessEdit {
     CreateUser { name: String, verifiers: Vec<PasswordVerifier> },
     /// Replaces all verifiers of a user. Fails with `UnknownUser`.
     ///
-    /// The password before stays valid for `keep_previous_ms`. SCRAM tells a client one salt, so in that case each new
-    /// verifier must have the salt and the iterations of the one that it replaces.
+    /// The previous password stays valid for `keep_previous_ms`. SCRAM sends a client only one salt, so in that case
+    /// each new verifier must use the same salt and iteration count as the one that it replaces.
     SetPassword { name: String, verifiers: Vec<PasswordVerifier>, keep_previous_ms: u64 },
-    /// Deletes a user with its rules, memberships and quotas. Fails with `UnknownUser`.
+    /// Deletes a user along with its ACL rules, memberships and quotas. Fails with `UnknownUser`.
     DeleteUser { name: String },
     /// Sets the verifier of one mechanism, and creates the user if necessary, as Kafka does.
     ///
-    /// If it replaces another verifier, the other mechanism loses the verifier that it had before the change.
+    /// If this replaces an existing verifier, it also removes any verifier that the other mechanism had before the
+    /// change.
     SetVerifier { name: String, verifier: PasswordVerifier },
-    /// Removes the verifier of one mechanism. A user that the change leaves without verifiers is deleted, with its rules
-    /// and memberships. Fails with `UnknownUser`.
+    /// Removes the verifier of one mechanism. A user that the change leaves without verifiers is deleted, along with
+    /// its ACL rules and memberships. Fails with `UnknownUser`.
     RemoveVerifier { name: String, mechanism: Mechanism },
-    /// Adds a rule, unless it exists.
+    /// Adds an ACL rule, unless it already exists.
     AddRule(Rule),
-    /// Removes an equal rule, if one exists.
+    /// Removes an identical ACL rule, if one exists.
     RemoveRule(Rule),
-    /// Adds a member to a role, unless it is one.
+    /// Adds a member to a role, unless it is already a member.
     AddMember(Membership),
-    /// Removes a member from a role, if it is one.
+    /// Removes a member from a role, if it is a member.
     RemoveMember(Membership),
     /// Sets a quota, or replaces its limit.
     SetQuota(Quota),
-    /// Removes a quota, if it exists. The default then holds for the entity.
+    /// Removes a quota, if it exists. The default then applies to the entity.
     RemoveQuota { entity: QuotaEntity, kind: QuotaKind },
 }
 
 impl AccessEdit {
-    /// Checks the rules that an edit must obey by itself, as the broker does.
+    /// Validates the edit in isolation, as the broker does.
     ///
     /// # Errors
-    /// The first broken rule.
+    /// The first violation found.
     pub fn check(&self) -> Result<(), NameError> {
         match self {
             Self::CreateUser { name, verifiers } | Self::SetPassword { name, verifiers, .. } => {
@@ -145,7 +146,8 @@ impl AccessEdit {
         }
     }
 
-    /// The entity whose quota the edit changes. That needs AlterConfigs on the cluster, and any other edit needs Alter.
+    /// The entity whose quota the edit changes. Quota edits require AlterConfigs on the cluster, and all other edits
+    /// require Alter.
     #[must_use]
     pub fn quota_entity(&self) -> Option<&QuotaEntity> {
         match self {
@@ -154,7 +156,8 @@ impl AccessEdit {
         }
     }
 
-    /// Whether a cluster without a key takes these edits: they change only quotas of client ids and topics.
+    /// Whether a cluster without a cluster key accepts these edits, which is the case if they only change client id and
+    /// topic quotas.
     #[must_use]
     pub fn need_no_key(edits: &[Self]) -> bool {
         let names_no_user =
@@ -163,26 +166,28 @@ impl AccessEdit {
     }
 }
 
-/// Request to change users, roles and rules. The edits are made in their order: all of them, or none.
+/// Request to change users, roles and ACL rules. The edits are applied in order, and atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessChange {
     /// At most [`ACCESS_EDITS_MAX`].
     pub edits: Vec<AccessEdit>,
 }
 
-/// Confirms an [`AccessChange`]. It is committed, and in force on every broker that is not listed here.
+/// Confirms an [`AccessChange`]. The change is committed, and in effect on every broker that is not listed here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessChangeReply {
-    /// The brokers that have not confirmed the change in time, sorted. If they run, they may still follow the old rules.
+    /// The brokers that have not confirmed the change in time, sorted. If they are running, they may still enforce the
+    /// old ACL rules.
     pub brokers_behind: Vec<BrokerId>,
 }
 
-/// Request for a page of users, memberships or rules, or for the explanation of a decision.
+/// Request for a page of users, memberships or ACL rules, or for the explanation of an access decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessDescribe {
-    /// The wanted list or decision.
+    /// The requested list or decision.
     pub subject: AccessSubject,
-    /// Number of entries on earlier pages. Pages fit together only if they have the same `security_version`.
+    /// Number of entries on earlier pages. Pages are consistent with each other only if they have the same
+    /// `security_version`.
     pub skip: u32,
 }
 
@@ -195,24 +200,24 @@ pub enum AccessSubject {
     User(String),
     /// The members of all roles, by member.
     Memberships,
-    /// All rules, in their order.
+    /// All ACL rules, sorted.
     Rules,
-    /// The answer to a question, with its reason.
+    /// The access decision for a question, with its reason.
     Decision(AccessQuestion),
     /// The quotas of users, by principal and then by kind.
     UserQuotas,
     /// All quotas, by entity and then by kind.
     Quotas,
-    /// The use of each quota on disk space, as the answering broker has last measured it.
+    /// The usage of each disk quota, as last measured by the responding broker.
     DiskUses,
 }
 
-/// Asks whether a client would be allowed an operation.
+/// Asks whether a client would be allowed to perform an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessQuestion {
     /// The identity of the client.
     pub principal: Principal,
-    /// The address of the client. It matters only for rules that name a host.
+    /// The address of the client. It matters only for ACL rules that specify a host.
     pub host: IpAddr,
     /// The operation in question.
     pub operation: Operation,
@@ -222,10 +227,10 @@ pub struct AccessQuestion {
     pub name: String,
 }
 
-/// The answer to an [`AccessDescribe`]. Only the field of its subject is filled.
+/// The reply to an [`AccessDescribe`]. Only the field for the requested subject is filled in.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessDescribeReply {
-    /// Grows with each change of users, roles or rules.
+    /// Increases with each change to users, roles or ACL rules.
     pub security_version: u64,
     /// Sorted by name.
     pub users: Vec<UserInfo>,
@@ -237,9 +242,9 @@ pub struct AccessDescribeReply {
     pub quotas: Vec<Quota>,
     /// In the order of their quotas.
     pub disk_uses: Vec<DiskQuotaUse>,
-    /// The answer to a question.
+    /// The decision, if the subject was a question.
     pub decision: Option<AccessDecision>,
-    /// The list continues on another page.
+    /// Whether the list continues on another page.
     pub more: bool,
 }
 
@@ -252,27 +257,27 @@ pub struct UserInfo {
     pub passwords: Vec<PasswordInfo>,
 }
 
-/// The public part of a verifier. SCRAM tells salt and iterations to any client that tries to log in.
+/// The public part of a verifier. SCRAM reveals the salt and iteration count to any client that tries to log in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PasswordInfo {
     /// The mechanism of the verifier.
     pub mechanism: Mechanism,
-    /// Iterations of PBKDF2.
+    /// PBKDF2 iteration count.
     pub iterations: u32,
-    /// Salt of PBKDF2.
+    /// PBKDF2 salt.
     pub salt: Vec<u8>,
-    /// While the previous password is still accepted: the end of that, ms since the Unix epoch.
+    /// If the previous password is still accepted, the time at which it expires, in ms since the Unix epoch.
     pub previous_until_ms: Option<i64>,
 }
 
 /// Whether an operation is allowed, and why.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessDecision {
-    /// Denied, because no rule allows it.
+    /// Denied, because no ACL rule allows it.
     NoRule,
-    /// This rule allows or denies it.
+    /// Allowed or denied by this ACL rule.
     Rule(Rule),
-    /// Allowed to the members of this role.
+    /// Allowed for members of this role.
     BuiltInRole(BuiltInRole),
     /// Allowed: every client may describe the internal topic, to find the coordinator of its group.
     InternalTopic,

@@ -17,16 +17,16 @@ pub const BROKERS_MAX: usize = 60;
 /// Maximum length of a broker's rack name.
 pub const RACK_BYTES_MAX: usize = 249;
 
-/// Maximum number of replicas of all lanes of a topic together. Each partition may be in a different lane.
+/// Maximum total number of replicas across all lanes of a topic. Each partition may be in a different lane.
 pub const REPLICA_PLACES_MAX: usize = 5 * PARTITIONS_PER_TOPIC_MAX as usize;
 
-/// The brokers of a cluster, as known to the answering broker.
+/// The brokers of a cluster, as known to the responding broker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Brokers {
-    /// The answering broker. 0: it runs without a cluster.
+    /// The responding broker, or 0 if it runs without a cluster.
     pub me: BrokerId,
-    /// Ordered by id, without duplicates. At most [`BROKERS_MAX`]. Empty: the answering broker runs without a cluster
-    /// and leads all lanes.
+    /// Ordered by id, without duplicates. At most [`BROKERS_MAX`]. Empty if the responding broker runs without a
+    /// cluster and leads all lanes.
     pub places: Vec<BrokerPlace>,
 }
 
@@ -42,7 +42,7 @@ impl Brokers {
 /// Where a broker can be reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerPlace {
-    /// Id of the broker, not 0.
+    /// Broker id. Never 0.
     pub id: BrokerId,
     /// Address for clients and other brokers.
     pub address: SocketAddr,
@@ -50,7 +50,7 @@ pub struct BrokerPlace {
     pub shards: u16,
     /// Incarnation of its data. Clients put it into their `Hello`.
     pub incarnation: Incarnation,
-    /// Rack or availability zone. At most [`RACK_BYTES_MAX`] bytes. Empty: not configured.
+    /// Rack or availability zone. At most [`RACK_BYTES_MAX`] bytes. Empty if not configured.
     pub rack: String,
 }
 
@@ -61,7 +61,8 @@ pub struct ReplicaPlace {
     pub lane: LaneId,
     /// The broker.
     pub broker: BrokerId,
-    /// The lane's shard there. `None`: the broker is too old to say, and [`LaneId::shard`] gives it.
+    /// The lane's shard on that broker. `None` if the broker is too old to report it, in which case [`LaneId::shard`]
+    /// determines it.
     pub shard: Option<ShardId>,
 }
 

@@ -1,4 +1,4 @@
-//! Messages about the cluster's bucket: its status, and an operator's requests.
+//! Tiered storage messages: the bucket's status, and operator requests.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -7,13 +7,13 @@ use super::{STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_w
 use crate::generated::health as wire;
 use crate::malformed::MalformedError;
 
-/// Maximum length of a bucket's URL, bytes.
+/// Maximum length of a bucket URL in bytes.
 pub const BUCKET_URL_BYTES_MAX: usize = 512;
 
 /// Checks that a URL names a known kind of bucket, and cannot contain credentials.
 ///
 /// # Errors
-/// The reason, as a text for the user. It never repeats the URL.
+/// A message for the user, which never includes the URL.
 pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
     const SCHEMES: &str = "a bucket's URL is s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, \
         az://CONTAINER/FOLDER or file:///ABSOLUTE/PATH";
@@ -39,17 +39,17 @@ pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
     }
 }
 
-/// The cluster's relation to its bucket.
+/// The cluster's relationship to its bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum BucketState {
     /// The cluster has never had a bucket.
     #[default]
     None,
-    /// The brokers test whether they can write, read and delete there.
+    /// The brokers are testing whether they can write, read and delete objects in the bucket.
     Attaching,
     /// The cluster uploads, evicts and takes restore points.
     Owner,
-    /// The cluster only reads the records that have left its disks before.
+    /// The cluster only reads records that were previously evicted from its disks.
     ReadOnly,
 }
 
@@ -69,7 +69,7 @@ impl BucketState {
     }
 }
 
-/// Result of the last inspection of the bucket. Records leave the disks only while it is intact.
+/// Result of the last bucket inspection. Records are only evicted from the disks while the bucket is intact.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum BucketIntegrity {
     /// An inspection is due, or the cluster is repairing the bucket.
@@ -96,7 +96,7 @@ impl BucketIntegrity {
     }
 }
 
-/// An operator's request about the bucket. The work goes on after the reply.
+/// An operator request for the bucket. The work continues after the reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum BucketAction {
     /// Takes a restore point.
@@ -108,13 +108,13 @@ pub enum BucketAction {
     Hold,
     /// Ends `Hold`.
     Release,
-    /// Attaches a bucket. For the present bucket, this only changes the settings.
+    /// Attaches a bucket. If it is already the current bucket, this only changes the settings.
     Attach,
-    /// Stops all writes to the bucket. Records that have left the disks are still read from it.
+    /// Stops all writes to the bucket. Records that were evicted from the disks are still read from it.
     Detach,
-    /// Goes on without the records that the last inspection has found lost.
+    /// Continues without the records that the last inspection found to be lost.
     AcceptLoss,
-    /// Searches for the lost records again. The integrity is pending until that has ended.
+    /// Searches for the lost records again. The integrity is pending until the search finishes.
     Recheck,
 }
 
@@ -132,7 +132,7 @@ impl BucketAction {
     ];
 }
 
-/// Request for the state of the bucket. A broker answers it also without a quorum.
+/// Request for the bucket's state. A broker responds even without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BucketStatus;
 
@@ -150,25 +150,25 @@ impl sealed::Table for BucketStatus {
 }
 
 tables! {
-    /// The work on the bucket, summed over the reachable brokers. It is a few seconds old.
+    /// Tiered storage activity, summed over the reachable brokers. The figures are a few seconds old.
     BucketActivity, BucketActivityArgs {
-        /// Estimate of the bytes that are not uploaded yet.
+        /// Estimated bytes that have not been uploaded yet.
         backlog_bytes: u64,
-        /// Stored records of topics with the policy `delete`.
+        /// Size of the remote log: the uploaded records of topics with the `delete` policy.
         history_bytes: u64,
-        /// Stored records of all other partitions, which also stay on the disks.
+        /// Size of the backup: the uploaded records of all other partitions, which also stay on the disks.
         backup_bytes: u64,
         /// Partitions that have records only in the bucket.
         evicted_partitions: u32,
-        /// Lanes that the numbers above lack, because no leader has reported them.
+        /// Lanes missing from the figures above, because no leader has reported them.
         lanes_unknown: u32,
-        /// Time until the first disk is full at its present growth. `None`: no disk grows.
+        /// Time until the first disk fills up at its current growth rate. `None` if no disk's usage is growing.
         seconds_until_full: Option<u64>,
-        /// Requests that store an object. This count and the next ones begin at each broker's start.
+        /// Requests that store an object. This counter and the following ones count from each broker's startup.
         puts: u64,
         /// Requests that read an object, or a part of it.
         gets: u64,
-        /// Listings of a folder.
+        /// Requests that list a folder.
         lists: u64,
         /// Objects that were deleted.
         deleted_objects: u64,
@@ -178,17 +178,17 @@ tables! {
         get_bytes: u64,
         /// Requests that have failed after all their retries.
         failures: u64,
-        /// Why uploads fail. Each failure is a sentence, and empty if there is none now.
+        /// Why uploads are failing. Each failure field holds a sentence, or is empty if there is currently no failure.
         upload_failure: String,
-        /// A read that has failed within the last minute, with its topic and offset.
+        /// A read that failed within the last minute, with its topic and offset.
         read_failure: String,
-        /// Why the last attempt of a restore point has failed.
+        /// Why the last attempt to take a restore point failed.
         point_failure: String,
-        /// Why the last inspection has not ended.
+        /// Why the last inspection did not finish.
         inspection_failure: String,
         /// Finished steps of the running inspection.
         inspection_done: u64,
-        /// All its steps that are known so far. 0: no inspection is running.
+        /// Total steps of the running inspection, as far as known. 0 if no inspection is running.
         inspection_total: u64,
     };
 
@@ -196,64 +196,64 @@ tables! {
     BucketStatusReply, BucketStatusReplyArgs {
         /// Version of the metadata.
         version: u64,
-        /// The answering broker's clock.
+        /// The responding broker's clock.
         now_ms: i64,
-        /// The cluster's relation to the bucket.
+        /// The cluster's relationship to the bucket.
         state: BucketState,
         /// The bucket, or the one that is being attached.
         url: String,
-        /// Why the cluster does not write to a bucket: an attachment has failed, or has ended.
+        /// Why the cluster is not writing to a bucket: attaching it failed, or it is no longer attached.
         reason: String,
         /// Number of the cluster's claim on the bucket.
         generation: u64,
-        /// How long records stay on the disks, unless their topic says otherwise.
+        /// How long records stay on the disks, unless their topic overrides it.
         local_retention_ms: u64,
         /// Time between two restore points.
         point_interval_ms: u64,
         /// How long restore points are kept.
         points_kept_ms: u64,
-        /// No restore point expires, and no object is deleted.
+        /// While set, no restore point expires and no object is deleted.
         is_held: bool,
-        /// Number of the newest restore point. 0: this generation has none.
+        /// Number of the newest restore point, or 0 if this generation has none.
         point_number: u64,
-        /// Time of that point.
+        /// Time of that restore point.
         point_time_ms: i64,
-        /// That point answers each `Checkpoint` up to this version of the metadata.
+        /// That restore point satisfies every `Checkpoint` request up to this metadata version.
         point_version: u64,
         /// Result of the last inspection.
         integrity: BucketIntegrity,
         /// The lost records, the repair in progress, or the earlier restore points that are incomplete.
         finding: String,
-        /// End of the last inspection, or the time of the claim.
+        /// When the last inspection finished, or when the bucket was claimed.
         inspected_at_ms: i64,
-        /// The last verification answers each `Verify` up to this version of the metadata.
+        /// The last verification satisfies every `Verify` request up to this metadata version.
         verified_version: u64,
-        /// `None`: the broker has no current figures.
+        /// `None` if the broker has no current figures.
         activity: Option<BucketActivity>,
     };
 
-    /// Request to change the cluster's bucket, or to begin some work on it.
+    /// Request to change the cluster's bucket, or to start an operation on it.
     BucketOperate, BucketOperateArgs {
         /// The request.
         action: BucketAction,
         /// The bucket: see [`check_bucket_url`]. This field and the next ones are only for `Attach`.
         url: String,
-        /// As in [`BucketStatusReply`]. `None`: as before, or one day.
+        /// As in [`BucketStatusReply`]. `None` keeps the current value, which defaults to one day.
         local_retention_ms: Option<u64>,
-        /// `None`: as before, or five minutes.
+        /// `None` keeps the current value, which defaults to five minutes.
         point_interval_ms: Option<u64>,
-        /// `None`: as before, or two days.
+        /// `None` keeps the current value, which defaults to two days.
         points_kept_ms: Option<u64>,
-        /// Claims the bucket although another copy of this cluster has claimed it last, or it lacks objects.
+        /// Claims the bucket even if another copy of this cluster claimed it last, or if objects are missing from it.
         takes_over: bool,
     } where it {
         it.url.len() <= STRING_BYTES_MAX => "bucket operate: length of URL",
     };
 
-    /// Confirms that the metadata has the request.
+    /// Confirms that the request is recorded in the metadata.
     #[derive(Copy)]
     BucketOperateReply, BucketOperateReplyArgs {
-        /// Version of the metadata that has the request.
+        /// The metadata version that contains the request.
         version: u64,
     };
 }
@@ -268,13 +268,13 @@ impl BucketStatusReply {
 }
 
 impl BucketOperate {
-    /// A request without further fields.
+    /// A request with no other fields set.
     #[must_use]
     pub fn of(action: BucketAction) -> Self {
         Self { action, ..Self::default() }
     }
 
-    /// The request to attach this bucket, with the settings as they are.
+    /// A request to attach this bucket, leaving the settings unchanged.
     #[must_use]
     pub fn attach(url: &str) -> Self {
         Self { url: url.into(), ..Self::of(BucketAction::Attach) }

@@ -1,4 +1,5 @@
-//! The cleanup settings of a topic: whether records go by retention, by key compaction, or when queues have finished them.
+//! A topic's cleanup settings: whether records are removed by retention, by key compaction, or once queues have
+//! finished them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,8 +13,9 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The default retention: 30 days.
 ///
-/// In a request that creates a topic it stands for the brokers' `log.retention_ms`, which an operator can change. The config
-/// `retention.ms` asks for 30 days whatever that says, so the client adds it to settings that its caller has given.
+/// In a request to create a topic, this value stands for the brokers' `log.retention_ms`, which an operator can change.
+/// The `retention.ms` config requests 30 days regardless of that setting, so the client adds it when its caller
+/// supplies explicit settings.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
 /// Which records a topic removes, as Kafka's `cleanup.policy`.
@@ -27,8 +29,8 @@ pub enum CleanupPolicy {
     Compact = 1,
     /// Both: even the latest record of a key is removed by retention.
     CompactDelete = 2,
-    /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its records.
-    /// A retention, if the topic has one, also removes unfinished jobs.
+    /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its
+    /// records. If the topic has a retention limit, that also removes unfinished jobs.
     Queue = 3,
 }
 
@@ -79,8 +81,8 @@ pub struct Cleanup {
     pub policy: CleanupPolicy,
     /// Compaction leaves younger records alone, so a consumer that lags less sees every record. Default 0.
     pub lag_ms_min: u64,
-    /// Age at which a record is due for compaction, at least 1 and `lag_ms_min`. `None`, the default: the broker
-    /// compacts once enough new data has gathered.
+    /// Age at which a record is due for compaction, at least 1 and `lag_ms_min`. With `None`, the default, the broker
+    /// compacts once enough new data has accumulated.
     pub lag_ms_max: Option<u64>,
     /// Minimum time for which a tombstone, a record with a null value, stays readable. Default one day.
     pub tombstone_ms: u64,
@@ -97,7 +99,7 @@ impl Default for Cleanup {
     }
 }
 
-/// Changes of a topic's [`Cleanup`]. Settings with `None` stay the same.
+/// Changes to a topic's [`Cleanup`]. Settings that are `None` stay the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CleanupChanges {
     /// New policy. [`CleanupPolicy::Compact`] and [`CleanupPolicy::Queue`] also remove the retention by age and size, unless
@@ -105,7 +107,7 @@ pub struct CleanupChanges {
     pub policy: Option<CleanupPolicy>,
     /// New [`Cleanup::lag_ms_min`].
     pub lag_ms_min: Option<u64>,
-    /// New [`Cleanup::lag_ms_max`]. 0: unlimited.
+    /// New [`Cleanup::lag_ms_max`]. 0 means unlimited.
     pub lag_ms_max: Option<u64>,
     /// New [`Cleanup::tombstone_ms`].
     pub tombstone_ms: Option<u64>,

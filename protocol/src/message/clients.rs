@@ -10,17 +10,17 @@ use crate::generated::status as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
 
-/// Maximum number of connections in one answer.
+/// Maximum number of connections in one reply.
 pub const CLIENT_CONNECTIONS_MAX: usize = 500;
 
-/// Maximum number of accounts in one answer.
+/// Maximum number of accounts in one reply.
 pub const CLIENT_ACCOUNTS_MAX: usize = 100;
 
-/// A broker keeps so many bytes of a client's name, and of the name of its software. A filter has the same limit.
+/// Number of bytes that a broker keeps of a client's name and of its software name. The same limit applies to a filter.
 pub const CLIENT_LABEL_BYTES_MAX: usize = 128;
 
 tables! {
-    /// Request for the connections of the answering broker's clients.
+    /// Request for the responding broker's client connections.
     ClientList, ClientListArgs {
         /// Only connections whose address, account, name or software contains this text.
         filter: String,
@@ -28,56 +28,57 @@ tables! {
         it.filter.len() <= CLIENT_LABEL_BYTES_MAX => "client list: the filter has more than 128 bytes",
     };
 
-    /// One connection of a client.
+    /// One client connection.
     ClientConnection, ClientConnectionArgs {
-        /// The shard that has the connection.
+        /// The shard that owns the connection.
         shard: ShardId = ShardId(0),
         /// IP address and port of the client.
         address: String,
-        /// The principal that has logged in. Empty in a cluster without a key, and for a holder of the key.
+        /// The authenticated principal. Empty if the cluster has no cluster key, or if the client holds that key.
         principal: String,
         /// Whether the client speaks Kafka's protocol.
         is_kafka: bool,
-        /// The name that the client has given itself: any text. For a Kafka client, its `client.id`.
+        /// The client's self-reported name, which can be any text. For a Kafka client, its `client.id`.
         name: String,
-        /// Name and version of a native client's library: any text.
+        /// Name and version of a native client's library, which can be any text.
         software: String,
         /// Time since the broker accepted the connection.
         age_ms: u64,
-        /// Bytes that the broker has received, without those of TLS.
+        /// Bytes that the broker has received, excluding TLS overhead.
         bytes_in: u64,
-        /// Bytes that the broker has sent, without those of TLS.
+        /// Bytes that the broker has sent, excluding TLS overhead.
         bytes_out: u64,
     };
 
-    /// The part of a broker that one account uses. An account is a user, or without a login an application at an address.
+    /// One account's resource usage on a broker. An account is a user or, without a login, an application at an
+    /// address.
     AccountUse, AccountUseArgs {
         /// Such as `User:shop` or `billing-*@10.0.0.7`.
         account: String,
-        /// The used part of the account's share, in the resource and shard where that is highest. At 100 the account
-        /// waits or is refused.
+        /// Percentage of the account's share in use, for the resource and shard where it is highest. At 100, the
+        /// account has to wait or is refused.
         share_percent: u8,
-        /// Estimated processor time of the last 5 to 10 seconds. 100 is one core.
+        /// Estimated CPU usage over the last 5 to 10 seconds. 100 is one core.
         work_percent: u32,
         /// Open connections.
         connections: u64,
-        /// Memory of requests that arrive or wait.
+        /// Memory used by requests that are being received or are waiting.
         request_bytes: u64,
-        /// Memory of replies that the clients have not read.
+        /// Memory used by replies that the clients have not read.
         reply_bytes: u64,
-        /// Memory of connections, watches and fetch sessions.
+        /// Memory used by connections, watches and fetch sessions.
         session_bytes: u64,
-        /// Memory of consumer groups and their offsets.
+        /// Memory used by consumer groups and their offsets.
         group_bytes: u64,
-        /// Memory of work queues.
+        /// Memory used by work queues.
         queue_bytes: u64,
-        /// Memory of transactions and their ids.
+        /// Memory used by transactions and their ids.
         transaction_bytes: u64,
     };
 
     /// The client connections of all shards of one broker.
     ClientListReply, ClientListReplyArgs {
-        /// Number of connections that match the filter, with those that the list omits.
+        /// Number of connections that match the filter, including those omitted from the list.
         total: u32,
         /// Sorted by traffic, descending.
         connections: Vec<ClientConnection>,
@@ -103,7 +104,7 @@ impl ClientConnection {
 }
 
 impl AccountUse {
-    /// The bytes of memory, each with the name of its use.
+    /// Memory usage in bytes, by named category.
     #[must_use]
     pub fn memory_by_use(&self) -> [(&'static str, u64); 6] {
         [
@@ -116,13 +117,13 @@ impl AccountUse {
         ]
     }
 
-    /// The sum of all uses of memory.
+    /// Total memory usage across all categories.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.memory_by_use().iter().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
-    /// Joins the parts of several shards or brokers by account, and returns the [`CLIENT_ACCOUNTS_MAX`] largest.
+    /// Merges the usage from several shards or brokers by account, and returns the [`CLIENT_ACCOUNTS_MAX`] largest.
     pub fn join(parts: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut parts: Vec<Self> = parts.into_iter().collect();
         parts.sort_unstable();

@@ -22,28 +22,28 @@ pub const LANES_MAX: usize = 8192;
 /// Maximum number of replicas of a lane.
 pub const LANE_REPLICAS_MAX: usize = 7;
 
-/// Maximum number of data directories that a broker has had in its life.
+/// Maximum number of data directories over a broker's lifetime.
 pub const DISKS_MAX: usize = 255;
 
-/// Lowest speed at which a replica is copied. A broker raises a lower one to this.
+/// Minimum rate for copying a replica. A broker raises any lower setting to this.
 pub const COPY_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
 tables! {
     /// Request for the state of all brokers, and of as many lanes as fit into a frame.
     #[derive(Copy)]
     ClusterStatus, ClusterStatusArgs {
-        /// Lists the lanes with higher numbers. 0: from the first one.
+        /// Lists only lanes with higher numbers. 0 starts from the first lane.
         lanes_after: LaneId,
     };
 
     /// State of a data directory.
     #[derive(Copy)]
     DiskStatus, DiskStatusArgs {
-        /// The disk's number on its broker. Numbers begin at 0, and are never used again.
+        /// The disk's number on its broker. Numbers start at 0 and are never reused.
         disk: u16,
-        /// Free space less the reserve, measured some seconds ago. `None`: unknown, or the disk has failed.
+        /// Free space minus the disk reserve, measured a few seconds ago. `None` if unknown, or if the disk has failed.
         free_bytes: Option<u64>,
-        /// A write has failed there. The broker writes nothing more to it until its restart.
+        /// Whether a write to the disk has failed. If so, the broker does not write to it again until it restarts.
         has_failed: bool,
     };
 
@@ -71,7 +71,7 @@ messages! {
 /// State of a broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerStatus {
-    /// Id of the broker, not 0.
+    /// Broker id. Never 0.
     pub id: BrokerId,
     /// Address for clients and other brokers.
     pub address: SocketAddr,
@@ -81,23 +81,23 @@ pub struct BrokerStatus {
     pub shards: u16,
     /// Incarnation of its data.
     pub incarnation: Incarnation,
-    /// Whether the controller has contact to the broker. `None`: the controller could not be asked.
+    /// Whether the controller is in contact with the broker. `None` if the controller could not be reached.
     pub is_alive: Option<bool>,
-    /// The broker is draining: it shall lead no lanes.
+    /// Whether the broker is draining, meaning that it should not lead any lanes.
     pub is_draining: bool,
-    /// Where Kafka's clients reach the broker, such as `host:9092`, or `host:19092-19095` with a port for each shard.
-    /// Empty: it serves none.
+    /// Where Kafka clients reach the broker, such as `host:9092`, or `host:19092-19095` with a port for each shard.
+    /// Empty if it does not serve Kafka clients.
     pub kafka: String,
     /// The broker's data directories, ordered by number. At most [`DISKS_MAX`].
     pub disks: Vec<DiskStatus>,
-    /// The highest cluster version that its program supports.
+    /// The highest cluster version that its binary supports.
     pub cluster_version: u16,
-    /// The pools that take its last shards.
+    /// The pools that occupy its last shards.
     pub pools: Vec<Pool>,
 }
 
 impl BrokerStatus {
-    /// Tells the shard of each lane, and the pool of each shard.
+    /// Returns the mapping from lanes to shards, and from shards to pools.
     #[must_use]
     pub fn layout(&self) -> ShardLayout<'_> {
         ShardLayout::new(self.shards, &self.pools)
@@ -109,13 +109,13 @@ impl BrokerStatus {
 pub struct ReplicaFiles {
     /// Number of their data directory. The broker may no longer have it.
     pub disk: u16,
-    /// Bytes that were written to them, measured some seconds ago. `None`: unknown.
+    /// Bytes written to them, measured a few seconds ago. `None` if unknown.
     pub bytes: Option<u64>,
     /// The data directory of the same broker to which the files are being copied.
     pub moving_to_disk: Option<u16>,
-    /// Bytes of that copy.
+    /// Bytes copied so far.
     pub moved_bytes: u64,
-    /// Bytes that remain to be rewritten for the lane's erasure. `None`: unknown, or there is no erasure.
+    /// Bytes that remain to be rewritten for the lane's erasure. `None` if unknown, or if no erasure is in progress.
     pub erasing_bytes: Option<u64>,
 }
 
@@ -124,20 +124,21 @@ pub struct ReplicaFiles {
 pub struct ReplicaStatus {
     /// The broker that holds the replica.
     pub broker: BrokerId,
-    /// Number of entries that the replica has not flushed yet, as last reported by the lane's leader. `None`: unknown.
+    /// Number of entries that the replica has not fsynced yet, as last reported by the lane's leader. `None` if
+    /// unknown.
     pub behind: Option<u64>,
     /// Whether the replica is caught up, or is the leader itself.
     pub is_caught_up: bool,
-    /// Where its data is, and how much.
+    /// Location and size of its data.
     pub files: ReplicaFiles,
 }
 
 /// State of a lane.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LaneStatus {
-    /// Number of the lane, not 0.
+    /// Lane number. Never 0.
     pub lane: LaneId,
-    /// Current epoch. Grows with each change of the leader.
+    /// Current epoch. Increases with each leader change.
     pub epoch: Epoch,
     /// The leader. `None` during an election.
     pub leader: Option<BrokerId>,
@@ -147,15 +148,16 @@ pub struct LaneStatus {
     pub moving_to: Option<BrokerId>,
     /// The replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`].
     pub replicas: Vec<ReplicaStatus>,
-    /// Replicas before a running reassignment, while their quorum is also needed. Otherwise empty.
+    /// The previous replica set during a reassignment, as long as its quorum is still needed too. Otherwise empty.
     pub before: Vec<BrokerId>,
-    /// Load as reported by the leader. Right after a leader change it is that of the previous leader. `None`: unknown.
+    /// Load as reported by the leader, or `None` if unknown. Right after a leader change, this is the previous leader's
+    /// load.
     pub load: Option<LaneLoad>,
-    /// The new replicas of a running reassignment, while they copy the lane. They count towards no quorum yet.
+    /// The new replicas of a running reassignment, while they copy the lane. They do not count toward any quorum yet.
     pub adding: Vec<ReplicaStatus>,
-    /// The replicas are removing the bytes of deleted topics from their files.
+    /// Whether the replicas are erasing the data of deleted topics from their files.
     pub is_erasing: bool,
-    /// The lane's pool, and its turn among the shards.
+    /// The lane's pool, and its position in the round-robin assignment to shards.
     pub class: LaneClass,
 }
 
@@ -166,7 +168,7 @@ impl LaneStatus {
         self.replicas.first().map(|replica| replica.broker)
     }
 
-    /// The replica on this broker, unless it is only being added.
+    /// The replica on this broker, unless it is still being added.
     #[must_use]
     pub fn replica(&self, broker: BrokerId) -> Option<&ReplicaStatus> {
         self.replicas.iter().find(|replica| replica.broker == broker)
@@ -179,40 +181,41 @@ impl LaneStatus {
         is_announced || !self.adding.is_empty() || !self.before.is_empty()
     }
 
-    /// Size of the largest replica. `None`: no replica has reported it.
+    /// Size of the largest replica, or `None` if no replica has reported its size.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
         self.replicas.iter().filter_map(|replica| replica.files.bytes).max()
     }
 }
 
-/// State of brokers and lanes, as known to the answering broker.
+/// State of brokers and lanes, as known to the responding broker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClusterStatusReply {
-    /// Version of the metadata. Changes of later versions are not included.
+    /// Metadata version. Changes from later versions are not included.
     pub version: u64,
-    /// The answering broker.
+    /// The responding broker.
     pub me: BrokerId,
-    /// The controller, as far as the answering broker knows.
+    /// The controller, as far as the responding broker knows.
     pub metadata_leader: Option<BrokerId>,
     /// Ordered by id, without duplicates. At most [`BROKERS_MAX`].
     pub brokers: Vec<BrokerStatus>,
     /// Ordered by number, without duplicates. At most [`LANES_MAX`].
     pub lanes: Vec<LaneStatus>,
-    /// Voters of the metadata group, ordered by id. Empty: unknown. At most [`BROKERS_MAX`].
+    /// Voters of the metadata group, ordered by id. Empty if unknown. At most [`BROKERS_MAX`].
     pub voters: Vec<BrokerId>,
     /// Learners of the metadata group: they receive the metadata but have no vote. Ordered by id. At most
     /// [`BROKERS_MAX`].
     pub learners: Vec<BrokerId>,
-    /// More lanes follow: request them with [`ClusterStatus::lanes_after`]. The bundled client does that by itself.
+    /// Whether more lanes follow. Request them with [`ClusterStatus::lanes_after`], which the bundled client does
+    /// automatically.
     pub has_more_lanes: bool,
-    /// Replicas that each lane should have, if there are enough brokers.
+    /// Target replication factor for each lane, if there are enough brokers.
     pub replicas_wanted: u8,
-    /// Speed at which a replica is copied to another broker or disk, besides the lane's new records.
+    /// Rate at which a replica is copied to another broker or disk, on top of the lane's new records.
     pub copy_bytes_per_second: u64,
     /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
     pub cluster_version: u16,
-    /// `None`: the broker has no cluster, or the controller could not be asked.
+    /// `None` if the broker is not in a cluster, or the controller could not be reached.
     pub healing: Option<HealingStatus>,
 }
 

@@ -1,4 +1,4 @@
-//! Configs of a topic by name, as in Kafka: `max.message.bytes=2000000`. Only the broker knows the rules of their values.
+//! Kafka-style named topic configs, such as `max.message.bytes=2000000`. Only the broker knows which values are valid.
 
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
@@ -6,14 +6,15 @@ use super::{check, text};
 use crate::generated::topics as wire;
 use crate::malformed::MalformedError;
 
-/// Maximum number of configs, or of changes of configs, in a message.
+/// Maximum number of configs or config changes in a message.
 pub const TOPIC_CONFIGS_MAX: usize = 64;
 
-/// The topic config with the replication factor that a Kafka client has asked for. Kafka's port lists at most so many
-/// replicas. The topic still has all replicas of its lanes.
+/// The topic config that holds the replication factor requested by a Kafka client. The Kafka port lists at most that
+/// many replicas, although the topic still has all the replicas of its lanes.
 pub const KAFKA_FACTOR_CONFIG: &str = "kafka.replication.factor";
 
-/// The topic config that makes brokers refuse the deletion of the topic while it is `true`. Kafka's port cannot change it.
+/// The topic config that makes brokers refuse to delete the topic while it is `true`. It cannot be changed through the
+/// Kafka port.
 pub const PROTECTED_CONFIG: &str = "deletion.protected";
 
 /// A config that is set for a topic.
@@ -25,19 +26,21 @@ pub struct TopicConfig {
     pub value: String,
 }
 
-/// Why a value of one of Kafka's topic configs is not in force. Each variant has the reason, as a text for the user.
+/// Why a value of a Kafka topic config has no effect. Each variant holds the reason as a message for the user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoEffect {
     /// The config only tunes Kafka's files. A broker accepts it.
     Harmless(&'static str),
-    /// The topic may take more space or smaller batches than its owner expects. A broker accepts the value, with a warning.
+    /// The topic may use more space, or accept only smaller batches, than its owner expects. A broker accepts the
+    /// value, with a warning.
     Costly(&'static str),
-    /// A broker refuses the value. A topic has it only if an earlier release has stored it.
+    /// A broker refuses the value. A topic has it only if an earlier release stored it.
     Refused(&'static str),
 }
 
 impl NoEffect {
-    /// `None` if a broker obeys this value, or does not know the name. `has_bucket`: the cluster writes to one.
+    /// Returns `None` if a broker honors this value, or does not know the name. `has_bucket` says whether the cluster
+    /// writes to a bucket.
     #[must_use]
     pub fn of(name: &str, value: &str, has_bucket: bool) -> Option<Self> {
         Some(match (name, value) {
@@ -90,7 +93,7 @@ impl NoEffect {
         })
     }
 
-    /// The reason, as a text for the user.
+    /// The reason, as a message for the user.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -99,12 +102,12 @@ impl NoEffect {
     }
 }
 
-/// The largest batch that a broker stores: a frame, less the room for the rest of a fetch reply.
+/// The largest batch that a broker stores: the frame size, minus space for the rest of a fetch reply.
 const MESSAGE_BYTES_HARD: u64 = (16 << 20) - (128 << 10);
 
 const SHARED_FILES: &str = "partitions share their files, which the broker sizes by itself";
 
-/// A change of one config.
+/// A change to one config.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigChange {
     /// Name of the config.
@@ -121,9 +124,9 @@ pub struct ConfigChange {
 pub enum ConfigAction {
     /// Replaces the value.
     Set = 0,
-    /// Returns to the default.
+    /// Resets the config to its default.
     Delete = 1,
-    /// Adds items to a list, unless it has them.
+    /// Adds items to a list, unless they are already present.
     Append = 2,
     /// Removes items from a list.
     Subtract = 3,
@@ -144,7 +147,7 @@ impl ConfigChange {
         Self { name: name.into(), action: ConfigAction::Set, value: value.into() }
     }
 
-    /// The change that returns a config to its default.
+    /// The change that resets a config to its default.
     #[must_use]
     pub fn delete(name: &str) -> Self {
         Self { name: name.into(), action: ConfigAction::Delete, value: String::new() }
@@ -196,7 +199,7 @@ pub(super) fn configs_to_wire<'b>(
     )
 }
 
-/// Builds the list from name, action and value of each config. An empty list is left out.
+/// Builds the list from each config's name, action and value. An empty list is left out.
 fn to_wire<'a, 'b>(
     configs: impl Iterator<Item = (&'a str, ConfigAction, &'a str)>,
     builder: &mut FlatBufferBuilder<'b>,

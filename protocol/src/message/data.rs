@@ -14,19 +14,19 @@ use crate::malformed::MalformedError;
 /// Maximum number of partitions in one `Fetch` or `Offsets` request.
 pub const FETCH_PARTITIONS_MAX: usize = 1024;
 
-/// Request for stored batches. The broker reduces all limits to its own.
+/// Request for stored batches. The broker clamps all limits to its own.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fetch {
     /// Longest time that the broker waits for `bytes_min`.
     pub wait_max_ms: u32,
-    /// Answer as soon as this many bytes are available. 0: answer immediately.
+    /// Respond as soon as this many bytes are available. With 0, respond immediately.
     pub bytes_min: u32,
-    /// Maximum payload of the answer. The first batch is sent even if it is larger, so that the reader makes progress.
+    /// Maximum payload of the reply. The first batch is sent even if it is larger, so that the reader makes progress.
     pub bytes_max: u32,
     /// The requested partitions: 1 to [`FETCH_PARTITIONS_MAX`].
     pub partitions: Vec<FetchPartition>,
-    /// Whether followers may answer too, with the records that they know to be committed. Without this flag, followers
-    /// answer [`NotLeader`](crate::ErrorCode::NotLeader). Brokers that do not know the flag do the same.
+    /// Whether followers may respond too, with the records that they know to be committed. Without this flag, followers
+    /// respond with [`NotLeader`](crate::ErrorCode::NotLeader), as do followers that do not know the flag.
     pub any_replica: bool,
     /// Whether reads end at the last stable offset, and the reply lists the aborted transactions among its batches.
     pub read_committed: bool,
@@ -89,7 +89,7 @@ impl sealed::Table for Fetch {
     }
 }
 
-/// The answer to a [`Fetch`]. The stored entries follow as payload, in the order of the list. Read them with
+/// The reply to a [`Fetch`]. The stored entries follow as payload, in the order of the list. Read them with
 /// [`Entries`](crate::entry::Entries).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FetchReply {
@@ -102,9 +102,9 @@ pub struct FetchReply {
 pub struct FetchedPartition {
     /// The partition.
     pub partition: PartitionId,
-    /// Why no data was read, if there is a reason.
+    /// The error that prevented reading, if any.
     pub error: Option<ErrorCode>,
-    /// Log start: the lowest offset that can be read.
+    /// Log start offset: the lowest offset that can be read.
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
@@ -112,14 +112,14 @@ pub struct FetchedPartition {
     pub stable_end: Offset,
     /// With [`Fetch::read_committed`]: the aborted transactions that have a batch among the entries.
     pub aborted: Vec<AbortedRange>,
-    /// Length of its entries in the payload, bytes. The first entry may start before the requested offset.
+    /// Length of its entries in the payload, in bytes. The first entry may start before the requested offset.
     pub bytes: u32,
     /// A corrupt range after the returned entries. With [`ErrorCode::RangeCorrupt`], it contains the requested offset.
-    /// Not empty.
+    /// The range is never empty.
     pub corrupt: Option<Range<Offset>>,
 }
 
-/// The offsets of an aborted transaction in one partition. Batches of other producers may lie among them.
+/// The offsets of an aborted transaction in one partition. Batches of other producers may be interleaved with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AbortedRange {
     /// The transaction's producer.
@@ -206,7 +206,8 @@ impl FetchReply {
     }
 }
 
-/// Lowers the last stable offsets of a reply, which are at the high watermarks so far. Each comes with its log start.
+/// Lowers a reply's last stable offsets, which initially equal the high watermarks. `ends` pairs each one with its log
+/// start offset.
 fn read_stable_ends<'a>(
     list: Option<Vector<'_, u64>>,
     ends: impl ExactSizeIterator<Item = (Offset, &'a mut Offset)>,
@@ -298,7 +299,7 @@ impl Message for FetchReply {
     }
 }
 
-/// Request for the log start and high watermark of partitions.
+/// Request for the log start offset and high watermark of partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Offsets {
     /// The requested partitions: 1 to [`FETCH_PARTITIONS_MAX`].
@@ -310,14 +311,15 @@ pub struct Offsets {
 pub struct OffsetsQuery {
     /// The partition.
     pub partition: PartitionId,
-    /// An offset to find, besides the bounds of the partition.
+    /// An offset to look up, in addition to the partition's bounds.
     pub search: Option<OffsetSearch>,
-    /// The search skips lower offsets. With the earliest append time, it finds the age of this offset.
+    /// The search skips offsets below this one. Combined with the earliest append time, this finds the age of this
+    /// offset.
     pub search_start: Offset,
 }
 
 impl OffsetsQuery {
-    /// A query for the log start and the high watermark alone.
+    /// A query for only the log start offset and the high watermark.
     pub const fn bounds(partition: PartitionId) -> Self {
         Self { partition, search: None, search_start: Offset(0) }
     }
@@ -332,10 +334,11 @@ pub enum OffsetSearch {
     Timestamp(i64),
     /// The first of the records with the highest timestamp.
     HighestTimestamp,
-    /// The end of the leader's log, with its uncommitted records. No replica has served this offset.
+    /// The end of the leader's log, including uncommitted records. No replica has served this offset.
     LogEnd,
-    /// The lag of a consumer at `search_start`: the high watermark less the records that it will get, and the age of the first
-    /// of them. That is no offset to read from. Markers and aborted records may count if they lie far into a backlog.
+    /// The lag of a consumer at `search_start`: the high watermark minus the number of records that it will receive,
+    /// and the age of the first of them. The result is not an offset to read from. Markers and aborted records may be
+    /// counted if they are deep in a backlog.
     Backlog,
     /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,
@@ -405,7 +408,7 @@ impl sealed::Table for Offsets {
     }
 }
 
-/// The answer to [`Offsets`].
+/// The reply to [`Offsets`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffsetsReply {
     /// One result per query, in the same order.
@@ -417,20 +420,20 @@ pub struct OffsetsReply {
 pub struct OffsetsAnswer {
     /// The partition.
     pub partition: PartitionId,
-    /// Why the offsets are unknown, if they are.
+    /// The error that prevented the lookup, if any.
     pub error: Option<ErrorCode>,
-    /// Log start: the lowest offset that can be read.
+    /// Log start offset: the lowest offset that can be read.
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
     /// Last stable offset: every transaction with a record below it has ended. At most the high watermark.
     pub stable_end: Offset,
-    /// The offset that the search has found. `None`: no search was requested, or no record matches.
+    /// The offset that the search found. `None` if no search was requested, or no record matches.
     pub offset_at: Option<Offset>,
-    /// After a search by append time: time since the append of the record at `offset_at`, by the leader's clock. `None`
-    /// also if that record is corrupt.
+    /// For a search by append time, the time since the record at `offset_at` was appended, by the leader's clock. Also
+    /// `None` if that record is corrupt.
     pub age_ms: Option<u64>,
-    /// After a search by timestamp: that of the record at `offset_at`. `None` also if that record is unreadable.
+    /// For a search by timestamp, the timestamp of the record at `offset_at`. Also `None` if that record is unreadable.
     pub timestamp: Option<i64>,
 }
 

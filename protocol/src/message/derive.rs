@@ -1,8 +1,8 @@
 //! The macros that turn the table in `kinds.rs` into types. They generate only matches, with one short arm for each row.
 
-/// A request with this mark changes nothing.
+/// Marks a read-only request.
 pub(super) const READS: bool = true;
-/// A request with this mark may change something.
+/// Marks a request that may change state.
 pub(super) const CHANGES: bool = false;
 
 /// Defines an enum of messages. Rows with a mark are requests, which also get `is_read_only`.
@@ -16,7 +16,7 @@ macro_rules! any_of {
         }
 
         impl $enum {
-            /// Reads the control part of a frame. Fails if the kind is none of this enum.
+            /// Reads the control part of a frame. Fails if the kind is not in this enum.
             pub fn decode(kind: FrameKind, control: &[u8]) -> Result<Self, MalformedError> {
                 match kind {
                     $( FrameKind::$name => $name::decode(control).map(Self::$variant), )*
@@ -44,7 +44,7 @@ macro_rules! any_of {
         any_of! { $(#[$doc])* $enum { $( $variant($name); )* } }
 
         impl $enum {
-            /// Whether the request changes nothing, so that it may be sent twice.
+            /// Whether the request is read-only, and therefore safe to send twice.
             #[must_use]
             pub fn is_read_only(&self) -> bool {
                 match self {
@@ -58,7 +58,7 @@ macro_rules! any_of {
     };
 }
 
-/// Reads the table. The first rule defines `FrameKind`, and the second one all that concerns requests.
+/// Reads the table. The first rule defines `FrameKind`, and the second defines everything related to requests.
 macro_rules! frame_kinds {
     (@enum $( $(#[$doc:meta])* $name:ident = $number:literal; )*) => {
         /// Type of a frame.
@@ -137,7 +137,7 @@ macro_rules! frame_kinds {
                 }
             }
 
-            /// The kind that answers a request, unless it fails. `None` for kinds without a [`RequestFamily`].
+            /// The frame kind of the reply to a successful request. `None` for kinds without a [`RequestFamily`].
             pub const fn reply(self) -> Option<Self> {
                 match self {
                     $( Self::$call => Some(Self::$answer), )*
@@ -178,7 +178,7 @@ macro_rules! frame_kinds {
         )*
 
         /// `match_admin_call!(call, request => expression)` is a `match` with this arm for each variant of `AdminCall`.
-        /// With it, another crate can demand that every request implements one of its traits.
+        /// It lets another crate require that every request implements one of its traits.
         #[macro_export]
         macro_rules! match_admin_call {
             ($any:expr, $inner:ident => $arm:expr) => {

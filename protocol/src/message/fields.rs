@@ -1,4 +1,4 @@
-//! Converts between the structs of messages and their flatbuffers tables, field by field.
+//! Converts between message structs and their flatbuffers tables, field by field.
 
 use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset};
 
@@ -136,9 +136,9 @@ field!(
     |own, builder| own.as_ref()?.write(builder)
 );
 
-/// Defines structs that mirror the tables of the same names. The rules after `where` are checked by decoding.
-/// `= value` sets a field of `Default`, and has no meaning on the wire.
-/// `as present` writes a string even if it is empty, as the oldest messages do. Readers see no difference.
+/// Defines structs that mirror the tables of the same names. The rules after `where` are checked during decoding.
+/// `= value` sets a field's value in `Default`, and has no meaning on the wire. `as present` writes a string even if it
+/// is empty, as the oldest messages do. Readers see no difference.
 macro_rules! tables {
     (@default) => { Default::default() };
     (@default $value:expr) => { $value };
@@ -187,13 +187,14 @@ macro_rules! tables {
     )* };
 }
 
-/// Makes messages of structs that mirror a table. The number after a name bounds its nested tables.
+/// Turns structs that mirror a table into messages. The number after a name limits its nested tables.
 macro_rules! messages {
     ($( $name:ident $(: $tables:expr)?, )*) => { $(
         impl $name {
             /// Reads a control part.
             pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-                // An offset of 0 is a table of 8 bytes, smaller than the work for its vtable.
+                // Allow more visits, because an offset of 0 encodes as an 8-byte table, which is smaller than the
+                // verifier's charge for its vtable.
                 Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX $(+ $tables)?, 4)?)
             }
         }

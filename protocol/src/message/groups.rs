@@ -1,7 +1,7 @@
-//! Messages of consumer groups.
+//! Consumer group messages.
 //!
-//! A group lives in one partition of the internal topic [`GROUPS_TOPIC`], its *home*. The leader of that partition is
-//! the group's *coordinator*, and gets all its requests.
+//! Each group is stored in one partition of the internal topic [`GROUPS_TOPIC`], its coordinator partition. The leader
+//! of that partition is the group's coordinator, and receives all of the group's requests.
 
 use std::fmt;
 
@@ -19,23 +19,24 @@ use crate::malformed::MalformedError;
 
 /// The internal topic with the state of all groups. Brokers create it when a client first describes it.
 pub const GROUPS_TOPIC: &str = "__groups";
-/// Partitions of [`GROUPS_TOPIC`]. A constant, so that a group keeps its home when the cluster grows.
+/// Number of partitions of [`GROUPS_TOPIC`]. It is constant, so that a group keeps its coordinator partition when the
+/// cluster grows.
 pub const GROUP_HOMES: u32 = 16;
 /// Maximum length of a group name, a member id and an instance id.
 pub const GROUP_NAME_BYTES_MAX: usize = 249;
 /// Maximum number of members of a group.
 pub const GROUP_MEMBERS_MAX: usize = 1_000;
-/// Maximum number of offsets in one request, and of groups or partitions in one page of an answer.
+/// Maximum number of offsets in one request, and of groups or partitions in one page of a reply.
 pub const GROUP_PAGE_MAX: usize = 1_024;
-/// Maximum number of partitions that one member owns: all that a cluster may have.
+/// Maximum number of partitions that one member can own, which equals the cluster-wide limit.
 pub const MEMBER_PARTITIONS_MAX: usize = 200_000;
-/// Number of partitions for one member that every client takes.
+/// Assignment size, in partitions, that every client accepts.
 pub const SMALL_ASSIGNMENT_PARTITIONS_MAX: usize = 12_000;
-/// Upper bound of the size of a partition in an assignment, without the name of its topic.
+/// Upper bound on the size of a partition in an assignment, excluding its topic name.
 pub const ASSIGNED_PARTITION_BYTES: usize = 128;
-/// Maximum length of the text of a committed offset.
+/// Maximum length of the metadata text stored with a committed offset.
 pub const OFFSET_TEXT_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of [`Subscription::topics`]: all that a cluster may have.
+/// Maximum number of [`Subscription::topics`], which equals the cluster-wide limit.
 pub const SUBSCRIPTION_TOPICS_MAX: usize = 20_000;
 /// Maximum length of [`Subscription::pattern`].
 pub const PATTERN_BYTES_MAX: usize = 16 << 10;
@@ -43,7 +44,7 @@ pub const PATTERN_BYTES_MAX: usize = 16 << 10;
 pub const SMALL_SUBSCRIPTION_BYTES_MAX: usize = 12 << 10;
 /// Maximum length of the pattern of a [small](Subscription::is_small) subscription.
 pub const SMALL_PATTERN_BYTES_MAX: usize = 256;
-/// Maximum number of missing topics that an answer names.
+/// Maximum number of missing topics listed in a reply.
 pub const MISSING_TOPICS_MAX: usize = 32;
 
 /// Returns the number of the partition of [`GROUPS_TOPIC`] that holds a group.
@@ -62,10 +63,10 @@ pub const SHARE_PROTOCOL_TYPE: &str = "share";
 /// How a group assigns partitions to its members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Assigner {
-    /// The coordinator gives each partition to one member, incrementally.
+    /// The coordinator assigns each partition to one member, incrementally.
     #[default]
     Broker,
-    /// A member assigns, with data that is opaque to the coordinator. Reserved: brokers refuse it.
+    /// A member computes the assignment, using data that is opaque to the coordinator. Reserved: brokers refuse it.
     Member,
     /// Every member reads all partitions, through a queue. Only for Kafka's share groups: brokers refuse it in a native join.
     Shared,
@@ -111,7 +112,7 @@ tables! {
     Subscription, SubscriptionArgs {
         /// Names of topics.
         topics: Vec<String>,
-        /// Regular expression that a whole topic name must match. Empty: none.
+        /// Regular expression that a whole topic name must match. Empty if there is none.
         pattern: String,
     } where it {
         it.topics.iter().all(|name| check_topic_name(name).is_ok()) => "subscription: invalid topic name",
@@ -125,11 +126,12 @@ tables! {
         partition: PartitionId,
         /// Offset of the next record to process.
         offset: Offset,
-        /// Leader epoch of the last processed record, stored for the client. 0: unknown.
+        /// Leader epoch of the last processed record, stored for the client. 0 if unknown.
         leader_epoch: Epoch,
         /// Text that is stored for the application. At most [`OFFSET_TEXT_BYTES_MAX`] bytes.
         text: String,
-        /// Records that retention or a trim deleted before the group read them. A commit never lowers it, a reset does.
+        /// Number of records that retention or a trim deleted before the group read them. Only a reset can lower it,
+        /// never a commit.
         lost: u64,
     } where it {
         it.text.len() <= OFFSET_TEXT_BYTES_MAX => "the text of an offset has more than 4 KiB",
@@ -137,50 +139,55 @@ tables! {
 
     /// A partition as a group sees it.
     GroupPartition, GroupPartitionArgs {
-        /// Id in the cluster. A recreated topic has other ids, and so no committed offsets.
+        /// Cluster-wide partition id. A recreated topic gets new ids, so it has no committed offsets.
         id: PartitionId,
         /// Name of the topic.
         topic: String,
         /// Number of the partition in its topic.
         index: u32,
-        /// Id of the owning member. Empty without an owner, and in an assignment.
+        /// Id of the owning member. Empty if there is no owner, and always empty in an assignment.
         owner: String,
         /// The committed offset. An assignment omits its text.
         committed: Option<CommittedOffset>,
-        /// The owner is a Kafka client. Unlike a native member, it may start at the end without committing that offset.
+        /// Whether the owner is a Kafka client. Unlike a native member, a Kafka client may start at the end without
+        /// committing that offset.
         owner_is_kafka: bool,
     };
 
     /// Request to join a group, stay in it, report owned partitions, or leave.
     GroupHeartbeat, GroupHeartbeatArgs {
-        /// Name of the group: any UTF-8 of 1 to 249 bytes.
+        /// Name of the group: any UTF-8 string of 1 to 249 bytes.
         group: String,
         /// Id of the member, chosen at random by the client.
         member: String,
-        /// Epoch of the last answer, or [`Self::JOIN`], [`Self::LEAVE`], [`Self::RESTART`], [`Self::STALLED`].
+        /// The epoch from the last reply, or one of [`Self::JOIN`], [`Self::LEAVE`], [`Self::RESTART`] and
+        /// [`Self::STALLED`].
         epoch: i32,
-        /// Identity of a static member, which survives restarts. Empty: none. Read at the join.
+        /// Identity of a static member, which survives restarts. Empty if there is none. Only read when joining.
         instance: String,
-        /// Rack of the member. Empty: none. Read at the join.
+        /// The member's rack, or empty. Only read when joining.
         rack: String,
-        /// Must equal the assigner of the group. Read at the join.
+        /// Must match the group's assigner. Only read when joining.
         assigner: Assigner,
-        /// Time that the member may take to release a partition. Read at the join.
+        /// Time that the member may take to release a partition. Only read when joining.
         rebalance_timeout_ms: u32,
-        /// `None`: unchanged. A join must have one.
+        /// `None` if unchanged. Required when joining.
         subscription: Option<Subscription>,
-        /// The partitions that the member has not released, ascending. `None`: unchanged.
+        /// The partitions that the member has not released, in ascending order. `None` if unchanged.
         owned: Option<Vec<PartitionId>>,
-        /// Time without a heartbeat after which the member is removed. 0: the broker's default. Read at the join.
+        /// Time without a heartbeat after which the member is removed. 0 selects the broker's default. Only read when
+        /// joining.
         session_timeout_ms: u32,
-        /// Time after its connection has closed in which the member must send a heartbeat. 0: the broker's default, or the
-        /// session timeout for a static member. Read at the join.
+        /// How long the member has to send a heartbeat after its connection closes. 0 selects the broker's default, or
+        /// the session timeout for a static member. Only read when joining.
         reconnect_grace_ms: u32,
-        /// Id of the member before it joined again. Such a join replaces no other member with its instance id.
+        /// The member's previous id, if it is rejoining. A rejoin does not replace another member that has the same
+        /// instance id.
         previous_member: String,
         /// With [`Self::STALLED`]: the record that the application is working on.
         stalled_at: Option<CommittedOffset>,
-        /// The largest assignment that the client takes, if that has more than [`SMALL_ASSIGNMENT_PARTITIONS_MAX`] partitions.
+        /// The largest assignment that the client accepts, if it accepts more than [`SMALL_ASSIGNMENT_PARTITIONS_MAX`]
+        /// partitions.
         assignment_bytes_max: u32,
     } where it {
         is_name(&it.group) => "a group name has 1 to 249 bytes",
@@ -194,7 +201,7 @@ tables! {
         it.owned.iter().all(|ids| ids.is_sorted_by(|a, b| a < b)) => "group heartbeat: partitions out of order",
     };
 
-    /// The answer to a [`GroupHeartbeat`].
+    /// The reply to a [`GroupHeartbeat`].
     GroupHeartbeatReply, GroupHeartbeatReplyArgs {
         /// The member's epoch. It changes whenever the member gains partitions.
         epoch: i32,
@@ -202,13 +209,15 @@ tables! {
         interval_ms: u32,
         /// The member is removed after this time without a heartbeat, or without releasing its revoked partitions.
         session_timeout_ms: u32,
-        /// All partitions that the member may read. It must release the rest. `None`: as reported.
+        /// All partitions that the member may read. It must release the rest. `None` if the assignment matches what the
+        /// member reported.
         assignment: Option<Vec<GroupPartition>>,
-        /// The member keeps its partitions for so long after it sent the request, even if its connection closes.
+        /// How long the member keeps its partitions after sending the request, even if its connection closes.
         lease_ms: u32,
-        /// When the group began, ms since the Unix epoch. Records with this append time or a later one are new to it.
+        /// When the group was created, in ms since the Unix epoch. Records appended at or after this time are new to
+        /// the group.
         began_ms: i64,
-        /// Partitions with this id or a higher one were created after the group began.
+        /// Partitions with this id or a higher one were created after the group.
         first_new_partition: PartitionId,
         /// Listed topics of the subscription that the coordinator does not know, at most [`MISSING_TOPICS_MAX`].
         missing_topics: Vec<String>,
@@ -218,7 +227,7 @@ tables! {
     GroupCommit, GroupCommitArgs {
         /// Name of the group.
         group: String,
-        /// The member that owns the partitions. Empty: none, which only a group without members accepts.
+        /// The member that owns the partitions. May only be empty if the group has no members.
         member: String,
         /// The member's current epoch.
         epoch: i32,
@@ -229,7 +238,7 @@ tables! {
         it.offsets.len() <= GROUP_PAGE_MAX => "group commit: too many offsets",
     };
 
-    /// Request to set offsets of a group without members, also backwards. Creates the group if necessary.
+    /// Request to set the offsets of an empty group, forward or backward. Creates the group if necessary.
     GroupReset, GroupResetArgs {
         /// Name of the group.
         group: String,
@@ -240,17 +249,17 @@ tables! {
         it.offsets.len() <= GROUP_PAGE_MAX => "group reset: too many offsets",
     };
 
-    /// Request to delete a group without members, and its offsets.
+    /// Request to delete an empty group and its offsets.
     GroupDelete, GroupDeleteArgs {
         /// Name of the group.
         group: String,
     };
 
-    /// Request to delete a dead group, or a group's offsets of a topic that its members do not read.
+    /// Request to delete a dead group, or a group's offsets for a topic that its members do not read.
     GroupPrune, GroupPruneArgs {
         /// Name of the group.
         group: String,
-        /// Name of the topic. Empty: the whole group, which must have no members.
+        /// Name of the topic. If empty, the whole group is deleted, and it must have no members.
         topic: String,
         /// The request is refused if [`GroupSummary::idle_ms`] is below this.
         idle_ms_min: u64,
@@ -259,7 +268,7 @@ tables! {
         it.topic.len() <= super::TOPIC_NAME_BYTES_MAX => "a topic name has at most 249 bytes",
     };
 
-    /// Request to remove a member from its group. A member that is still running joins again.
+    /// Request to remove a member from its group. A member that is still running will rejoin.
     GroupRemoveMember, GroupRemoveMemberArgs {
         /// Name of the group.
         group: String,
@@ -271,7 +280,7 @@ tables! {
 
     /// Confirms that a commit, reset, removal or deletion is durable on a quorum.
     GroupChanged, GroupChangedArgs {
-        /// Epoch of the group at the change.
+        /// The group's epoch at the time of the change.
         epoch: i32,
     };
 
@@ -287,7 +296,7 @@ tables! {
     GroupOffsetsReply, GroupOffsetsReplyArgs {
         /// Ordered by id.
         partitions: Vec<GroupPartition>,
-        /// More partitions follow the last one.
+        /// Whether more partitions follow this page.
         more: bool,
     };
 
@@ -301,13 +310,13 @@ tables! {
     GroupMember, GroupMemberArgs {
         /// Id of the member.
         id: String,
-        /// Identity of a static member. Empty: none.
+        /// Identity of a static member. Empty if there is none.
         instance: String,
-        /// Rack of the member. Empty: none.
+        /// The member's rack, or empty.
         rack: String,
         /// The member's epoch.
         epoch: i32,
-        /// The topics that the member reads, cut to the size of a [small](Subscription::is_small) subscription.
+        /// The topics that the member reads, truncated to the size of a [small](Subscription::is_small) subscription.
         subscription: Option<Subscription>,
         /// Number of partitions that the member may read.
         assigned: u32,
@@ -317,25 +326,25 @@ tables! {
         target: u32,
         /// Time without a heartbeat after which the member is removed.
         session_timeout_ms: u32,
-        /// The connection of the member's last heartbeat has closed.
+        /// Whether the connection that carried the member's last heartbeat has closed.
         is_disconnected: bool,
-        /// The name that a Kafka client gives itself. Empty for a native member.
+        /// A Kafka client's self-reported name. Empty for a native member.
         client_id: String,
-        /// Address from which a Kafka client has joined. Empty for a native member.
+        /// Address from which a Kafka client joined. Empty for a native member.
         client_host: String,
     };
 
-    /// An offset that a group does not get past, because the owners of its partition keep getting removed.
+    /// An offset that a group cannot get past, because the owners of its partition keep getting removed.
     GroupStandstill, GroupStandstillArgs {
         /// Name of the topic.
         topic: String,
         /// Number of the partition in its topic.
         index: u32,
-        /// The record or batch in progress if the member has named it, else the committed offset.
+        /// Offset of the record or batch in progress if the member reported it, otherwise the committed offset.
         offset: Offset,
         /// Number of members that were removed at this offset.
         removals: u32,
-        /// Reason of the last removal, for people.
+        /// Human-readable reason for the last removal.
         reason: String,
     };
 
@@ -343,9 +352,9 @@ tables! {
     GroupLoss, GroupLossArgs {
         /// Topic of the latest loss.
         topic: String,
-        /// Number of its partition.
+        /// Partition number of the latest loss.
         index: u32,
-        /// Records that were recently lost, in all partitions.
+        /// Number of recently lost records, across all partitions.
         records: u64,
     };
 
@@ -357,21 +366,21 @@ tables! {
         state: GroupState,
         /// Ordered by id.
         members: Vec<GroupMember>,
-        /// Topics that members list and that do not exist, at most [`MISSING_TOPICS_MAX`].
+        /// Topics that members subscribe to by name but that do not exist, at most [`MISSING_TOPICS_MAX`].
         missing_topics: Vec<String>,
-        /// Where members keep getting removed. The state is then [`GroupState::Stuck`].
+        /// The offset at which members keep getting removed. If set, the state is [`GroupState::Stuck`].
         standstill: Option<GroupStandstill>,
-        /// The losses that members have reported, until there has been none for 10 minutes.
+        /// The losses that members have reported. Cleared after 10 minutes without a new loss.
         loss: Option<GroupLoss>,
         /// As in [`GroupSummary::protocol_type`].
         protocol_type: String,
-        /// The protocol that the members of a classic group have chosen, such as `range`. Empty: none.
+        /// The protocol that the members of a classic group have chosen, such as `range`. Empty if there is none.
         protocol: String,
     };
 
-    /// Request for the groups of one home.
+    /// Request for the groups in one coordinator partition.
     GroupList, GroupListArgs {
-        /// Below [`GROUP_HOMES`].
+        /// Number of the coordinator partition, below [`GROUP_HOMES`].
         home: u32,
         /// Return only names after this one.
         after: String,
@@ -387,7 +396,8 @@ tables! {
         state: GroupState,
         /// Number of members.
         members: u32,
-        /// Set for a group with Kafka's classic protocol, such as `consumer` or `connect`. Empty: the coordinator assigns.
+        /// Set for a group that uses Kafka's classic protocol, for example to `consumer` or `connect`. Empty if the
+        /// coordinator assigns the partitions.
         protocol_type: String,
         /// The account that pays for the group's memory.
         account: String,
@@ -395,11 +405,11 @@ tables! {
         idle_ms: u64,
     };
 
-    /// One page of a home's groups.
+    /// One page of the groups in a coordinator partition.
     GroupListReply, GroupListReplyArgs {
         /// Ordered by name.
         groups: Vec<GroupSummary>,
-        /// More groups follow the last one.
+        /// Whether more groups follow this page.
         more: bool,
     };
 }
@@ -428,7 +438,7 @@ impl Subscription {
         self.pattern.len() + self.topics.iter().map(|name| name.len() + 2).sum::<usize>()
     }
 
-    /// Whether every client takes a subscription of this size.
+    /// Whether every client accepts a subscription of this size.
     #[must_use]
     pub fn is_small(&self) -> bool {
         self.pattern.len() <= SMALL_PATTERN_BYTES_MAX
@@ -437,18 +447,19 @@ impl Subscription {
 }
 
 impl GroupHeartbeat {
-    /// Epoch of a member that joins.
+    /// Epoch value that a member sends to join.
     pub const JOIN: i32 = 0;
-    /// Epoch of a member that leaves.
+    /// Epoch value that a member sends to leave.
     pub const LEAVE: i32 = -1;
-    /// Epoch of a static member that leaves. Its partitions wait a session timeout for the same instance.
+    /// Epoch value that a static member sends to leave temporarily. Its partitions stay reserved for the same instance
+    /// for one session timeout.
     pub const RESTART: i32 = -2;
-    /// Epoch of a member that leaves because its application has exceeded its processing time.
+    /// Epoch value that a member sends to leave because its application has exceeded the processing time limit.
     pub const STALLED: i32 = -3;
 }
 
 impl GroupRequest {
-    /// Name of the group. Empty for a list.
+    /// Name of the group. Empty for a list request.
     #[must_use]
     pub fn group(&self) -> &str {
         match self {
@@ -464,7 +475,7 @@ impl GroupRequest {
         }
     }
 
-    /// The partition of [`GROUPS_TOPIC`] whose leader answers the request.
+    /// The partition of [`GROUPS_TOPIC`] whose leader handles the request.
     #[must_use]
     pub fn home(&self) -> u32 {
         match self {

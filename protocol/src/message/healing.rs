@@ -1,4 +1,5 @@
-//! The state of healing: the controller's work of rebuilding lost replicas and spreading them, without a command.
+//! The state of self-healing, in which the controller rebuilds lost replicas and spreads them across brokers without an
+//! operator's command.
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
@@ -6,23 +7,23 @@ use super::fields::{Field, Mirror, tables};
 use crate::generated::cluster as wire;
 use crate::malformed::MalformedError;
 
-/// The work that healing does now, or the reason for which it does none.
+/// What self-healing is currently doing, or why it is doing nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum HealingState {
     /// The controller has `cluster.replace_after_ms = 0`.
     #[default]
     Off,
-    /// An operator has paused it.
+    /// An operator has paused self-healing.
     Paused,
-    /// Nothing is to do.
+    /// There is nothing to do.
     Idle,
     /// A broker or a disk is absent, and may come back.
     Waiting,
-    /// Lost replicas are being copied to other places.
+    /// Lost replicas are being rebuilt elsewhere.
     Rebuilding,
-    /// A broker is due more replicas, once the cluster has been steady for a while.
+    /// A broker will get more replicas once the cluster has been stable for a while.
     Settling,
-    /// Replicas and leaders move to the brokers that lack their share.
+    /// Replicas and leaders are moving to brokers that have less than their fair share.
     Sharing,
     /// An operator's command is replacing the lost replicas.
     LeftToOperator,
@@ -30,7 +31,7 @@ pub enum HealingState {
     TooManyAbsent,
     /// No broker can take a lost replica.
     NoBroker,
-    /// No disk has room for a lost replica.
+    /// No disk has space for a lost replica.
     NoRoom,
     /// A lane with a lost replica has no quorum to copy from.
     NoQuorum,
@@ -74,14 +75,14 @@ impl HealingState {
 }
 
 tables! {
-    /// State of healing, as the controller reports it.
+    /// The self-healing state, as reported by the controller.
     #[derive(Copy)]
     HealingStatus, HealingStatusArgs {
-        /// The present work, or the reason for none.
+        /// The current activity, or the reason for inactivity.
         state: HealingState,
-        /// Replicas that have been absent for `cluster.replace_after_ms`, and have no complete successor yet.
+        /// Replicas that have been absent for `cluster.replace_after_ms`, and have no complete replacement yet.
         replicas_lost: u32,
-        /// Time until the work begins, in the states `Waiting` and `Settling`.
+        /// Time until the work starts, in the `Waiting` and `Settling` states.
         wait_ms: u64,
     };
 }

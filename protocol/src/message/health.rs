@@ -1,4 +1,4 @@
-//! Messages about the health of the cluster.
+//! Cluster health messages.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -10,12 +10,12 @@ use crate::generated::health as wire;
 use crate::ids::{BrokerId, LaneId, ShardId};
 use crate::malformed::MalformedError;
 
-/// Maximum number of findings in one answer.
+/// Maximum number of problems in one reply.
 pub const FINDINGS_MAX: usize = 32;
-/// Maximum number of [`TopicLoad`]s in one answer.
+/// Maximum number of [`TopicLoad`]s in one reply.
 pub const TOPIC_LOADS_MAX: usize = 128;
 
-/// Request for the health of the cluster. A broker answers it also without a quorum.
+/// Request for the cluster's health. A broker responds even without a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Health;
 
@@ -32,7 +32,7 @@ impl sealed::Table for Health {
     }
 }
 
-/// Urgency of a finding.
+/// Severity of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Severity {
     /// The cluster needs attention.
@@ -57,33 +57,33 @@ impl Severity {
 }
 
 tables! {
-    /// One problem of the cluster.
+    /// One problem found by a health check.
     Finding, FindingArgs {
         /// Stable name of the kind of problem, such as `disk_full`.
         condition: String,
-        /// Urgency of the problem.
+        /// Severity of the problem.
         severity: Severity,
-        /// The problem as a sentence, with hosts and topics.
+        /// A one-sentence description of the problem, including hosts and topics.
         summary: String,
         /// The operator's next step.
         advice: String,
-        /// When the answering broker first reported the problem, ms since the Unix epoch.
+        /// When the responding broker first reported the problem, in ms since the Unix epoch.
         since_ms: i64,
-        /// Tells findings of one condition apart. For a finding about a broker: its id.
+        /// Distinguishes problems with the same condition. For a problem with a broker, this is the broker's id.
         subject: String,
     };
 
-    /// Another broker, as the answering broker sees it.
+    /// Another broker, as the responding broker sees it.
     Peer, PeerArgs {
         /// Id of the other broker.
         broker: BrokerId,
         /// `host:port`, as advertised. Empty if unknown.
         address: String,
-        /// Whether its reports arrive at the answering broker.
+        /// Whether the responding broker is receiving its reports.
         is_reachable: bool,
     };
 
-    /// The traffic of a topic in one lane of the answering broker: per second, over about 5 s.
+    /// A topic's traffic in one lane of the responding broker, per second, averaged over about 5 s.
     TopicLoad, TopicLoadArgs {
         /// Name of the topic.
         topic: String,
@@ -101,20 +101,21 @@ tables! {
 
     /// The health of the cluster, as one broker sees it.
     HealthReply, HealthReplyArgs {
-        /// The answering broker.
+        /// The responding broker.
         broker: BrokerId,
-        /// The most severe first, at most [`FINDINGS_MAX`]. Empty: the cluster is healthy.
+        /// Sorted with the most severe first, at most [`FINDINGS_MAX`]. Empty if the cluster is healthy.
         findings: Vec<Finding>,
         /// All other brokers of the cluster, at most [`BROKERS_MAX`].
         peers: Vec<Peer>,
-        /// A sentence about hot partitions that share a lane, which no balance can part. Empty: there are none.
-        /// It is no finding, since nothing fails.
+        /// A sentence about hot partitions that share a lane, which no rebalancing can separate. Empty if there are
+        /// none. This does not count as a problem, since nothing is failing.
         uneven_load: String,
-        /// `None`: the cluster has no bucket.
+        /// `None` if the cluster has no bucket.
         bucket: Option<BucketActivity>,
-        /// The busiest topics of each lane, at most [`TOPIC_LOADS_MAX`]. `None`: the broker is too old to say.
+        /// The busiest topics of each lane, at most [`TOPIC_LOADS_MAX`]. `None` if the broker is too old to report
+        /// them.
         topic_loads: Option<Vec<TopicLoad>>,
-        /// Id of the answering broker's cluster, as 32 hexadecimal digits. Empty: unknown.
+        /// Id of the responding broker's cluster, as 32 hexadecimal digits. Empty if unknown.
         cluster: String,
     } where it {
         it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
@@ -124,7 +125,7 @@ tables! {
 }
 
 impl HealthReply {
-    /// Highest severity of the findings. `None`: the cluster is healthy.
+    /// The highest severity of any problem, or `None` if the cluster is healthy.
     #[must_use]
     pub fn severity(&self) -> Option<Severity> {
         self.findings.iter().map(|it| it.severity).max()
@@ -136,7 +137,7 @@ impl HealthReply {
         self.severity().map_or("healthy", Severity::name)
     }
 
-    /// The state and the most severe finding, in one line.
+    /// The state and the most severe problem, in one line.
     #[must_use]
     pub fn headline(&self) -> String {
         let state = self.state();

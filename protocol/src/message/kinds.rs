@@ -1,9 +1,10 @@
-//! The table of all kinds of frames. A request has one row here: its number, its reply, and whether it only reads.
+//! The table of all frame kinds. Each request has one row here, with its number, its reply, and whether it is
+//! read-only.
 //!
-//! A client repeats a request that `READS` when its connection is lost. One that `CHANGES` may have been executed by then.
-//! `derive.rs` makes [`FrameKind`], the enums below, and their decoding from these rows.
+//! A client retries a `READS` request when its connection is lost, whereas a `CHANGES` request may already have been
+//! executed. `derive.rs` generates [`FrameKind`], the enums below, and their decoders from these rows.
 //!
-//! A new kind takes a free number near those of its subject. Numbers from 128 on are for frames between brokers.
+//! Give a new kind a free number close to those of related kinds. Numbers 128 and above are for frames between brokers.
 
 use super::derive::{CHANGES, READS, any_of, frame_kinds};
 use super::*;
@@ -12,7 +13,7 @@ use crate::ids::ProducerId;
 const NO_PRODUCER: ProducerId = ProducerId::NONE;
 
 frame_kinds! {
-    // Any broker takes these requests. Each is a variant of `AdminCall`, and its reply a variant of `AdminAnswer`.
+    // Any broker handles these requests. Each is a variant of `AdminCall`, and its reply a variant of `AdminAnswer`.
     admin {
         TopicCreate = 32 => TopicCreateReply = 33, CHANGES;
         TopicList = 34 => TopicListReply = 35, READS;
@@ -32,7 +33,7 @@ frame_kinds! {
         BucketOperate = 92 => BucketOperateReply = 93, CHANGES;
     }
 
-    // The leader of a partition takes these. Several requests of a family may have the same reply.
+    // A partition's leader handles these requests. Several requests in a family may have the same reply.
     families {
         /// Any request about stored records.
         Data: DataRequest {
@@ -41,7 +42,7 @@ frame_kinds! {
             Watch: Watch = 24 => WatchReply, READS;
             DeleteRecords: DeleteRecords = 42 => DeleteRecordsReply, CHANGES;
         }
-        /// Any answer about stored records, except an error.
+        /// Any reply about stored records, except an error.
         DataReply {
             Fetch: FetchReply = 19;
             Offsets: OffsetsReply = 21;
@@ -61,7 +62,7 @@ frame_kinds! {
             Describe: GroupDescribe = 72 => GroupDescribeReply, READS;
             List: GroupList = 74 => GroupListReply, READS;
         }
-        /// Any answer of a group's coordinator, except an error.
+        /// Any reply from a group's coordinator, except an error.
         GroupReply {
             Heartbeat: GroupHeartbeatReply = 65;
             Changed: GroupChanged = 69;
@@ -79,7 +80,7 @@ frame_kinds! {
             Edit: QueueEdit = 103 => QueueDescribeReply, CHANGES;
             Describe: QueueDescribe = 101 => QueueDescribeReply, READS;
         }
-        /// Any answer about a queue, except an error.
+        /// Any reply about a queue, except an error.
         QueueReply {
             Fetch: QueueFetchReply = 97;
             Describe: QueueDescribeReply = 102;
@@ -94,7 +95,7 @@ frame_kinds! {
             List: TransactionList = 117 => TransactionListReply, READS;
             Producers: TransactionProducers = 119 => TransactionProducersReply, READS if abort is NO_PRODUCER;
         }
-        /// Any answer about a transaction, except an error.
+        /// Any reply about a transaction, except an error.
         TransactionReply {
             Changed: TransactionChanged = 115;
             List: TransactionListReply = 118;
@@ -102,21 +103,21 @@ frame_kinds! {
         }
     }
 
-    // Frames of the session, of the hot path, and between brokers. Each has its own place of decoding.
+    // Session, hot-path and inter-broker frames. Each is decoded separately.
     others {
-        /// The first frame of a client.
+        /// The first frame that a client sends.
         Hello = 1;
-        /// The broker's answer to a `Hello`.
+        /// The broker's reply to a `Hello`.
         HelloReply = 2;
-        /// The answer to a failed request.
+        /// The reply to a failed request.
         Error = 3;
-        /// Asks for a sign of life. No control part.
+        /// A liveness probe. No control part.
         Ping = 4;
-        /// The answer to a `Ping`. No control part.
+        /// The reply to a `Ping`. No control part.
         Pong = 5;
-        /// The broker's next message of a login.
+        /// The broker's next message in a login.
         AuthChallenge = 6;
-        /// The client's answer to an `AuthChallenge`.
+        /// The client's response to an `AuthChallenge`.
         AuthResponse = 7;
         /// Starts another login on an open connection, to extend its lifetime.
         Reauthenticate = 8;
@@ -128,13 +129,13 @@ frame_kinds! {
         ProduceQuery = 22;
         /// The first frame between two brokers. Fixed control.
         PeerHello = 128;
-        /// The answer to a `PeerHello`. Fixed control.
+        /// The reply to a `PeerHello`. Fixed control.
         PeerHelloReply = 129;
-        /// A Raft message of the metadata group.
+        /// A Raft message for the metadata group.
         PeerMetadata = 130;
-        /// A message of a lane's replication.
+        /// A lane replication message.
         PeerLane = 131;
-        /// Report of a replica to the controller about its log, for an election.
+        /// A replica's report to the controller about its log, for an election.
         PeerFence = 132;
         /// Request to change the metadata, sent to the controller.
         PeerChange = 133;
@@ -146,11 +147,12 @@ frame_kinds! {
         PeerSurveyReply = 136;
         /// A broker's report about itself, for the health evaluation.
         PeerHealth = 137;
-        /// A client's request for a partition that the receiver leads. The reply is an ordinary frame, on the same connection.
+        /// A relayed client request for a partition that the receiver leads. The reply is an ordinary frame on the same
+        /// connection.
         PeerRelay = 138;
-        /// A message between the coordinator of a transaction and a lane.
+        /// A message between a transaction coordinator and a lane.
         PeerTransaction = 139;
-        /// A step of the cut for a restore point, or a lane's answer to it.
+        /// A step in taking the cut for a restore point, or a lane's reply to it.
         PeerCut = 140;
     }
 }

@@ -1,5 +1,5 @@
-//! Messages of a login after its [`Hello`](super::Hello). They carry the bytes of a [SASL mechanism](crate::sasl), which
-//! their `Debug` leaves out.
+//! Login messages that follow the [`Hello`](super::Hello). They carry the bytes of a [SASL mechanism](crate::sasl),
+//! which their `Debug` output omits.
 
 use std::fmt;
 
@@ -9,16 +9,16 @@ use super::{TABLES_MAX, check, message, read_root, sealed, text};
 use crate::generated::session as wire;
 use crate::malformed::MalformedError;
 
-/// Maximum length of one message of a SASL mechanism. A token with many claims must fit.
+/// Maximum length of one SASL message. It must fit a token with many claims.
 pub const CREDENTIALS_BYTES_MAX: usize = 12 << 10;
 
-/// Defines a message that has nothing but the bytes of the mechanism.
+/// Defines a message that contains only SASL bytes.
 macro_rules! sasl_message {
     ($(#[$doc:meta])* $name:ident, $args:ident) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq)]
         pub struct $name {
-            /// A message of the mechanism. At most [`CREDENTIALS_BYTES_MAX`].
+            /// One SASL message. At most [`CREDENTIALS_BYTES_MAX`].
             pub data: Vec<u8>,
         }
 
@@ -48,16 +48,16 @@ macro_rules! sasl_message {
 }
 
 sasl_message! {
-    /// The broker's answer to a [`Hello`](super::Hello) or a [`Reauthenticate`] whose mechanism needs another round.
+    /// The broker's reply to a [`Hello`](super::Hello) or a [`Reauthenticate`] whose mechanism needs another round.
     AuthChallenge, AuthChallengeArgs
 }
 
 sasl_message! {
-    /// The client's answer to an [`AuthChallenge`]. The broker answers with a [`HelloReply`](super::HelloReply).
+    /// The client's response to an [`AuthChallenge`]. The broker replies with a [`HelloReply`](super::HelloReply).
     AuthResponse, AuthResponseArgs
 }
 
-/// Starts another login of the same principal on an open connection, which gives the session a new lifetime.
+/// Logs in again as the same principal on an open connection, which renews the session's lifetime.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Reauthenticate {
     /// Name of a [SASL mechanism](crate::sasl::Mechanism).
@@ -95,7 +95,7 @@ impl sealed::Table for Reauthenticate {
 
 message!(Reauthenticate);
 
-/// Returns a message of a mechanism after checking its length. An absent one is empty.
+/// Returns a SASL message after checking its length. An absent message is returned as empty.
 pub(super) fn login_bytes(
     value: Option<Vector<'_, u8>>,
     reason: &'static str,

@@ -4,9 +4,10 @@
 //! [`FetchReply`]. `decode(control)` takes the control part of a frame of its kind. A shard keeps an [`Encoder`] to
 //! encode without allocating. `kinds.rs` has the table of all requests.
 //!
-//! The cost of decoding is bounded by a small multiple of the control's length. The verifier limits depth, number of
-//! tables and apparent size; then lengths of strings and vectors, and enum values are checked. The control may start at
-//! any address: the verifier looks only at positions inside the buffer, and all reads are unaligned.
+//! The cost of decoding is bounded by a small multiple of the control's length. The verifier limits the depth, the
+//! number of tables and the apparent size. After that, string lengths, vector lengths and enum values are checked. The
+//! control may start at any address: the verifier looks only at positions inside the buffer, and all reads are
+//! unaligned.
 
 mod access;
 mod brokers;
@@ -85,7 +86,7 @@ const DEPTH_MAX: usize = 8;
 /// Maximum number of tables in a message without a list of tables.
 const TABLES_MAX: usize = 64;
 
-/// Whether this topic stores the state of coordinators. Only brokers write to it, and Kafka's clients do not see it.
+/// Whether this topic stores coordinator state. Only brokers write to it, and Kafka clients do not see it.
 #[must_use]
 pub fn is_state_topic(name: &str) -> bool {
     name == GROUPS_TOPIC || name == TRANSACTIONS_TOPIC
@@ -105,18 +106,18 @@ pub trait Message: sealed::Table + Sized {
     /// Kind of the message's frames.
     const KIND: FrameKind;
 
-    /// Length of the payload after the control part, bytes.
+    /// Length of the payload after the control part, in bytes.
     fn payload_bytes(&self) -> usize {
         0
     }
 
-    /// The message without its type.
+    /// The type-erased message.
     fn as_any(&self) -> AnyMessage<'_> {
         AnyMessage { kind: Self::KIND, payload_bytes: self.payload_bytes(), table: self }
     }
 }
 
-/// A borrowed message of any kind. Code that takes it is compiled once, and not for each kind.
+/// A borrowed message of any kind. Code that takes it is compiled once, rather than once per kind.
 #[derive(Clone, Copy)]
 pub struct AnyMessage<'a> {
     kind: FrameKind,
@@ -138,19 +139,19 @@ impl fmt::Debug for AnyMessage<'_> {
     }
 }
 
-/// A request that any broker takes, with the type of its reply.
+/// A request that any broker handles, with the type of its reply.
 pub trait Call: Message {
-    /// The message that answers the request, unless it fails.
+    /// The reply to a successful request.
     type Reply;
 
-    /// The request as a variant of all such requests.
+    /// Wraps the request in the enum of all such requests.
     fn into_call(self) -> AdminCall;
 
-    /// Unpacks the reply. `None` if it answers another kind of request.
+    /// Unpacks the reply. Returns `None` if it belongs to a different kind of request.
     fn reply_in(answer: AdminAnswer) -> Option<Self::Reply>;
 }
 
-/// Encodes messages in buffers that are reused.
+/// Encodes messages into reusable buffers.
 ///
 /// ```
 /// use corelog_protocol::frame::FrameHeader;
@@ -249,7 +250,7 @@ where
     read_root_within::<T>(control, tables_max, 2)
 }
 
-/// `visits_max`: how many times the length of the control the verifier may visit. The first 256 bytes are free.
+/// The verifier may visit up to `visits_max` times the control's length. The first 256 bytes are free.
 fn read_root_within<'a, T>(
     control: &'a [u8],
     tables_max: usize,

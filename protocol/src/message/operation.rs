@@ -1,4 +1,4 @@
-//! Planned changes of the cluster, as an operator requests them, and the preconditions that can fail.
+//! Planned cluster changes that an operator can request, and the preconditions that can fail.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -7,7 +7,7 @@ use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, LaneId};
 use crate::malformed::MalformedError;
 
-/// A planned change of the cluster. None of them loses acknowledged records, at any durability level.
+/// A planned change to the cluster. None of them loses acknowledged records, at any durability level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// Transfers the leadership of a lane. The new leader also becomes its preferred leader.
@@ -31,11 +31,12 @@ pub enum Operation {
     Replace {
         /// The lane.
         lane: LaneId,
-        /// The new replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`], more or fewer than before.
+        /// The new replicas, with the preferred leader first. From 1 to [`LANE_REPLICAS_MAX`], and the count may differ
+        /// from before.
         replicas: Vec<BrokerId>,
     },
-    /// Removes a broker from the cluster, whether it runs or not. Only an empty data directory can join
-    /// under its number again. It must not have any replicas.
+    /// Removes a broker from the cluster, whether or not it is running. The broker must not have any replicas.
+    /// Afterwards, only a broker with an empty data directory can join under its id.
     Remove {
         /// The broker.
         broker: BrokerId,
@@ -48,39 +49,40 @@ pub enum Operation {
         /// The highest new lane. Must be above the current number of lanes, and at most [`LANES_MAX`].
         up_to: LaneId,
     },
-    /// Records how many replicas each lane should have. The lanes get them by `Replace`.
+    /// Records the target replication factor. `Replace` then brings each lane to that factor.
     SetReplicas {
         /// 1, 3, 5 or 7, and at most the number of brokers.
         count: u8,
     },
-    /// Moves a replica to another data directory of its broker. The replica serves until nearly all is copied. If its
-    /// directory is lost, it is rebuilt from the other replicas.
+    /// Moves a replica to another data directory on the same broker. The replica keeps serving until nearly all of its
+    /// data is copied. If its directory is lost, it is rebuilt from the other replicas.
     MoveReplica {
         /// The lane.
         lane: LaneId,
         /// The broker with the replica.
         broker: BrokerId,
-        /// Number of the data directory. The present one cancels a move.
+        /// Number of the data directory. Specifying the current directory cancels a move.
         disk: u16,
     },
-    /// Has all replicas remove the bytes of deleted topics from their files.
+    /// Makes all replicas erase the data of deleted topics from their files.
     Erase {
-        /// The lanes that had those topics. Empty: all lanes.
+        /// The lanes that held those topics. An empty list means all lanes.
         lanes: Vec<LaneId>,
     },
-    /// Sets the speed at which a replica is copied to another broker or disk. Applies to running copies too.
+    /// Sets the rate at which a replica is copied to another broker or disk. Also applies to copies in progress.
     SetCopyRate {
-        /// The lane's new records come on top, so every copy ends. Values below 64 KiB count as that.
+        /// The lane's new records are sent on top of this rate, so every copy eventually finishes. Values below 64 KiB
+        /// are raised to 64 KiB.
         bytes_per_second: u64,
     },
-    /// Raises the cluster version. Programs that do not support it cannot run in this cluster any more.
+    /// Raises the cluster version. Broker releases that do not support it can no longer run in this cluster.
     Upgrade {
-        /// The new version. One that the cluster has reached changes nothing.
+        /// The new version. A version that the cluster has already reached has no effect.
         version: u16,
     },
-    /// Pauses healing, or resumes it. Copies that are running go on.
+    /// Pauses or resumes self-healing. Copies in progress continue.
     PauseHealing {
-        /// False resumes it.
+        /// True to pause, false to resume.
         is_paused: bool,
     },
 }
@@ -92,7 +94,7 @@ pub struct Operate {
     pub operation: Operation,
     /// Only check the preconditions, and change nothing.
     pub check_only: bool,
-    /// Time limit for the broker. 0: no limit.
+    /// Timeout on the broker. 0 means no limit.
     pub timeout_ms: u32,
 }
 
@@ -197,7 +199,7 @@ pub enum FailedPrecondition {
     /// A leadership transfer or reassignment of the lane is already running.
     #[error("lane {lane} is being transferred or reassigned")]
     MoveInProgress { lane: LaneId },
-    /// The replica is not caught up: it lacks this many entries.
+    /// The replica is not caught up: it is this many entries behind.
     #[error("broker {broker} is {entries} entries behind in lane {lane}")]
     Behind { lane: LaneId, broker: BrokerId, entries: u64 },
     /// All other replicas of the lane are on unreachable or draining brokers.
@@ -222,7 +224,7 @@ pub enum FailedPrecondition {
         "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
     )]
     TooFewReplicasRemain { lane: LaneId },
-    /// The broker still has a replica of the lane, counts for its quorum, or is about to receive a replica.
+    /// The broker still has a replica of the lane, counts toward its quorum, or is about to receive a replica.
     #[error("broker {broker} has a replica of lane {lane}: move it to another broker first")]
     HasReplicas { lane: LaneId, broker: BrokerId },
     /// No other broker is reachable.
@@ -231,7 +233,7 @@ pub enum FailedPrecondition {
     /// Fewer than a majority of the metadata group's voters would be reachable without the broker.
     #[error("without broker {broker}, the metadata would have no majority of reachable voters")]
     NoQuorumWithout { broker: BrokerId },
-    /// A lane with this number exists already.
+    /// A lane with this number already exists.
     #[error("lane {lane} exists already")]
     LaneExists { lane: LaneId },
     /// The lane number exceeds the maximum number of lanes.
@@ -258,10 +260,10 @@ pub enum FailedPrecondition {
         "a topic has min.insync.replicas={count}, more than a quorum of the new replicas: lower that config first"
     )]
     QuorumTooSmall { count: u64 },
-    /// The broker has no data directory with this number, or it has failed.
+    /// The broker has no data directory with this number, or that directory has failed.
     #[error("broker {broker} has no working disk {disk}")]
     UnknownDisk { broker: BrokerId, disk: u64 },
-    /// The disk that would get the replica lacks this many bytes.
+    /// The disk that would receive the replica is this many bytes short.
     #[error(
         "broker {broker} lacks {bytes} bytes for a copy of lane {lane}: add a disk there, or choose another place"
     )]
@@ -272,13 +274,13 @@ pub enum FailedPrecondition {
          the broker with that disk, or once with --accept-lost-files to give the records up"
     )]
     OnlyCopyLost { lane: LaneId, broker: BrokerId },
-    /// The lane's only replica has entries that cannot be read, so no other broker can get a whole copy.
+    /// The lane's only replica has entries that cannot be read, so no other broker can get a complete replica.
     #[error(
         "the only copy of lane {lane}, on broker {broker}, is damaged: see `corelog cluster \
          status`, and trim the affected topics or put the files back"
     )]
     OnlyCopyDamaged { lane: LaneId, broker: BrokerId },
-    /// A replica that would stay in a smaller set has entries that cannot be read.
+    /// A replica that would remain in a smaller replica set has unreadable entries.
     #[error(
         "the replica of lane {lane} on broker {broker} is damaged, and needs the others: wait \
          until `corelog cluster status` shows it repaired"
@@ -290,7 +292,7 @@ pub enum FailedPrecondition {
          `data` from its `pools` and restart it"
     )]
     DiskReserved { lane: LaneId, broker: BrokerId },
-    /// The program of this broker supports only this cluster version.
+    /// This broker's binary only supports up to this cluster version.
     #[error(
         "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
     )]
@@ -310,7 +312,7 @@ impl FailedPrecondition {
         )
     }
 
-    /// Returns number, lane, broker and entries for the wire. 0 means none.
+    /// Returns the number, lane, broker and entries fields for the wire. 0 means none.
     #[must_use]
     pub const fn to_wire(self) -> (u8, u32, u32, u64) {
         match self {
@@ -404,8 +406,8 @@ impl FailedPrecondition {
 /// Result of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OperateReply {
-    /// `Ok`: the metadata version in which the operation has started, or 0 if only its preconditions were checked.
-    /// `Err`: the failed precondition.
+    /// `Ok` holds the metadata version in which the operation started, or 0 if only its preconditions were checked.
+    /// `Err` holds the failed precondition.
     pub result: Result<u64, FailedPrecondition>,
 }
 

@@ -1,7 +1,7 @@
-//! Messages of work queues.
+//! Work queue messages.
 //!
-//! A queue has a name within its topic. The leader of each partition leases that partition's records to workers, and
-//! gets all requests about them.
+//! A queue is identified by a name within its topic. The leader of each partition leases that partition's records to
+//! workers, and receives all requests about them.
 
 use std::fmt;
 
@@ -19,28 +19,29 @@ use crate::malformed::MalformedError;
 
 /// Maximum number of records that one request leases, acknowledges or lists.
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
-/// Estimate of a record's heap bytes besides its key, value and headers.
+/// Estimated heap size of a record, excluding its key, value and headers.
 const RECORD_HEAP_BYTES: usize = 224;
-/// Maximum number of headers in one reply: [`QueueRecord::heap_bytes`] of its records add up to 16 MiB at most.
+/// Maximum number of headers in one reply, given that the [`QueueRecord::heap_bytes`] of its records add up to at most
+/// 16 MiB.
 const REPLY_HEADERS_MAX: usize = (16 << 20) / size_of::<QueueHeader>();
 /// Maximum number of queues on one topic.
 pub const QUEUES_PER_TOPIC_MAX: usize = 64;
-/// Stands for a dead-letter topic that the client may not describe. No topic can have this name.
+/// Placeholder for a dead-letter topic that the client may not describe. No topic can have this name.
 pub const HIDDEN_TOPIC: &str = "(hidden)";
-/// Maximum length of the reason of a rejection.
+/// Maximum length of a rejection reason.
 pub const REASON_BYTES_MAX: usize = 200;
 /// Maximum length of a lease, and of one renewal: 12 hours.
 pub const LEASE_MS_MAX: u32 = 12 * 3_600_000;
-/// Minimum length of a lease. A shorter one could end before its first renewal arrives.
+/// Minimum length of a lease. A shorter one could expire before its first renewal arrives.
 pub const LEASE_MS_MIN: u32 = 100;
-/// A worker whose connection has closed keeps its leases for this time, in which it may connect again.
+/// How long a worker keeps its leases after its connection closes, which gives it time to reconnect.
 pub const WORKER_GRACE_MS: u32 = 5_000;
 
 /// Names of the record headers that queues read and write. Numbers are decimal text.
 pub mod queue_headers {
-    /// Start of all these names. Such headers are not copied into a dead letter.
+    /// Prefix of all these names. Headers with this prefix are not copied into a dead letter.
     pub const PREFIX: &str = "corelog-";
-    /// The record is due so many ms after its append.
+    /// The record is due this many ms after it was appended.
     pub const DELAY_MS: &str = "corelog-delay-ms";
     /// The record is due at this time, in ms since the Unix epoch.
     pub const NOT_BEFORE_MS: &str = "corelog-not-before-ms";
@@ -48,27 +49,27 @@ pub mod queue_headers {
     pub const ONLY_QUEUE: &str = "corelog-only-queue";
     /// In a dead letter: `topic/queue/partition/offset` of the original.
     pub const ORIGIN: &str = "corelog-origin";
-    /// In a dead letter: why the queue gave the record up.
+    /// In a dead letter: why the queue gave up on the record.
     pub const REASON: &str = "corelog-reason";
-    /// In a dead letter: how often the record was delivered.
+    /// In a dead letter: how many times the record was delivered.
     pub const DELIVERIES: &str = "corelog-deliveries";
-    /// In a dead letter that lacks the original's key, value and headers, because they did not fit.
+    /// Set in a dead letter that omits the original's key, value and headers because they did not fit.
     pub const TRUNCATED: &str = "corelog-truncated";
 
-    /// Reads the value of [`DELAY_MS`] or [`NOT_BEFORE_MS`]. `None`: it is no integer.
+    /// Parses the value of [`DELAY_MS`] or [`NOT_BEFORE_MS`]. Returns `None` if it is not an integer.
     #[must_use]
     pub fn millis(value: Option<&[u8]>) -> Option<i64> {
         str::from_utf8(value?).ok()?.parse().ok()
     }
 }
 
-/// A worker's answer to a leased record. The numbers 1 to 4 are Kafka's.
+/// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum AckAction {
-    /// The record is processed.
+    /// The record has been processed.
     #[default]
     Accept = 1,
-    /// The record is to be delivered again, after a backoff.
+    /// The record should be redelivered after a backoff.
     Release,
     /// The record cannot be processed, and becomes a dead letter.
     Reject,
@@ -76,7 +77,7 @@ pub enum AckAction {
     Renew,
     /// The application has not seen the record, so this delivery does not count.
     Return,
-    /// The lease no longer belongs to its worker, and ends only by an answer or at its deadline.
+    /// The lease no longer belongs to its worker, and ends only with an acknowledgment or at its deadline.
     Detach,
 }
 
@@ -92,13 +93,13 @@ impl AckAction {
     }
 }
 
-/// Why a lease that an answer names has ended.
+/// Why the lease that an acknowledgment refers to has ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum LeaseEnd {
-    /// The lease is not one of this queue, or ended too long ago.
+    /// The lease does not belong to this queue, or ended too long ago.
     #[default]
     Unknown,
-    /// An earlier answer has ended the lease. If this answer is a repetition, its first attempt has succeeded.
+    /// An earlier acknowledgment ended the lease. If this one is a retry, its first attempt succeeded.
     Answered,
     /// The deadline has passed without a renewal.
     Expired,
@@ -126,13 +127,13 @@ impl fmt::Display for LeaseEnd {
     }
 }
 
-/// An operator's change of unfinished records.
+/// An operator's change to unfinished records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum EditAction {
-    /// Leased and retrying records become due at once. A delivery that this ends does not count.
+    /// Leased and retrying records become due immediately. A delivery that is interrupted this way is not counted.
     #[default]
     Release,
-    /// The records are finished, without a further delivery and without a dead letter.
+    /// The records are marked as finished, without being redelivered or dead-lettered.
     Cancel,
 }
 
@@ -144,14 +145,14 @@ impl EditAction {
 /// State of a record that a queue has not finished.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum PendingState {
-    /// The record was never delivered. It may be delayed, or wait for its key.
+    /// The record has never been delivered. It may be delayed, or waiting for an earlier record with the same key.
     #[default]
     Waiting,
     /// A worker holds the record.
     Leased,
-    /// The record waits for another delivery.
+    /// The record is waiting for redelivery.
     Retrying,
-    /// The record waits for its copy to the dead-letter topic.
+    /// The record is waiting to be copied to the dead-letter topic.
     Rejecting,
 }
 
@@ -160,7 +161,7 @@ impl PendingState {
     pub const ALL: [Self; 4] = [Self::Waiting, Self::Leased, Self::Retrying, Self::Rejecting];
 }
 
-/// Whether a queue can have this name: 1 to 249 letters, digits and characters of `._-:@+=`.
+/// Whether this is a valid queue name: 1 to 249 letters, digits or characters from `._-:@+=`.
 #[must_use]
 pub fn is_queue_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:@+=".contains(&byte);
@@ -172,24 +173,26 @@ pub fn is_queue_name(name: &str) -> bool {
 tables! {
     /// The settings of a queue. Brokers store them with each partition.
     QueueSettings, QueueSettingsArgs {
-        /// Time for which a worker may be silent before it loses its records. Default 30 s.
+        /// How long a worker may be silent before it loses its records. Default 30 s.
         lease_ms: u32 = 30_000,
-        /// A record is rejected after so many failed deliveries. Default 5. 0: no limit.
+        /// A record is rejected after this many failed deliveries. Default 5. 0 means no limit.
         deliveries_max: u32 = 5,
-        /// Records of one partition that may be leased at a time. Default 2,000.
+        /// Maximum number of records per partition that may be leased at a time. Default 2,000.
         leases_max: u32 = 2_000,
         /// Delay after a record's first release. It doubles with each delivery. Default 1 s.
         backoff_ms: u32 = 1_000,
-        /// Upper bound of that delay. Default 1 minute.
+        /// Upper bound on that delay. Default 1 minute.
         backoff_ms_max: u32 = 60_000,
-        /// Delay of records without a delay header, from their append.
+        /// Delay for records without a delay header, counted from their append time.
         delay_ms: u32,
-        /// A record is delivered only after all earlier records of its key and partition are finished.
+        /// If set, a record is delivered only after all earlier records with the same key in its partition are
+        /// finished.
         order_by_key: bool,
-        /// Gets a copy of each rejected record. Empty: none. The topic must not be compacted. Brokers create it if
-        /// need be, but add partitions to it only if its name ends in `.dead`. In a reply it may be [`HIDDEN_TOPIC`].
+        /// The topic that receives a copy of each rejected record, or empty for none. It must not be compacted. Brokers
+        /// create it if necessary, but only add partitions to it if its name ends in `.dead`. In a reply it may be
+        /// [`HIDDEN_TOPIC`].
         dead_letter_topic: String,
-        /// Memory for the next records of one partition, if the shard can spare it. Default 32 MiB.
+        /// Memory for a partition's upcoming records, if the shard can spare it. Default 32 MiB.
         window_bytes: u32 = 32 << 20,
     } where it {
         (1..=LEASE_MS_MAX).contains(&it.lease_ms) => "queue: a lease lasts from 1 ms to 12 hours",
@@ -200,19 +203,20 @@ tables! {
         it.window_bytes >= 1 << 10 => "queue: the window has less than 1 KiB",
     };
 
-    /// The answer to consecutive records of one lease.
+    /// An acknowledgment for consecutive records under one lease.
     QueueAck, QueueAckArgs {
-        /// The lease id of the reply that delivered the records. 0: the lease that the request's worker holds on each record.
+        /// The lease id from the reply that delivered the records. 0 means whichever lease the requesting worker holds
+        /// on each record.
         lease: u64,
         /// Offset of the first record.
         first: Offset,
         /// Number of records.
         count: u32,
-        /// The answer.
+        /// The acknowledgment type.
         action: AckAction,
-        /// Delay of a release, or length of a renewal. 0: the queue's setting.
+        /// Delay for a release, or length of a renewal. 0 uses the queue's setting.
         time_ms: u32,
-        /// Reason of a rejection or a release, for the dead letter.
+        /// Reason for a rejection or release, recorded in the dead letter.
         reason: String,
     } where it {
         it.first.0.checked_add(it.count.into()).is_some() => "queue: an offset is out of range",
@@ -223,7 +227,7 @@ tables! {
     QueueHeader, QueueHeaderArgs {
         /// Names may repeat.
         name: String,
-        /// `None` is null.
+        /// `None` means null.
         value: Option<Vec<u8>>,
     };
 
@@ -231,13 +235,13 @@ tables! {
     QueueRecord, QueueRecordArgs {
         /// Position in the partition.
         offset: Offset,
-        /// Number of this delivery, from 1.
+        /// Delivery count, starting at 1.
         deliveries: u32,
-        /// Set by the producer, ms since the Unix epoch.
+        /// Set by the producer, in ms since the Unix epoch.
         timestamp_ms: i64,
-        /// `None` is null.
+        /// `None` means null.
         key: Option<Vec<u8>>,
-        /// `None` is null.
+        /// `None` means null.
         value: Option<Vec<u8>>,
         /// In the producer's order.
         headers: Vec<QueueHeader>,
@@ -253,13 +257,13 @@ tables! {
         deliveries: u32,
         /// The record's state.
         state: PendingState,
-        /// Id of the worker that holds the record. 0: the record is not leased, or its lease is detached.
+        /// Id of the worker that holds the record. 0 if the record is not leased, or its lease is detached.
         worker: u64,
         /// Time until the lease ends, or until the retry is due. 0 in other states.
         wait_ms: u64,
     };
 
-    /// A queue in one partition, with its numbers of records by state.
+    /// The status of a queue in one partition, with record counts by state.
     QueueStatus, QueueStatusArgs {
         /// Name of the queue.
         queue: String,
@@ -269,15 +273,15 @@ tables! {
         waiting: u64,
         /// Held by workers.
         leased: u64,
-        /// Waiting for another delivery.
+        /// Waiting for redelivery.
         retrying: u64,
-        /// Waiting for their copy to the dead-letter topic.
+        /// Waiting to be copied to the dead-letter topic.
         rejecting: u64,
         /// Accepted since the queue was created.
         accepted: u64,
-        /// Rejected by a worker, or at the limit of deliveries.
+        /// Rejected by a worker, or after reaching the delivery limit.
         rejected: u64,
-        /// Removed unfinished by retention, compaction or trimming.
+        /// Removed by retention, compaction or trimming before they were finished.
         expired: u64,
         /// Corrupt on every replica, impossible to decompress, or too large for the broker's memory.
         unreadable: u64,
@@ -285,18 +289,20 @@ tables! {
         oldest: Vec<QueuePending>,
         /// Canceled or purged by an operator.
         canceled: u64,
-        /// The part of `waiting` that is not due yet. A record leaves this count up to 2 % of its delay early.
+        /// The part of `waiting` that is not due yet. A record may drop out of this count early, by up to 2 % of its
+        /// delay.
         delayed: u64,
-        /// Upper bound of the part of `waiting` whose due times the leader has not read yet. The leader reads them only
+        /// Upper bound on the part of `waiting` whose due times the leader has not read yet. The leader reads them only
         /// while requests ask for `oldest` records.
         uncounted: u64,
-        /// Time for which the next record has been due, and has waited for a worker. It needs such requests too.
+        /// How long the next record has been due and waiting for a worker. This also depends on requests that ask for
+        /// `oldest` records.
         overdue_ms: u64,
-        /// The queue holds back records, because its state has used up its share of `memory.shard_bytes`.
+        /// Whether the queue is holding back records because its state has used up its share of `memory.shard_bytes`.
         is_out_of_memory: bool,
         /// All lower offsets are finished.
         first_unfinished: Offset,
-        /// The stored settings, if configs of a share group override them in `settings`.
+        /// The stored settings, if a share group's configs override them in `settings`.
         own_settings: Option<QueueSettings>,
     } where it {
         it.settings.is_some() => "queue: no settings",
@@ -310,23 +316,24 @@ tables! {
         queue: String,
         /// Applied in order.
         acks: Vec<QueueAck>,
-        /// 0: the request only acknowledges.
+        /// With 0, the request only acknowledges.
         records_max: u32,
         /// Reserved. Clients send false, and brokers ignore it.
         pipelined: bool,
-        /// Random id of the worker. Its leases end when its connection stays closed. 0: the new lease is detached.
+        /// The worker's random id. Its leases end if its connection stays closed. With 0, the new lease is detached.
         worker: u64,
-        /// Number of this fetch among the worker's fetches from this partition.
+        /// Sequence number of this fetch among the worker's fetches from this partition.
         number: u64,
         /// The first fetch whose reply the worker will never get. Its lease ends, and does not count as a delivery.
         lost_start: u64,
-        /// The number behind the last such fetch.
+        /// One past the number of the last such fetch.
         lost_end: u64,
-        /// The worker has an isolated record of any partition, and takes no second one.
+        /// Whether the worker holds an isolated record from any partition, and so must not get a second one.
         holds_isolated: bool,
-        /// The worker ends. After the acknowledgments, its leases end as if it had died.
+        /// Whether the worker is shutting down. After the acknowledgments are applied, its leases end as if it had
+        /// died.
         leaves: bool,
-        /// Limit of the leased records, apart from the first one. 0: the broker's limit.
+        /// Size limit for the leased records, which does not apply to the first one. 0 uses the broker's limit.
         bytes_max: u32,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -336,13 +343,13 @@ tables! {
             => "queue: more than 1,000 records acknowledged",
     };
 
-    /// Waits until a record is available, and leases nothing. A [`QueueFetchReply`] answers.
+    /// Waits until a record is available, without leasing it. The reply is a [`QueueFetchReply`].
     QueueWatch, QueueWatchArgs {
         /// The partition.
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// Longest wait. Brokers lower it to 60 s.
+        /// Maximum wait. Brokers cap it at 60 s.
         wait_ms: u32,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -350,31 +357,32 @@ tables! {
 
     /// The outcome of acknowledgments, and newly leased records.
     QueueFetchReply, QueueFetchReplyArgs {
-        /// Records whose lease had ended: ascending positions among all offsets of the request's `acks`.
+        /// Records whose lease had already ended, as ascending indexes into all the offsets in the request's `acks`.
         refused: Vec<u32>,
         /// Id of the lease on `records`. Later leases of a partition have higher ids.
         lease: u64,
-        /// Length of the lease, from the sending of this reply.
+        /// Length of the lease, counted from when this reply was sent.
         lease_ms: u32,
         /// Redeliveries first, then by due time.
         records: Vec<QueueRecord>,
-        /// Another fetch would probably get records.
+        /// Whether another fetch would probably return records.
         more: bool,
         /// Reserved. Brokers send 0.
         journal_id: u64,
-        /// Position up to which the state of the partition's queues is committed. Only for diagnosis.
+        /// Position up to which the state of the partition's queues is committed. Only for diagnostics.
         committed_end: u64,
         /// Reserved. Brokers send 0.
         acks_end: u64,
         /// For each position in `refused`, why its lease had ended.
         causes: Vec<LeaseEnd>,
-        /// Time from the arrival of the request to the sending of this reply, rounded down.
+        /// Time between receiving the request and sending this reply, rounded down.
         waited_ms: u32,
-        /// The reply has one record, which may have killed earlier workers. If this worker dies too, the record is blamed.
+        /// If set, the reply contains a single record that may have crashed earlier workers. If this worker dies too,
+        /// the record is blamed.
         is_isolated: bool,
     };
 
-    /// Creates a queue in one partition, or changes its settings. A [`QueueDescribeReply`] answers.
+    /// Creates a queue in one partition, or changes its settings. The reply is a [`QueueDescribeReply`].
     QueueConfigure, QueueConfigureArgs {
         /// The partition.
         partition: PartitionId,
@@ -382,15 +390,16 @@ tables! {
         queue: String,
         /// Always present.
         settings: Option<QueueSettings>,
-        /// False: an existing queue keeps its settings.
+        /// If false, an existing queue keeps its settings.
         replace: bool,
-        /// A new queue skips the records that exist already.
+        /// If set, a new queue skips the existing records.
         start_at_end: bool,
-        /// A new queue also delivers the records that a deleted queue of the same name has finished.
+        /// If set, a new queue also delivers the records that a deleted queue of the same name has finished.
         replay: bool,
-        /// A new queue skips lower offsets. The leader lowers this one to the high watermark.
+        /// A new queue skips offsets below this one. The leader caps it at the high watermark.
         start: Offset,
-        /// An existing queue keeps its settings, forgets what it has finished, and begins anew like a new one. Its leases end.
+        /// If set, an existing queue keeps its settings, but forgets what it has finished and starts over like a new
+        /// queue. Its leases end.
         restart: bool,
     } where it {
         is_queue_name(&it.queue) => "queue: a name has 1 to 249 letters, digits and characters of ._-:@+=",
@@ -399,19 +408,19 @@ tables! {
         it.settings.iter().all(|settings| settings.lease_ms >= LEASE_MS_MIN) => "queue: a lease lasts at least 100 ms",
     };
 
-    /// Deletes a queue in one partition. A [`QueueDescribeReply`] answers with its last status, if it existed.
+    /// Deletes a queue in one partition. The reply is a [`QueueDescribeReply`] with its last status, if it existed.
     QueueDelete, QueueDeleteArgs {
         /// The partition.
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// A later queue of this name also delivers the records that this one has finished.
+        /// If set, a later queue with this name also delivers the records that this one has finished.
         forget: bool,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
     };
 
-    /// Releases or cancels unfinished records of one partition. A [`QueueDescribeReply`] answers.
+    /// Releases or cancels unfinished records of one partition. The reply is a [`QueueDescribeReply`].
     QueueEdit, QueueEditArgs {
         /// The partition.
         partition: PartitionId,
@@ -421,7 +430,7 @@ tables! {
         action: EditAction,
         /// Offset of the first record.
         first: Offset,
-        /// Offset behind the last record. The leader lowers it to the high watermark.
+        /// Offset after the last record. The leader caps it at the high watermark.
         end: Offset,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -432,11 +441,11 @@ tables! {
     QueueDescribe, QueueDescribeArgs {
         /// The partition.
         partition: PartitionId,
-        /// Empty: all queues.
+        /// Name of the queue, or empty for all queues.
         queue: String,
-        /// Unfinished records to list. Ignored without a name.
+        /// Number of unfinished records to list. Ignored if no queue is named.
         oldest_max: u32,
-        /// Lists only records from this offset on.
+        /// Lists only records at or after this offset.
         oldest_from: Offset,
     } where it {
         it.queue.is_empty() || is_queue_name(&it.queue) => "queue: invalid name",
@@ -447,7 +456,7 @@ tables! {
     QueueDescribeReply, QueueDescribeReplyArgs {
         /// Ordered by name.
         queues: Vec<QueueStatus>,
-        /// The request has created, altered or deleted the queue.
+        /// Whether the request created, altered or deleted the queue.
         changed: bool,
         /// Number of records that a [`QueueEdit`] has changed.
         edited: u64,
@@ -473,7 +482,7 @@ impl QueueAck {
 }
 
 impl QueueFetchReply {
-    /// Why the answer at this position among all offsets of the request was refused. `None`: it was applied.
+    /// Why the acknowledgment at this index into the request's offsets was refused. Returns `None` if it was applied.
     #[must_use]
     pub fn refusal_at(&self, position: u32) -> Option<LeaseEnd> {
         let at = self.refused.binary_search(&position).ok()?;
@@ -488,7 +497,7 @@ impl QueueRecord {
         str::from_utf8(self.headers.iter().rfind(|it| it.name == name)?.value.as_ref()?).ok()
     }
 
-    /// Estimate of the record's heap bytes. Also an upper bound of its bytes in a reply.
+    /// Estimated heap size of the record. Also an upper bound on its size in a reply.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
@@ -510,7 +519,7 @@ impl QueueRecord {
         RECORD_HEAP_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
     }
 
-    /// The headers without those of [`queue_headers`].
+    /// The headers, excluding those in [`queue_headers`].
     pub fn application_headers(&self) -> impl Iterator<Item = Header<'_>> {
         let own = self.headers.iter().filter(|it| !it.name.starts_with(queue_headers::PREFIX));
         own.map(|it| Header { name: &it.name, value: it.value.as_deref() })
@@ -518,7 +527,7 @@ impl QueueRecord {
 }
 
 impl QueueStatus {
-    /// The settings without the overrides of a share group. Copies and alterations start from these.
+    /// The settings without a share group's overrides. Copies and alterations start from these.
     #[must_use]
     pub fn stored_settings(&self) -> Option<QueueSettings> {
         self.own_settings.clone().or_else(|| self.settings.clone())
@@ -534,7 +543,7 @@ impl QueueStatus {
 }
 
 impl QueueRequest {
-    /// The partition whose leader answers.
+    /// The partition whose leader handles the request.
     #[must_use]
     pub fn partition(&self) -> PartitionId {
         match self {
@@ -547,7 +556,7 @@ impl QueueRequest {
         }
     }
 
-    /// The partition whose leader answers. Clients set it when they know the topic's metadata.
+    /// The partition whose leader handles the request. Clients set it when they know the topic's metadata.
     pub fn partition_mut(&mut self) -> &mut PartitionId {
         match self {
             Self::Fetch(QueueFetch { partition, .. })

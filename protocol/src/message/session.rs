@@ -1,4 +1,4 @@
-//! Messages of a session: the greeting between client and broker, and errors.
+//! Session messages: the handshake between client and broker, and errors.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,14 +19,14 @@ pub const PROTOCOL_VERSION_MIN: u16 = 1;
 /// The newest protocol version that this crate supports.
 pub const PROTOCOL_VERSION_MAX: u16 = 1;
 
-/// Whether `software` names this program in a release before 0.4.0. Those releases have the same
-/// protocol version, so only their name tells them apart.
+/// Whether `software` identifies a release of this program before 0.4.0. Those releases have the same protocol version,
+/// so they can only be recognized by name.
 fn is_unsupported_release(software: &str, program: &str) -> bool {
     let Some((name, release)) = software.split_once(' ') else { return false };
     name == program && (release.starts_with("0.2.") || release.starts_with("0.3."))
 }
 
-/// The first frame of a client.
+/// The first frame that a client sends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Hello {
     /// The oldest protocol version that the client supports.
@@ -39,20 +39,21 @@ pub struct Hello {
     pub client_software: String,
     /// The cluster that the client expects, if it knows one.
     pub cluster: Option<ClusterId>,
-    /// The incarnation of the broker that the client last found at this address.
+    /// The broker incarnation that the client last saw at this address.
     pub incarnation: Option<Incarnation>,
-    /// Name of a [SASL mechanism](crate::sasl::Mechanism). Empty: no login, or a login by the client's certificate.
+    /// Name of a [SASL mechanism](crate::sasl::Mechanism). Empty if there is no login, or if the client authenticates
+    /// with its certificate.
     pub mechanism: String,
     /// The first message of the mechanism. At most [`CREDENTIALS_BYTES_MAX`](super::CREDENTIALS_BYTES_MAX).
     pub credentials: Vec<u8>,
-    /// [`HelloReply::connection`] of a silent connection that this one is to replace. 0: none.
+    /// The [`HelloReply::connection`] of an unresponsive connection that this one replaces, or 0 for none.
     pub replaces: u64,
-    /// Address of the browser for which the admin port connects. The broker ignores it from any other client.
+    /// Address of the browser on whose behalf the admin port connects. The broker ignores it from any other client.
     pub on_behalf_of: Option<IpAddr>,
 }
 
 impl Hello {
-    /// Creates the greeting of a client that supports all versions of this crate.
+    /// Creates the hello of a client that supports all of this crate's protocol versions.
     #[must_use]
     pub fn new(client_name: &str) -> Self {
         Self {
@@ -69,7 +70,7 @@ impl Hello {
         }
     }
 
-    /// Whether the sender is the Rust client of a release before 0.4.0.
+    /// Whether the sender is the Rust client from a release before 0.4.0.
     #[must_use]
     pub fn is_from_unsupported_release(&self) -> bool {
         is_unsupported_release(&self.client_software, "corelog-rust")
@@ -105,7 +106,7 @@ impl Hello {
     }
 }
 
-/// Leaves out the credentials.
+/// Omits the credentials.
 impl fmt::Debug for Hello {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hello")
@@ -142,7 +143,7 @@ impl sealed::Table for Hello {
     }
 }
 
-/// The broker's answer to a [`Hello`] or a [`Reauthenticate`](super::Reauthenticate), once the login has succeeded.
+/// The broker's reply to a [`Hello`] or a [`Reauthenticate`](super::Reauthenticate), once the login has succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HelloReply {
     /// The protocol version of this connection.
@@ -155,24 +156,24 @@ pub struct HelloReply {
     pub shard: ShardId,
     /// Number of shards of this broker. At least 1.
     pub shards: u16,
-    /// Maximum length of control and payload of a frame together, in both directions. Valid after this message.
+    /// Maximum combined length of a frame's control part and payload, in both directions. Applies after this message.
     pub frame_bytes_max: u32,
     /// Name and version of the broker.
     pub software: String,
-    /// Names this connection within its shard, for [`Hello::replaces`]. 0: no name.
+    /// Identifies this connection within its shard, for [`Hello::replaces`]. 0 if it has no id.
     pub connection: u64,
     /// With SCRAM: the server's last message, for [`ClientExchange::finish`](crate::scram::ClientExchange::finish).
     pub proof: Vec<u8>,
     /// The identity of the session, such as `User:shop`. Empty if the broker has no logins.
     pub principal: String,
-    /// The broker closes the connection after this time, unless the client logs in again. 0: never.
+    /// The broker closes the connection after this time, unless the client logs in again. 0 means never.
     pub lifetime_ms: u64,
-    /// Whether the broker takes [`Watch`](super::Watch) requests.
+    /// Whether the broker supports [`Watch`](super::Watch) requests.
     pub has_watches: bool,
 }
 
 impl HelloReply {
-    /// Whether the sender is a broker of a release before 0.4.0.
+    /// Whether the sender is a broker from a release before 0.4.0.
     #[must_use]
     pub fn is_from_unsupported_release(&self) -> bool {
         is_unsupported_release(&self.software, "corelogd")
@@ -224,14 +225,14 @@ impl sealed::Table for HelloReply {
     }
 }
 
-/// The answer to a failed request, which the frame's correlation identifies.
+/// The reply to a failed request, which is identified by the frame's correlation id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ErrorReply {
     /// The error.
     pub code: ErrorCode,
-    /// Kind of the request's frame, as a number: this version may not know it.
+    /// The request's frame kind. It is a raw number, because this version may not know the kind.
     pub request_kind: u8,
-    /// Suggested delay before a retry. 0: none.
+    /// Suggested delay before a retry, or 0 for none.
     pub retry_after_ms: u32,
     /// With [`ErrorCode::Unsupported`]: the oldest and newest supported protocol version. Otherwise (0, 0).
     pub versions: (u16, u16),
@@ -241,9 +242,9 @@ pub struct ErrorReply {
     pub partition: Option<PartitionId>,
     /// The affected offset, if any.
     pub offset: Option<Offset>,
-    /// Explanation for people. The encoder truncates it to [`STRING_BYTES_MAX`].
+    /// Human-readable explanation. The encoder truncates it to [`STRING_BYTES_MAX`].
     pub message: String,
-    /// With [`ErrorCode::AccessDenied`]: the right that the request lacked, if the broker names it.
+    /// With [`ErrorCode::AccessDenied`]: the permission that the request lacked, if the broker reports it.
     pub denial: Option<Denial>,
 }
 
@@ -286,7 +287,8 @@ impl ErrorReply {
     }
 }
 
-/// Ignores a denial that this version cannot read, such as one with a newer operation: the error itself is still valid.
+/// Ignores a denial that this version cannot read, such as one with a newer operation, because the error itself is
+/// still valid.
 fn read_denial(table: wire::Error<'_>) -> Option<Denial> {
     Some(Denial {
         principal: Principal::parse(table.principal()?).ok()?,

@@ -8,7 +8,7 @@ use crate::generated::slow as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
 
-/// Maximum number of requests in one answer.
+/// Maximum number of requests in one reply.
 pub const SLOW_REQUESTS_MAX: usize = 64;
 
 /// A condition of a shard that can delay its requests.
@@ -20,13 +20,13 @@ pub enum Disturbance {
     MemoryPressure,
     /// The shard was ready to run, but did not get its core.
     StolenCore,
-    /// The shard used its core all the time.
+    /// The shard kept its core fully busy.
     BusyCore,
-    /// Zeros were being written ahead of the commits.
+    /// Zeros were being written ahead of the write groups.
     ZeroFilling,
     /// Appends waited for the next segment.
     SegmentRoll,
-    /// The cleaner used the disk.
+    /// The cleaner was using the disk.
     Cleaning,
 }
 
@@ -43,9 +43,10 @@ pub enum SlowOutcome {
     Acknowledged,
     /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
     Failed,
-    /// The batch was refused for lack of memory. The time is that of all refusals in a row, up to the next retry.
+    /// The batch was refused for lack of memory. The reported time covers all consecutive refusals, up to the next
+    /// retry.
     Refused,
-    /// The shard stood still under load. The time is the longest that a request may have waited in its socket.
+    /// The shard stalled under load. The reported time is the longest that a request may have waited in its socket.
     Unread,
 }
 
@@ -55,13 +56,13 @@ impl SlowOutcome {
 }
 
 tables! {
-    /// Request for the slowest produce requests of the answering broker.
+    /// Request for the responding broker's slowest produce requests.
     SlowRequests, SlowRequestsArgs {
         /// Only requests that ended at most this long ago.
         within_ms: u32,
     };
 
-    /// The slowest produce request of one shard in a quarter of a second.
+    /// The slowest produce request on one shard within a quarter-second interval.
     SlowRequest, SlowRequestArgs {
         /// Time since the request ended.
         age_ms: u32,
@@ -75,11 +76,11 @@ tables! {
         bytes: u32,
         /// How the request ended.
         outcome: SlowOutcome,
-        /// The stages, and the wait for a leader or for memory before them.
+        /// Total time of all stages, plus any preceding wait for a leader or for memory.
         total_us: u32,
         /// In the order of [`StageTimes::NAMES`](crate::produce::StageTimes::NAMES).
         stages_us: Vec<u32>,
-        /// Time of overlap with each [`Disturbance`]. Disturbances may overlap each other.
+        /// How long the request overlapped with each [`Disturbance`]. Disturbances may overlap each other.
         coincided_us: Vec<u32>,
     } where it {
         it.topic.is_empty() || check_topic_name(&it.topic).is_ok() => "slow request: name of topic",
@@ -87,7 +88,7 @@ tables! {
 
     /// The slowest produce requests of all shards of one broker.
     SlowRequestsReply, SlowRequestsReplyArgs {
-        /// False if the broker's settings have turned the recording off.
+        /// False if recording is disabled in the broker's settings.
         is_recording: bool,
         /// Slowest first.
         requests: Vec<SlowRequest>,
@@ -102,7 +103,7 @@ messages! {
 }
 
 impl SlowRequest {
-    /// Time of overlap with a disturbance, in microseconds.
+    /// How long the request overlapped with a disturbance, in microseconds.
     #[must_use]
     pub fn coincided(&self, disturbance: Disturbance) -> u32 {
         self.coincided_us.get(disturbance as usize).copied().unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Messages about disk space: deleting the oldest records of a partition, and the use of a broker's disks.
+//! Messages about disk space: deleting the oldest records of a partition, and a broker's disk usage.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -9,40 +9,41 @@ use crate::ids::{Offset, PartitionId, TopicId};
 use crate::malformed::MalformedError;
 
 tables! {
-    /// Request to a partition's leader to move the log start forward. Repeating it changes nothing.
+    /// Request to a partition's leader to advance the log start offset. Idempotent.
     #[derive(Copy)]
     DeleteRecords, DeleteRecordsArgs {
         /// Id of the partition.
         partition: PartitionId,
         /// Records below this offset are deleted. At most the high watermark.
         before: Offset,
-        /// Time limit for the broker. 0: the broker decides.
+        /// Timeout on the broker. With 0, the broker decides.
         timeout_ms: u32,
     };
 
-    /// Confirms that the new log start is committed.
+    /// Confirms that the new log start offset is committed.
     #[derive(Copy)]
     DeleteRecordsReply, DeleteRecordsReplyArgs {
         /// The lowest offset that can be read now: the requested one, or a higher one.
         log_start: Offset,
     };
 
-    /// Request for the use of the answering broker's disks.
+    /// Request for the responding broker's disk usage.
     #[derive(Copy)]
     Space, SpaceArgs {
-        /// Pauses or resumes the broker's cleaner first. `None`: no change.
+        /// Pauses or resumes the broker's cleaner first. `None` leaves it unchanged.
         pause_cleaner: Option<bool>,
-        /// Lists a page of topics from this id on. `None`: no topics.
+        /// Lists a page of topics starting at this id. With `None`, no topics are listed.
         topics_from: Option<TopicId>,
-        /// Lists the topics with their bytes in the bucket, of the lanes that this broker leads.
+        /// Lists the topics with their sizes in the bucket, for the lanes that this broker leads.
         in_bucket: bool,
     };
 
     /// A data directory as its file system sees it.
     DirectoryFiles, DirectoryFilesArgs {
-        /// Where it is on the broker's host. Empty: the broker no longer has it.
+        /// Path on the broker's host. Empty if the broker no longer has the directory.
         path: String,
-        /// Size of all files in it, also of those that belong to no replica. Up to a few minutes old in a large directory.
+        /// Size of all files in it, including those that belong to no replica. May be up to a few minutes old in a
+        /// large directory.
         bytes: u64,
     };
 }
@@ -53,36 +54,36 @@ messages! {
     Space,
 }
 
-/// The use of one broker's disks.
+/// One broker's disk usage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SpaceReply {
-    /// An operator has paused the cleaner, which rewrites segments without their dead records.
+    /// Whether an operator has paused the cleaner, which rewrites segments without their dead records.
     pub is_cleaner_paused: bool,
-    /// The data directories, by their numbers from 0.
+    /// The data directories, indexed by their numbers, which start at 0.
     pub directories: Vec<DirectorySpace>,
-    /// The files of the data directories, in the same order. Empty: unknown.
+    /// The files of the data directories, in the same order. Empty if unknown.
     pub files: Vec<DirectoryFiles>,
     /// Topics with data on this broker, ordered by id.
     pub topics: Vec<TopicSpace>,
-    /// More topics follow: request them with this id as [`Space::topics_from`].
+    /// If more topics follow, request them by passing this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
-    /// With [`Space::in_bucket`]: the number of lanes that the topics include. The first request
-    /// begins the count of a lane, and a later one gets its result.
+    /// With [`Space::in_bucket`], the number of lanes included in the topic sizes. The first request starts counting a
+    /// lane, and a later request gets the result.
     pub lanes_counted: u32,
 }
 
-/// Space of one data directory by cause, in bytes.
+/// Disk usage of one data directory by category, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DirectorySpace {
     /// Records that can be read.
     pub live: u64,
-    /// Expired and deleted records, and padding, whose space is not given back yet.
+    /// Expired and deleted records, and padding, whose space has not been reclaimed yet.
     pub dead: u64,
-    /// Allocated in advance for future records.
+    /// Preallocated for future records.
     pub reserved: u64,
-    /// Size of the files that wait for the cleaner. Counted in `live` and `dead`, too.
+    /// Size of the files that are waiting for the cleaner. Also counted in `live` and `dead`.
     pub cleanable: u64,
-    /// Free space of the file system that batches may use, measured a few seconds ago at most.
+    /// Free space of the file system that batches may use, measured at most a few seconds ago.
     pub free: u64,
     /// Change of `live` plus `dead`, averaged over the last 5 to 10 minutes.
     pub growth_per_hour: i64,
@@ -100,21 +101,21 @@ impl DirectorySpace {
         self.free = self.free.min(part.free);
     }
 
-    /// Seconds until `free` is used up at the present growth. `None` if the data does not grow.
+    /// Seconds until `free` is used up at the current growth rate. Returns `None` if the data is not growing.
     #[must_use]
     pub fn seconds_until_full(&self) -> Option<u64> {
         self.free.saturating_mul(3600).checked_div(u64::try_from(self.growth_per_hour).ok()?)
     }
 }
 
-/// Bytes of one topic on one broker.
+/// Disk usage of one topic on one broker, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSpace {
     /// Id of the topic.
     pub topic: TopicId,
     /// Batches that can be read.
     pub live: u64,
-    /// Batches below the log start, whose space is not given back yet.
+    /// Batches below the log start offset whose space has not been reclaimed yet.
     pub dead: u64,
 }
 

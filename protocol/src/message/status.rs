@@ -10,16 +10,16 @@ use crate::generated::status as wire;
 use crate::ids::ShardId;
 use crate::malformed::MalformedError;
 
-/// Maximum number of counters in one answer.
+/// Maximum number of counters in one reply.
 pub const COUNTERS_MAX: usize = 1024;
 
-/// Maximum number of shards in one answer.
+/// Maximum number of shards in one reply.
 pub const SHARDS_MAX: usize = 1024;
 
 tables! {
     /// Request for the broker's counters.
     Status, StatusArgs {
-        /// Return only counters whose names start with this prefix. Empty: all.
+        /// Return only counters whose names start with this prefix. An empty prefix matches all.
         prefix: String as present,
     } where it {
         it.prefix.len() <= STRING_BYTES_MAX => "status: length of prefix",
@@ -30,10 +30,10 @@ messages! {
     Status,
 }
 
-/// The counters of all shards. Each counts from the start of the broker, unless its name says otherwise.
+/// The counters of all shards. Each counts from broker startup, unless its name says otherwise.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StatusReply {
-    /// Time since the start of the broker.
+    /// Time since the broker started.
     pub uptime_ms: u64,
     /// Names of the counters. At most [`COUNTERS_MAX`].
     pub names: Vec<String>,

@@ -108,7 +108,7 @@ fn messages_at_all_limits_decode() {
     let mut hello = Hello::new(&"x".repeat(STRING_BYTES_MAX));
     hello.credentials = vec![1; CREDENTIALS_BYTES_MAX];
     assert_eq!(Hello::decode(&control_of(&hello)).unwrap(), hello);
-    // The largest `Hello` stays below the frame limit before the hello.
+    // The largest `Hello` stays below the frame limit that applies before the hello.
     hello.client_software = "x".repeat(64);
     assert!(control_of(&hello).len() < 16 << 10);
 }
@@ -144,7 +144,7 @@ fn messages_above_a_limit_are_malformed() {
     assert!(Hello::decode(&control_of(&hello)).is_err());
     assert!(TopicDescribe::decode(&control_of(&TopicDescribe { name: long.clone() })).is_err());
 
-    // The explanation is truncated when it is encoded, between two characters.
+    // The explanation is truncated at a character boundary when it is encoded.
     let error = ErrorReply::new(ErrorCode::Internal, 1, &"ß".repeat(STRING_BYTES_MAX));
     let decoded = ErrorReply::decode(&control_of(&error)).unwrap();
     assert_eq!(decoded.message, "ß".repeat(STRING_BYTES_MAX / 2));

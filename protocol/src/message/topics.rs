@@ -22,10 +22,10 @@ use crate::malformed::MalformedError;
 /// Maximum length of a topic name.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// Maximum number of partitions of a topic. 10,000 of them take 240 KB in a description.
+/// Maximum number of partitions of a topic. A topic description with 10,000 partitions takes 240 KB.
 pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
 
-/// Maximum number of topics in one answer to [`TopicList`].
+/// Maximum number of topics in one reply to [`TopicList`].
 pub const TOPIC_LIST_MAX: usize = 1000;
 
 /// Why a string is not a valid topic name.
@@ -38,7 +38,7 @@ pub enum TopicNameError {
     /// The name is longer than [`TOPIC_NAME_BYTES_MAX`].
     #[error("a topic name has {bytes} bytes, above {TOPIC_NAME_BYTES_MAX}")]
     TooLong { bytes: usize },
-    /// The byte at this position is not allowed. Allowed are ASCII letters and digits, `.`, `_` and `-`.
+    /// The byte at this position is not allowed. Only ASCII letters, digits, `.`, `_` and `-` are allowed.
     #[error("byte {at} of a topic name is none of: letters, digits, dot, underscore, hyphen")]
     Character { at: usize },
     /// The names `.` and `..` have a special meaning in file systems.
@@ -61,18 +61,18 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     if matches!(name, "." | "..") { Err(TopicNameError::Dots) } else { Ok(()) }
 }
 
-/// Settings of a topic. This list is closed: any further setting is a [`TopicConfig`], by name.
+/// Settings of a topic. This list is closed: any other setting is a named [`TopicConfig`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
     /// Number of partitions: 1 to [`PARTITIONS_PER_TOPIC_MAX`].
     pub partitions: u32,
-    /// Number of replicas: 1, 3 or 5. 0 in a request means the default of the cluster.
+    /// Replication factor: 1, 3 or 5. In a request, 0 means the cluster's default.
     pub replicas: u8,
-    /// Minimum time for which records are kept. `None`: unlimited.
+    /// Minimum time for which records are kept. `None` means unlimited.
     pub retention_ms: Option<u64>,
-    /// Minimum bytes that are kept per partition. `None`: unlimited.
+    /// Minimum number of bytes kept per partition. `None` means unlimited.
     pub retention_bytes: Option<u64>,
-    /// Policy and times of compaction. With [`CleanupPolicy::Compact`], both retentions must be `None`.
+    /// Cleanup policy and compaction timing. With [`CleanupPolicy::Compact`], both retention limits must be `None`.
     pub cleanup: Cleanup,
 }
 
@@ -83,7 +83,7 @@ impl TopicSettings {
         Self { retention_ms: Some(RETENTION_MS_DEFAULT), ..Self::unlimited(partitions) }
     }
 
-    /// Settings that keep all records for ever.
+    /// Settings that keep all records forever.
     #[must_use]
     pub fn unlimited(partitions: u32) -> Self {
         let cleanup = Cleanup::default();
@@ -97,7 +97,7 @@ impl TopicSettings {
         Self { cleanup, ..Self::unlimited(partitions) }
     }
 
-    /// Settings that keep the latest record of each key for ever.
+    /// Settings that keep the latest record of each key forever.
     #[must_use]
     pub fn compacted(partitions: u32) -> Self {
         let cleanup = Cleanup { policy: CleanupPolicy::Compact, ..Cleanup::default() };
@@ -114,12 +114,12 @@ pub struct TopicCreate {
     pub settings: TopicSettings,
     /// Configs by name. They take precedence over `settings`.
     pub configs: Vec<TopicConfig>,
-    /// Time limit for the broker. 0: no limit.
+    /// Timeout on the broker. 0 means no limit.
     pub timeout_ms: u32,
 }
 
 impl TopicCreate {
-    /// Reads a control part. Does not validate name and settings.
+    /// Reads a control part. Does not validate the name or settings.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::TopicCreate>(control, TABLES_MAX + TOPIC_CONFIGS_MAX)?;
         Ok(Self {
@@ -162,16 +162,16 @@ pub struct TopicInfo {
     pub name: String,
     /// Settings of the topic. `partitions` is the length of `places`.
     pub settings: TopicSettings,
-    /// The configs that are set, also those that stand for `settings`. All others have their defaults.
+    /// The configs that are set, including those that correspond to `settings`. All others have their defaults.
     pub configs: Vec<TopicConfig>,
     /// The partitions, ordered by their number in the topic.
     pub places: Vec<PartitionPlace>,
-    /// The answering broker, and all brokers of the cluster.
+    /// The responding broker, and all brokers of the cluster.
     pub brokers: Brokers,
     /// Replicas of the topic's lanes, ordered by lane, the preferred leader of each lane first. Empty without a
     /// cluster. At most [`REPLICA_PLACES_MAX`](super::REPLICA_PLACES_MAX).
     pub replica_places: Vec<ReplicaPlace>,
-    /// The cluster writes to a bucket, so the configs of tiered storage are in force.
+    /// Whether the cluster writes to a bucket, in which case the tiered storage configs are in effect.
     pub has_bucket: bool,
 }
 
@@ -189,11 +189,12 @@ pub struct PartitionPlace {
     pub partition: PartitionId,
     /// The lane that stores the partition.
     pub lane: LaneId,
-    /// The leader of the lane. 0: the lane has no leader now, or, if `brokers` is empty, the answering broker leads it.
+    /// The lane's leader. 0 if the lane currently has no leader or, when `brokers` is empty, if the responding broker
+    /// leads it.
     pub broker: BrokerId,
     /// The leader's shard for this lane. Clients put it into the preamble.
     pub shard: ShardId,
-    /// Epoch of the lane when this answer was created.
+    /// Epoch of the lane when this reply was created.
     pub epoch: Epoch,
 }
 
@@ -252,7 +253,7 @@ fn topic_to_wire<'b>(
             0,
         )
     }));
-    // Empty lists are left out. A broker without a cluster thus answers as versions before clusters did.
+    // Omit empty lists, so that a standalone broker replies the same way as versions that predate clusters.
     let brokers = brokers_to_wire(&topic.brokers, builder);
     let replica_places = replicas_to_wire(&topic.replica_places, builder);
     let shards: Vec<u16> =
@@ -304,16 +305,16 @@ macro_rules! topic_reply {
 }
 
 topic_reply! {
-    /// The answer to a [`TopicCreate`].
+    /// The reply to a [`TopicCreate`].
     TopicCreateReply, TopicCreateReplyArgs
 }
 
 tables! {
     /// Request for a page of topics, ordered by name.
     TopicList, TopicListArgs {
-        /// Return only names after this one. Empty: start with the first.
+        /// Return only names after this one. If empty, start with the first topic.
         after: String as present,
-        /// Maximum number of topics. 0 and values above [`TOPIC_LIST_MAX`]: the broker decides.
+        /// Maximum number of topics. With 0 or a value above [`TOPIC_LIST_MAX`], the broker decides.
         count_max: u32,
     } where it {
         it.after.len() <= STRING_BYTES_MAX => "topic list: length of name",
@@ -355,7 +356,7 @@ tables! {
     TopicDelete, TopicDeleteArgs {
         /// Name of the topic.
         name: String as present,
-        /// Time limit for the broker. 0: no limit.
+        /// Timeout on the broker. 0 means no limit.
         timeout_ms: u32,
     } where it {
         it.name.len() <= STRING_BYTES_MAX => "topic delete: length of name",
@@ -378,24 +379,24 @@ messages! {
 }
 
 topic_reply! {
-    /// The answer to a [`TopicDescribe`].
+    /// The reply to a [`TopicDescribe`].
     TopicDescribeReply, TopicDescribeReplyArgs
 }
 
-/// Changes of a topic's settings. Settings with `None` stay the same.
+/// Changes to a topic's settings. Settings that are `None` stay the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TopicChanges {
     /// New number of partitions: up to [`PARTITIONS_PER_TOPIC_MAX`], and not below the current one. Keys may then hash
-    /// to other partitions than before.
+    /// to different partitions than before.
     pub partitions: Option<u32>,
-    /// Minimum time for which records are kept, ms. 0: unlimited.
+    /// Minimum time for which records are kept, in ms. 0 means unlimited.
     pub retention_ms: Option<u64>,
-    /// Minimum bytes that are kept per partition. 0: unlimited.
+    /// Minimum number of bytes kept per partition. 0 means unlimited.
     pub retention_bytes: Option<u64>,
-    /// Policy and times of compaction.
+    /// Cleanup policy and compaction timing.
     pub cleanup: CleanupChanges,
-    /// Makes the change although it breaks a promise that needs each key in one partition: compaction, or a queue's order
-    /// by key. Without it, such a change is refused with `KeysWouldMove`.
+    /// Applies the change even if it breaks a guarantee that relies on each key staying in one partition: compaction,
+    /// or a queue's ordering by key. Without this flag, such a change is refused with `KeysWouldMove`.
     pub force: bool,
 }
 
@@ -406,14 +407,14 @@ pub struct TopicAlter {
     pub name: String,
     /// The changes. Invalid values get their own error codes, not `Malformed`.
     pub changes: TopicChanges,
-    /// Changes of configs by name. They are made in this order after `changes`: all of them, or none.
+    /// Changes to named configs. They are applied in this order after `changes`, either all or none.
     pub configs: Vec<ConfigChange>,
-    /// Time limit for the broker. 0: no limit.
+    /// Timeout on the broker. 0 means no limit.
     pub timeout_ms: u32,
 }
 
 impl TopicAlter {
-    /// Reads a control part. Does not validate name and changes.
+    /// Reads a control part. Does not validate the name or changes.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::TopicAlter>(control, TABLES_MAX + TOPIC_CONFIGS_MAX)?;
         Ok(Self {

@@ -1,7 +1,8 @@
-//! Messages of transactions.
+//! Transaction messages.
 //!
-//! A transactional id lives in one partition of [`TRANSACTIONS_TOPIC`], its *home*. The leader of that partition is its
-//! *coordinator*, and gets [`TransactionInit`] and [`TransactionEnd`]. A [`TransactionWrite`] goes to the leader of a lane.
+//! Each transactional id is stored in one partition of [`TRANSACTIONS_TOPIC`], its coordinator partition. The leader of
+//! that partition is the id's coordinator, and receives [`TransactionInit`] and [`TransactionEnd`]. A
+//! [`TransactionWrite`] goes to a lane's leader.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -18,17 +19,18 @@ use crate::malformed::MalformedError;
 
 /// The internal topic with the state of all transactional ids. Brokers create it when a client first describes it.
 pub const TRANSACTIONS_TOPIC: &str = "__transactions";
-/// Partitions of [`TRANSACTIONS_TOPIC`]. The low bits of a transactional producer id name one of them.
+/// Number of partitions of [`TRANSACTIONS_TOPIC`]. The low bits of a transactional producer id identify one of them.
 pub const TRANSACTION_HOMES: u32 = 16;
 /// Maximum length of a transactional id.
 pub const TRANSACTIONAL_ID_BYTES_MAX: usize = 1_024;
-/// Longest timeout of a transaction: one hour.
+/// Maximum transaction timeout: one hour.
 pub const TRANSACTION_TIMEOUT_MS_MAX: u32 = 3_600_000;
-/// Maximum number of batches in one write, and of items in one answer.
+/// Maximum number of batches in one write, and of items in one reply.
 pub const TRANSACTION_PAGE_MAX: usize = 1_024;
 
-/// A config that only the creation of a topic takes, and that is not stored. Its value names another topic. Each new partition
-/// goes into the lane of that topic's partition with the same number, modulo their count, so that one atomic write can reach both.
+/// A config that is only accepted when creating a topic, and is not stored. Its value names another topic. Each new
+/// partition is placed in the same lane as that topic's partition with the same number (modulo its partition count), so
+/// that one atomic write can reach both.
 pub const BESIDE_CONFIG: &str = "beside";
 
 /// Returns the number of the partition of [`TRANSACTIONS_TOPIC`] that holds a transactional id.
@@ -37,13 +39,13 @@ pub fn transaction_home(id: &str) -> u32 {
     crc32c(id.as_bytes()) % TRANSACTION_HOMES
 }
 
-/// Returns the home of the transactional id to which a coordinator has given this producer id.
+/// Returns the coordinator partition of the transactional id to which this producer id was assigned.
 #[must_use]
 pub const fn producer_home(producer: ProducerId) -> u32 {
     (producer.0 % TRANSACTION_HOMES as u64) as u32
 }
 
-/// Whether a transactional id may have this name.
+/// Whether this is a valid transactional id.
 #[must_use]
 pub fn is_transactional_id(id: &str) -> bool {
     (1..=TRANSACTIONAL_ID_BYTES_MAX).contains(&id.len())
@@ -56,14 +58,14 @@ fn is_producer(producer: ProducerId, epoch: u16) -> bool {
 /// The state of the latest transaction of an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum TransactionState {
-    /// The id's present producer has had no transaction.
+    /// The id's current producer has not started a transaction yet.
     #[default]
     Empty,
     /// The producer is writing.
     Open,
-    /// The commit is decided, and some lane has not confirmed it.
+    /// The commit is decided, but not all lanes have confirmed it.
     Committing,
-    /// The abort is decided, and some lane has not confirmed it.
+    /// The abort is decided, but not all lanes have confirmed it.
     Aborting,
     /// All lanes have committed.
     Committed,
@@ -91,13 +93,14 @@ impl TransactionState {
 }
 
 tables! {
-    /// Request to take over a transactional id. Aborts its open transaction, and fences its earlier producer.
+    /// Request to take over a transactional id. Aborts its open transaction, and fences its previous producer.
     TransactionInit, TransactionInitArgs {
         /// The transactional id.
         id: String,
         /// A transaction is aborted this long after its first write: 1 to [`TRANSACTION_TIMEOUT_MS_MAX`].
         timeout_ms: u32,
-        /// The sender's own producer id, if it has one. The request then fails if another producer has the id by now.
+        /// The sender's own producer id, if it has one. The request then fails if another producer has since taken over
+        /// the transactional id.
         producer: ProducerId = ProducerId::NONE,
         /// The epoch of that producer id.
         epoch: u16,
@@ -105,7 +108,7 @@ tables! {
         is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
     };
 
-    /// Request to commit or abort the open transaction. A repetition gets the first answer.
+    /// Request to commit or abort the open transaction. A retry gets the same reply as the first attempt.
     TransactionEnd, TransactionEndArgs {
         /// The transactional id.
         id: String,
@@ -113,7 +116,7 @@ tables! {
         producer: ProducerId = ProducerId::NONE,
         /// The transaction's epoch.
         epoch: u16,
-        /// False: abort.
+        /// True to commit, false to abort.
         commit: bool,
     } where it {
         is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
@@ -127,13 +130,13 @@ tables! {
         is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
     };
 
-    /// The answer to a request that changes a transaction. It is sent when the change is committed.
+    /// The reply to a request that changes a transaction. It is sent when the change is committed.
     TransactionChanged, TransactionChangedArgs {
-        /// The producer id for further writes.
+        /// The producer id for subsequent writes.
         producer: ProducerId = ProducerId::NONE,
-        /// The epoch for further writes.
+        /// The epoch for subsequent writes.
         epoch: u16,
-        /// After [`TransactionAbort`]: a transaction was open.
+        /// In reply to [`TransactionAbort`], whether a transaction was open.
         aborted: bool,
     };
 
@@ -159,36 +162,37 @@ tables! {
         (1..=GROUP_NAME_BYTES_MAX).contains(&it.queue.len()) => "a queue's name has 1 to 249 bytes",
     };
 
-    /// An offset of a group, which is committed if the transaction commits.
+    /// A group offset that is committed if the transaction commits.
     TransactionOffset, TransactionOffsetArgs {
         /// The partition.
         partition: PartitionId,
         /// Offset of the next record to process.
         offset: Offset,
-        /// Leader epoch of the last processed record. 0: unknown.
+        /// Leader epoch of the last processed record. 0 if unknown.
         leader_epoch: Epoch,
         /// Records that were deleted before the group read them.
         lost: u64,
     };
 
-    /// Request to add parts to a transaction. All must lie in one lane; offsets lie in the lane of their group's home.
+    /// Request to add parts to a transaction. All parts must be in the same lane. Offsets belong to the lane of their
+    /// group's coordinator partition.
     TransactionWrite, TransactionWriteArgs {
         /// The transaction's producer id.
         producer: ProducerId = ProducerId::NONE,
         /// The transaction's epoch.
         epoch: u16,
-        /// Not 0: this write is a whole transaction, which the lane commits by itself. Each next one of the producer id has a
-        /// higher number, and a repetition gets the first outcome.
+        /// If nonzero, this write is a whole transaction, which the lane commits on its own. Each subsequent atomic
+        /// write from the same producer id has a higher number, and a retry gets the outcome of the first attempt.
         atomic_number: u64,
-        /// An earlier copy of this request may have arrived.
+        /// Whether an earlier attempt of this request may have arrived.
         sent_before: bool,
         /// At most [`TRANSACTION_PAGE_MAX`].
         batches: Vec<TransactionBatch>,
         /// At most [`QUEUE_RECORDS_MAX`].
         acceptances: Vec<TransactionAcceptance>,
-        /// The group of the offsets. Empty if there are none.
+        /// The group that the offsets belong to. Empty if there are no offsets.
         group: String,
-        /// The member that owns their partitions. Empty: none, which only a group without members accepts.
+        /// The member that owns their partitions. May only be empty if the group has no members.
         member: String,
         /// The member's current epoch.
         member_epoch: i32,
@@ -204,13 +208,13 @@ tables! {
         it.batches.len() + it.acceptances.len() + it.offsets.len() > 0 => "transaction: an empty write",
     };
 
-    /// Request for one page of the transactional ids of a home, ordered by name.
+    /// Request for one page of the transactional ids in a coordinator partition, ordered by name.
     TransactionList, TransactionListArgs {
-        /// Number of the home.
+        /// Number of the coordinator partition.
         home: u32,
-        /// The page begins behind this id.
+        /// The page starts after this id.
         after: String,
-        /// Not empty: only this id is listed.
+        /// If not empty, only this id is listed.
         id: String,
         /// Lists only the ids with a transaction that is open, committing or aborting.
         unfinished_only: bool,
@@ -223,25 +227,26 @@ tables! {
     TransactionStatus, TransactionStatusArgs {
         /// The transactional id.
         id: String,
-        /// Its present producer id.
+        /// Its current producer id.
         producer: ProducerId = ProducerId::NONE,
-        /// Its present epoch.
+        /// Its current epoch.
         epoch: u16,
         /// The state of its latest transaction.
         state: TransactionState,
         /// The timeout of its transactions.
         timeout_ms: u32,
-        /// When the unfinished transaction began, in ms since 1970. 0: there is none.
+        /// When the unfinished transaction began, in ms since 1970. 0 if there is none.
         began_ms: i64,
-        /// For each lane in which that transaction is unfinished, the id of the first partition that it wrote there.
+        /// For each lane in which that transaction is unfinished, the id of the first partition that it wrote to in
+        /// that lane.
         partitions: Vec<u32>,
     };
 
-    /// The answer to a [`TransactionList`]. It has only the ids that the client may describe.
+    /// The reply to a [`TransactionList`]. It contains only the ids that the client may describe.
     TransactionListReply, TransactionListReplyArgs {
         /// Ordered by id.
         transactions: Vec<TransactionStatus>,
-        /// Further ids follow.
+        /// Whether more ids follow.
         more: bool,
     };
 
@@ -269,9 +274,9 @@ tables! {
         first_offset: Offset,
     };
 
-    /// The answer to a [`TransactionProducers`].
+    /// The reply to a [`TransactionProducers`].
     TransactionProducersReply, TransactionProducersReplyArgs {
-        /// At most [`TRANSACTION_PAGE_MAX`]. Those with an unfinished transaction come first, the oldest one first.
+        /// At most [`TRANSACTION_PAGE_MAX`]. Those with an unfinished transaction come first, oldest first.
         producers: Vec<PartitionProducer>,
     };
 }

@@ -1,4 +1,4 @@
-//! Messages with which a consumer waits for many partitions, without naming them again and again.
+//! Messages that let a consumer wait on many partitions without listing them in every request.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -7,12 +7,12 @@ use crate::generated::data as wire;
 use crate::ids::{Offset, PartitionId};
 use crate::malformed::MalformedError;
 
-/// Adds partitions to those that the connection watches, and waits until any of them all is worth a fetch.
+/// Adds partitions to the connection's watch set, and waits until any partition in the set is worth fetching.
 ///
 /// After a refusal, the client must assume that no partition is watched.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Watch {
-    /// Longest wait for a change. The next `Watch` of the connection ends the wait too.
+    /// Maximum time to wait for a change. The next `Watch` on the connection also ends the wait.
     pub wait_max_ms: u32,
     /// The added partitions: up to [`FETCH_PARTITIONS_MAX`].
     pub partitions: Vec<WatchedPartition>,
@@ -31,10 +31,10 @@ pub struct WatchedPartition {
     pub offset: Offset,
 }
 
-/// The answer to a [`Watch`].
+/// The reply to a [`Watch`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WatchReply {
-    /// Partitions that may have new records, other bounds or an error: up to [`FETCH_PARTITIONS_MAX`]. They are no
+    /// Partitions that may have new records, changed bounds or an error: up to [`FETCH_PARTITIONS_MAX`]. They are no
     /// longer watched.
     pub changed: Vec<PartitionId>,
 }

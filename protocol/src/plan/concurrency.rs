@@ -1,6 +1,7 @@
 //! Chooses the steps of a plan that may run at the same time.
 //!
-//! The copy rate limits each lane. So a limit on the copies of each broker bounds the load on its disks and its network.
+//! The copy rate applies per lane, so limiting the number of concurrent replica copies per broker bounds the load on
+//! its disks and network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +9,16 @@ use super::{Standing, is_on_dead_disk, standing};
 use crate::ids::{BrokerId, LaneId};
 use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 
-/// Maximum number of lanes that begin a step together. Each pauses for a moment when its step ends.
+/// Maximum number of lanes that start a step together. Each lane pauses briefly when its step finishes.
 pub const STEPS_AT_ONCE_MAX: usize = 16;
 
-/// Maximum number of copies that a broker sends at once, and of those that it receives.
+/// Maximum number of replica copies that a broker sends concurrently. The same limit applies to those it receives.
 const COPIES_PER_BROKER_MAX: usize = 2;
 
-/// The steps that may begin now, beside the copies that are running.
+/// The steps that may start now, in addition to the replica copies in progress.
 ///
-/// Only copies run together, and of each lane only the first step. A step of any other kind runs alone, when it is the
-/// first of the plan.
+/// Only replica copies run concurrently, and only the first step of each lane is eligible. Any other kind of step runs
+/// alone, once it is first in the plan.
 #[must_use]
 pub fn steps_to_begin<'a>(
     steps: &'a [Operation],
@@ -29,7 +30,8 @@ pub fn steps_to_begin<'a>(
 
     for (at, step) in steps.iter().enumerate() {
         let (id, targets) = match *step {
-            // A lane has two replicas while its only copy moves. The plans finish one such move before the next.
+            // A single-replica lane has two replicas while it is being moved. Plans finish one such move before
+            // starting the next.
             Operation::Replace { lane, ref replicas } if replicas.len() != 2 => {
                 let is_new =
                     |id: &BrokerId| status.lane(lane).is_some_and(|it| it.replica(*id).is_none());
@@ -60,7 +62,7 @@ pub fn steps_to_begin<'a>(
 struct Copies {
     sent: BTreeMap<BrokerId, usize>,
     received: BTreeMap<BrokerId, usize>,
-    /// A lane up to this size is copied within a second, and does not count.
+    /// A lane up to this size is copied within a second, so it does not count toward the limit.
     small_bytes: u64,
 }
 
@@ -74,8 +76,8 @@ impl Copies {
             let targets: Vec<BrokerId> = replicas.map(|replica| replica.broker).collect();
             copies.add(lane, &targets);
 
-            // A replica that begins anew on another disk copies the lane too. Such a replica does not count for its
-            // leader: one follower that never catches up would block all repairs.
+            // A replica that starts over on another disk also copies the lane. It does not count against its leader,
+            // because one follower that never catches up would otherwise block all repairs.
             for replica in lane.replicas.iter().filter(|replica| !replica.is_caught_up) {
                 if !copies.is_free(lane, &[replica.broker]) && !is_on_dead_disk(status, replica) {
                     *copies.received.entry(replica.broker).or_default() += 1;

@@ -5,7 +5,8 @@ use crate::disk_balance::{Disk, Disks};
 use crate::ids::BrokerId;
 use crate::message::{BrokerStatus, ClusterStatusReply, DiskStatus, LaneStatus, Operation};
 
-/// The working disks of a broker, each with the replicas that it has or is getting. `None` if their space is unknown.
+/// The working disks of a broker, each with the replicas that it holds or is receiving. Returns `None` if their free
+/// space is unknown.
 pub(super) fn disks_of(status: &ClusterStatusReply, broker: &BrokerStatus) -> Option<Disks> {
     let disk = |disk: &DiskStatus| {
         let size_here = |lane: &LaneStatus| {
@@ -56,8 +57,8 @@ pub(super) fn plan_disk_balance(status: &ClusterStatusReply) -> Result<Vec<Opera
     unknown.filter(|_| steps.is_empty()).map_or(Ok(steps), Err)
 }
 
-/// Steps that move all replicas from one disk of a broker to its other disks. Those of a failed or missing disk are rebuilt
-/// from the other brokers.
+/// Steps that move all replicas from one disk of a broker to its other disks. Replicas on a failed or missing disk are
+/// rebuilt from the other brokers.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -77,7 +78,7 @@ pub fn plan_disk_drain(
             .is_some_and(|it| it.files.disk == disk && it.files.moving_to_disk.is_none())
     };
     let mut lanes: Vec<&LaneStatus> = status.lanes.iter().filter(stays).collect();
-    // The largest replicas are placed while there is most room.
+    // Place the largest replicas first, while the most space is available.
     lanes.sort_by_key(|lane| std::cmp::Reverse(lane.bytes()));
     if lanes.is_empty() {
         return Ok(steps);

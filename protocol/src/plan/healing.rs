@@ -1,6 +1,8 @@
-//! The plans that the controller carries out by itself: it rebuilds lost replicas, and gives a broker its share.
+//! The plans that the controller runs automatically: rebuilding lost replicas, and giving a broker its fair share of
+//! replicas.
 //!
-//! They choose brokers as the operator's plans do, but leave a tenth of each disk free: no operator watches them.
+//! They choose brokers the same way as operator plans do, but leave a tenth of each disk free, because no operator is
+//! watching.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +15,13 @@ use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 pub struct Repair {
     /// At most one step for each lane.
     pub steps: Vec<Operation>,
-    /// The reason for which a lane has no step.
+    /// Why some lane has no step.
     pub obstacle: Option<NoPlan>,
 }
 
-/// Plans a successor for each lost replica: on another broker, or else on another disk of its own broker.
+/// Plans a replacement for each lost replica: on another broker, or else on another disk of its own broker.
 ///
-/// A lane that is being copied gets no further step. The lanes that have lost the most replicas come first.
+/// A lane that is being copied gets no additional step. The lanes that have lost the most replicas come first.
 ///
 /// # Errors
 /// [`NoPlan::ControllerUnreachable`].
@@ -48,7 +50,7 @@ pub fn plan_repair(
 
         match model.rebuild(lane, broker) {
             Ok(step) => repair.steps.push(step),
-            // An operator can always cure a lack of room, so no other reason hides it.
+            // An operator can always fix a lack of space, so this reason takes precedence over all others.
             Err(reason @ NoPlan::NoRoom { .. }) => repair.obstacle = Some(reason),
             Err(reason) => repair.obstacle = repair.obstacle.or(Some(reason)),
         }
@@ -65,10 +67,11 @@ pub fn is_on_dead_disk(status: &ClusterStatusReply, replica: &ReplicaStatus) -> 
     broker.disks.iter().find(|disk| disk.disk == replica.files.disk).is_none_or(|it| it.has_failed)
 }
 
-/// Whether the replicas are so uneven that the controller should spread them without a command.
+/// Whether the replicas are so unbalanced that the controller should rebalance them automatically.
 ///
-/// That is so if a lane could use one more rack or its pool, or a broker has less than two thirds of its share and could get more.
-/// Smaller differences may be the operator's choice. Lanes with one copy move only by a command.
+/// This is the case if a lane could span one more rack or move into its pool, or if a broker has less than two thirds
+/// of its fair share and could take more. Smaller imbalances may be the operator's choice. Single-replica lanes only
+/// move on an operator's command.
 #[must_use]
 pub fn is_share_due(status: &ClusterStatusReply) -> bool {
     let Ok(model) = Model::with_headroom(status) else { return false };
@@ -89,7 +92,7 @@ pub fn is_share_due(status: &ClusterStatusReply) -> bool {
         || may_level && model.next_leveling_move(None, is_short).is_some()
 }
 
-/// The next steps of [`plan_balance`](super::plan_balance), without those between the disks of a broker.
+/// The next steps of [`plan_balance`](super::plan_balance), excluding moves between a broker's disks.
 ///
 /// # Errors
 /// As for that plan.
@@ -115,7 +118,8 @@ impl Model {
         Ok(model)
     }
 
-    /// Counts the replicas that are being copied as if they were complete. The reported free space may lack any part of them.
+    /// Counts the replicas that are being copied as if they were complete, because the reported free space may not
+    /// account for all of their data.
     fn count_running_copies(&mut self, status: &ClusterStatusReply) {
         for lane in &status.lanes {
             for new in &lane.adding {
@@ -127,7 +131,7 @@ impl Model {
         }
     }
 
-    /// The step that gives the lane a successor for its replica on this broker.
+    /// The step that replaces the lane's replica on this broker.
     fn rebuild(&mut self, known: &LaneStatus, broker: BrokerId) -> Result<Operation, NoPlan> {
         let lane = known.lane;
         if known.replicas.len() < 3 {
@@ -139,7 +143,7 @@ impl Model {
             return Err(NoPlan::NoQuorum { lane });
         }
 
-        // Another broker is the better place: the old replica then stays until its successor is complete.
+        // Prefer another broker, because the old replica then stays until its replacement is complete.
         let target = self.best_target(lane, Some(broker)).ok_or(NoPlan::NoPlace { lane, broker });
         match target.and_then(|target| self.take_space(lane, target).map(|()| target)) {
             Ok(target) => {

@@ -1,6 +1,6 @@
-//! Chooses leadership transfers that level the cores: by the load of their lanes, or in an idle cluster by their number.
+//! Chooses leadership transfers that balance the cores, either by lane load or, in an idle cluster, by lane count.
 //!
-//! A lane's number decides its shard on each broker. So two busy lanes can share a core while the next one idles.
+//! A lane's number determines its shard on each broker, so two busy lanes can share a core while the next core is idle.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +15,8 @@ const LOAD_NOISE: u64 = 64 << 10;
 /// A shard of a broker.
 type Core = (BrokerId, ShardId);
 
-/// The transfers away from each core: each lane that prefers it, with each core that could lead that lane.
+/// The possible transfers away from each core: every lane whose preferred leader is on that core, paired with every
+/// core that could lead the lane.
 type Transfers = BTreeMap<Core, Vec<(LaneId, Core)>>;
 
 impl Model {
@@ -25,12 +26,13 @@ impl Model {
         (broker, self.layout(broker).shard_of(lane, class))
     }
 
-    /// Broker that a lane's load counts for: its preferred leader, or the current one while that broker cannot lead.
+    /// The broker to which a lane's load is attributed: its preferred leader, or the current leader while the preferred
+    /// one cannot lead.
     fn load_bearer(&self, lane: &Lane) -> Option<BrokerId> {
         lane.replicas.first().copied().filter(|id| self.candidates.contains(id)).or(lane.leader)
     }
 
-    /// Total load of each core that leads a lane, on the brokers that may get more.
+    /// Total load of each core that leads a lane, on the brokers that may take on more.
     fn loads(&self) -> BTreeMap<Core, u64> {
         let mut loads: BTreeMap<Core, u64> = BTreeMap::new();
         for (id, lane) in &self.lanes {
@@ -42,7 +44,7 @@ impl Model {
         loads
     }
 
-    /// Whether the cluster is loaded at all. Uses the mean, which no transfer changes.
+    /// Whether the cluster is under any load. Uses the mean, because transfers do not change it.
     pub(super) fn is_loaded(&self) -> bool {
         let total = self.loads().into_values().fold(0, u64::saturating_add);
         total > LOAD_NOISE * self.candidates.len() as u64
@@ -68,8 +70,8 @@ impl Model {
         transfers
     }
 
-    /// Next transfer that relieves one of the most loaded cores. The higher load of the two cores must fall by at
-    /// least a tenth of the maximum. So no transfer is undone by the next, and the sequence ends.
+    /// Next transfer that relieves one of the most loaded cores. The higher load of the two cores must fall by at least
+    /// a tenth of the maximum, so that no transfer is undone by the next and the sequence terminates.
     pub(super) fn next_load_transfer(&self, pool: Option<PoolName>) -> Option<(LaneId, BrokerId)> {
         let loads = self.loads();
         let transfers = self.transfers();
@@ -78,7 +80,7 @@ impl Model {
         by_load.sort_by_key(|(_, load)| Reverse(*load));
         let most = by_load.first()?.1;
         let tenth = most.div_ceil(10).max(LOAD_NOISE);
-        // Keeps cores with nearly the maximum load: if two share the maximum, each gives away a lane.
+        // Keep all cores that are near the maximum load, so that if two share the maximum, each gives up a lane.
         by_load.retain(|(_, load)| most - load < tenth);
 
         by_load.into_iter().find_map(|(from, load_now)| {
@@ -92,9 +94,9 @@ impl Model {
         })
     }
 
-    /// Next chain of transfers. Its first core, one of those that lead the most lanes, leads one lane less afterwards.
-    /// Its last core leads one more, and still fewer than the first did. Cores in between pass one on before they get
-    /// one, so a plan that is computed anew after each step continues the chain.
+    /// The next chain of transfers. The first core in the chain is among those that lead the most lanes, and ends up
+    /// leading one fewer. The last core leads one more, but still fewer than the first did. Intermediate cores hand off
+    /// a lane before they receive one, so a plan that is recomputed after each step continues the chain.
     pub(super) fn next_leadership_chain(&self) -> Option<Vec<(LaneId, BrokerId)>> {
         let mut counts: BTreeMap<Core, usize> = BTreeMap::new();
         let mut leads: BTreeMap<BrokerId, usize> = BTreeMap::new();
@@ -113,14 +115,15 @@ impl Model {
         let leads_of = |broker: BrokerId| leads.get(&broker).copied().unwrap_or(0);
         let transfers = self.transfers();
 
-        // No chain can end below the emptiest core. That spares a level cluster all searches.
+        // No chain can end at a core with fewer lanes than the least loaded one. This bound lets a balanced cluster
+        // skip all searches.
         let fewest = transfers.values().flatten().map(|(_, to)| count_of(*to)).min()?;
         let mut too_crowded = crowded.iter().take_while(|(_, count)| fewest + 1 < *count);
         let chain = too_crowded.find_map(|&(from, count)| {
             chain_from(&transfers, from, |core| count_of(core) + 1 < count)
         });
 
-        // The cores are level. The lanes that are left over should not all be on one broker.
+        // The cores are balanced, but the leftover lanes should not all be on one broker.
         chain.or_else(|| {
             crowded.iter().find_map(|&(from, count)| {
                 let most = self.per_core(leads_of(from.0), from.0);
@@ -138,7 +141,7 @@ fn chain_from(
     from: Core,
     is_end: impl Fn(Core) -> bool,
 ) -> Option<Vec<(LaneId, BrokerId)>> {
-    // Breadth-first search: for each core reached, the lane that it gets and the core that gives it.
+    // Breadth-first search. For each core reached, record the lane that it receives and the core that hands it over.
     let mut reached: BTreeMap<Core, Option<(LaneId, Core)>> = BTreeMap::from([(from, None)]);
     let mut queue = VecDeque::from([from]);
     while let Some(gives) = queue.pop_front() {

@@ -1,9 +1,9 @@
-//! Plans: sequences of cluster operations that change the number of replicas, remove a broker or a disk, or balance the
-//! lanes. Pure functions of a cluster status.
+//! Plans: sequences of cluster operations that change the replication factor, remove a broker or a disk, or balance the
+//! lanes. They are pure functions of a cluster status.
 //!
-//! A plan is computed anew from each status, and only its first steps are executed. So an interrupted plan continues from
-//! the current state, and adapts to changes in the meantime. The client's `Admin::carry_out_plan` does that, and so does
-//! the controller when it heals the cluster.
+//! A plan is recomputed from each new status, and only its first steps are executed, so an interrupted plan resumes
+//! from the current state and adapts to any changes in the meantime. Both the client's `Admin::carry_out_plan` and the
+//! controller's self-healing work this way.
 
 mod concurrency;
 mod disks;
@@ -26,11 +26,11 @@ use crate::ids::{BrokerId, LaneId};
 use crate::message::{BrokerStatus, ClusterStatusReply, LaneStatus, Operation};
 use crate::pool::{FIRST_LANES_MAX, LaneClass, PoolName};
 
-/// Reason for which there is no plan.
+/// Why no plan could be made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoPlan {
-    /// There is no broker with this id, and none with it is still being removed.
+    /// No broker has this id, and no removal of such a broker is still in progress.
     #[error("broker {broker} does not exist")]
     UnknownBroker {
         /// The unknown broker.
@@ -39,15 +39,15 @@ pub enum NoPlan {
     /// The metadata leader could not be reached, so it is unknown which brokers are alive. Temporary.
     #[error("the metadata leader cannot be reached, so it is unknown which brokers are alive")]
     ControllerUnreachable,
-    /// The cluster is loaded, but the load of this lane is unknown. Temporary: the lane's leader reports it after some
-    /// seconds.
+    /// The cluster is under load, but the load of this lane is unknown. Temporary: the lane's leader reports it after a
+    /// few seconds.
     #[error("the load of lane {lane} is not known yet")]
     LoadNotKnown {
         /// The lane without a known load.
         lane: LaneId,
     },
-    /// No other broker can take this replica: each one is dead, draining, excluded, or has a replica of the lane
-    /// already.
+    /// No other broker can take this replica: each one is dead, draining, excluded, or already has a replica of the
+    /// lane.
     #[error(
         "no other broker can take the replica of lane {lane} on broker {broker}: it must be alive, not draining, \
          and without a replica of the lane"
@@ -77,12 +77,12 @@ pub enum NoPlan {
         "{wanted} replicas need {wanted} brokers that are running and not draining, and there are {available}"
     )]
     TooFewBrokers {
-        /// The number of replicas.
+        /// The requested replication factor.
         wanted: usize,
-        /// Brokers that could have a replica.
+        /// Number of brokers that could hold a replica.
         available: usize,
     },
-    /// No disk that could take the replica has room for it.
+    /// No disk that could take the replica has space for it.
     #[error("broker {broker} has no working disk with room for a copy of lane {lane}")]
     NoRoom {
         /// Lane of the replica.
@@ -96,13 +96,14 @@ pub enum NoPlan {
         /// The broker.
         broker: BrokerId,
     },
-    /// The lanes have their replicas, but the metadata has fewer voters. Temporary: they are added by themselves.
+    /// The lanes have all their replicas, but the metadata group still has fewer voters. Temporary: voters are added
+    /// automatically.
     #[error("the metadata has not got all its voters yet")]
     VotersNotReady,
 }
 
 impl NoPlan {
-    /// Whether the reason usually passes within seconds.
+    /// Whether the condition usually clears within seconds.
     #[must_use]
     pub const fn is_temporary(self) -> bool {
         matches!(
@@ -119,8 +120,8 @@ impl NoPlan {
 /// (or to any, if `onto` is empty), and then it is removed.
 ///
 /// A replica goes to a rack without another replica of the lane, if possible. Among those brokers it goes to the one
-/// with the fewest replicas per core. It takes the old replica's place in the order of preference. So the lanes that
-/// the broker led are spread over the remaining ones.
+/// with the fewest replicas per core. It takes the old replica's place in the leader preference order, so the lanes
+/// that the broker led are spread over the remaining ones.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -144,7 +145,7 @@ pub fn plan_removal(
     let mut steps: Vec<Operation> =
         status.lanes.iter().filter(is_getting).map(cancellation).collect();
     model.candidates.retain(|id| *id != broker && (onto.is_empty() || onto.contains(id)));
-    // A lane with one copy gets a second replica first, to which the drain can transfer it.
+    // A single-replica lane first gets a second replica, so that the drain has somewhere to transfer leadership to.
     for lane in status
         .lanes
         .iter()
@@ -171,7 +172,7 @@ pub fn plan_removal(
             steps.push(wait);
         }
         let Some(at) = at else { continue };
-        // A lane with one copy has two replicas while it moves, and needs no other in the place of this one.
+        // A single-replica lane has two replicas while it moves, so this one needs no replacement.
         if lane.replicas.len() <= 2 {
             model.remove(lane.lane, broker);
         } else {
@@ -188,33 +189,34 @@ pub fn plan_removal(
 
 /// Steps that balance the cluster:
 ///
-///  1. Replicas: spread over all racks, and then moved until no further move would level the replicas per core. Among
-///     equal brokers, the counts then differ by one at most, as far as racks permit.
+///  1. Replicas: spread over all racks, and then moved until no further move would even out the replicas per core.
+///     Among equal brokers, the counts then differ by one at most, as far as racks permit.
 ///  2. Leadership: lanes are transferred until no transfer relieves one of the busiest cores by a tenth. Load is
 ///     measured by the lanes' leaders. In an idle cluster, the preferred leaders are spread evenly instead.
 ///  3. New lanes: if there are fewer lanes than cores, each broker with a core that leads no lane gets one new lane per
 ///     shard. Only the first eight ordinary cores of a broker count.
-///  4. Disks: replicas move between the disks of each broker until these are about equally full.
+///  4. Disks: replicas move between the disks of each broker until the disks are about equally full.
 ///
-/// The lanes of a pool go to the brokers that have it, and are leveled among those.
-/// Dead and draining brokers keep their replicas and get no new ones.
+/// The lanes of a pool go to the brokers that have that pool, and are balanced among them. Dead and draining brokers
+/// keep their replicas and get no new ones.
 ///
 /// # Errors
-/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only steps of the second kind could be left, and
-/// [`NoPlan::SpaceNotKnown`] likewise for the fourth.
+/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only leadership steps could remain, and
+/// [`NoPlan::SpaceNotKnown`] likewise for disk steps.
 pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
-    // A controller that has just lost all other brokers still answers. With nowhere to move to, all would look balanced.
+    // A controller that has just lost contact with all other brokers still responds. With nowhere to move replicas to,
+    // everything would look balanced.
     let live_count = status.brokers.iter().filter(|broker| broker.is_alive == Some(true)).count();
     if live_count == 1 && status.lanes.iter().any(|lane| lane.replicas.len() >= 3) {
         return Err(NoPlan::ControllerUnreachable);
     }
 
-    // Replicas that move to other brokers change the picture, so the disks are planned when those are done.
+    // Moves between brokers change disk usage, so disk moves are only planned once those are done.
     let steps = plan_brokers(Model::of(status)?, status, usize::MAX)?;
     if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
 }
 
-/// The first three kinds of steps of [`plan_balance`]. Plans no further move once it has `steps_max` steps.
+/// The first three kinds of steps of [`plan_balance`]. Stops planning moves once it has `steps_max` steps.
 fn plan_brokers(
     mut model: Model,
     status: &ClusterStatusReply,
@@ -300,11 +302,11 @@ struct Model {
 #[derive(Default)]
 struct Lane {
     class: LaneClass,
-    /// `None` also if no broker has the lane's pool any more.
+    /// Also `None` if no broker has the lane's pool any longer.
     pool: Option<PoolName>,
     replicas: Vec<BrokerId>,
     leader: Option<BrokerId>,
-    /// Load on the leader, bytes per second. None: unknown.
+    /// Load on the leader in bytes per second, or `None` if unknown.
     load: Option<u64>,
     /// Size of a replica. 0 if unknown.
     bytes: u64,
@@ -366,7 +368,7 @@ impl Model {
         self.lanes.values().filter(|lane| lane.replicas.contains(&broker)).count()
     }
 
-    /// Number of the broker's replicas on the core that this lane has there, or would have.
+    /// Number of the broker's replicas on the core to which this lane is, or would be, assigned there.
     fn copies_beside(&self, id: LaneId, broker: BrokerId) -> usize {
         let held = self.lanes.iter().filter(|(_, lane)| lane.replicas.contains(&broker));
         held.filter(|(other, _)| self.core(**other, broker) == self.core(id, broker)).count()
@@ -381,14 +383,15 @@ impl Model {
         self.brokers.get(&broker).map(|known| &known.rack).filter(|rack| !rack.is_empty())
     }
 
-    /// Number of the lane's replicas in the rack of `target`, without the one on `source`. 0 if `target` has no rack.
+    /// Number of the lane's replicas in the rack of `target`, not counting the one on `source`. 0 if `target` has no
+    /// rack.
     fn in_rack(&self, lane: &Lane, source: Option<BrokerId>, target: BrokerId) -> usize {
         let Some(rack) = self.rack(target) else { return 0 };
         let others = lane.replicas.iter().filter(|id| Some(**id) != source);
         others.filter(|id| self.rack(**id) == Some(rack)).count()
     }
 
-    /// The best broker for a further replica of the lane, or for one that replaces the replica on `source`.
+    /// The best broker for an additional replica of the lane, or for one that replaces the replica on `source`.
     fn best_target(&self, id: LaneId, source: Option<BrokerId>) -> Option<BrokerId> {
         let lane = self.lanes.get(&id)?;
         let copies = self.count_replicas(|other| other.pool == lane.pool);
@@ -408,15 +411,15 @@ impl Model {
         })
     }
 
-    /// Number of lanes in which the broker follows the preferred leader of this one. If that leader fails, the broker may
-    /// have to take them all over.
+    /// Number of lanes in which the broker is a follower of this lane's preferred leader. If that leader fails, the
+    /// broker may have to take over all of them.
     fn follows(&self, lane: &Lane, broker: BrokerId) -> usize {
         let of_leader =
             self.lanes.values().filter(|other| other.replicas.first() == lane.replicas.first());
         of_leader.filter(|other| other.replicas.contains(&broker)).count()
     }
 
-    /// False if the broker is known to have no disk with room for the lane.
+    /// False if the broker is known to have no disk with space for the lane.
     fn has_room(&self, lane: &Lane, broker: BrokerId) -> bool {
         let fits = |disks: &Disks| {
             disks.best_for(lane.pool, lane.bytes).is_some_and(|disk| disk.lacks(lane.bytes) == 0)
@@ -497,7 +500,7 @@ impl Model {
         Operation::AddLanes { broker, up_to: last }
     }
 
-    /// New leader of a lane when `leaves` gives it up: the eligible replica that leads the fewest lanes per core.
+    /// The lane's new leader when `source` steps down: the eligible replica that leads the fewest lanes per core.
     fn next_leader(&self, id: LaneId, source: BrokerId) -> Option<BrokerId> {
         let others = self.lanes.get(&id)?.replicas.iter().filter(|it| **it != source);
         let may_lead = others.filter(|it| self.candidates.contains(it));
@@ -506,13 +509,15 @@ impl Model {
         })
     }
 
-    /// Next replica to move. Racks protect records and pools only their latency, so racks come first.
+    /// Next replica to move. Rack moves come first, because racks protect the records while pools only protect their
+    /// latency.
     fn next_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         let leveling = || self.pools().find_map(|pool| self.next_leveling_move(pool, |_| true));
         self.next_rack_move().or_else(|| self.next_move_into_pool()).or_else(leveling)
     }
 
-    /// Next replica to move out of a crowded rack: lane, source and target. Lanes get so while a rack is down.
+    /// Next replica to move out of a rack that holds too many of its lane's replicas, as lane, source and target. Lanes
+    /// end up in that state while a rack is down.
     fn next_rack_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         let one_per_rack: BTreeMap<&String, BrokerId> =
             self.candidates.iter().filter_map(|id| Some((self.rack(*id)?, *id))).collect();

@@ -1,4 +1,4 @@
-//! Brings the replicas and the leaders of a pool's lanes to the brokers that have the pool.
+//! Moves the replicas and leaders of a pool's lanes to the brokers that have the pool.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,8 @@ impl Model {
         pooled.is_none_or(|lane| self.layout(broker).pool_running(id, lane.class) == lane.pool)
     }
 
-    /// Next replica to leave a broker that lacks its pool: lane, source and target. It crowds no rack.
+    /// Next replica to move off a broker that lacks its pool, as lane, source and target. The move never worsens the
+    /// lane's spread across racks.
     pub(super) fn next_move_into_pool(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         for (&id, lane) in self.lanes.iter().filter(|(_, lane)| lane.pool.is_some()) {
             for &from in &lane.replicas {

@@ -1,4 +1,5 @@
-//! Plans that change the number of a lane's replicas: for the whole cluster, or for a moment, to move a lane with one copy.
+//! Plans that change the replication factor, either for the whole cluster or temporarily in order to move a
+//! single-replica lane.
 
 use std::cmp::Reverse;
 
@@ -6,13 +7,14 @@ use super::{Model, NoPlan, cancellation, unfinished_reassignment};
 use crate::ids::{BrokerId, LaneId};
 use crate::message::{ClusterStatusReply, Operation, ReplicaStatus};
 
-/// The metadata has at most this many voters.
+/// Maximum number of voters in the metadata group.
 const VOTERS_MAX: usize = 5;
 
-/// Steps that give every lane `count` replicas, one lane at a time. The lanes serve meanwhile, and keep their leaders.
+/// Steps that give every lane `count` replicas, one lane at a time. The lanes stay available throughout, and keep their
+/// leaders.
 ///
-/// New replicas go to racks without one, then to the brokers with the fewest replicas per core. Replicas are taken from
-/// dead and draining brokers first, then from racks with several, then from the brokers with the most.
+/// New replicas go to racks without one, then to the brokers with the fewest replicas per core. Replicas are removed
+/// from dead and draining brokers first, then from racks with several, then from the brokers with the most.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -23,7 +25,7 @@ pub fn plan_replicas(status: &ClusterStatusReply, count: u8) -> Result<Vec<Opera
         steps.push(Operation::SetReplicas { count });
     }
     for lane in &status.lanes {
-        // A single new replica belongs to a move, which may go on if it can end.
+        // A single new replica is part of a move, which may continue if it is able to finish.
         let is_down = |new: &ReplicaStatus| {
             status.broker(new.broker).is_none_or(|it| it.is_alive != Some(true))
         };
@@ -59,7 +61,7 @@ pub fn plan_replicas(status: &ClusterStatusReply, count: u8) -> Result<Vec<Opera
     if steps.is_empty() && lacks_voters { Err(NoPlan::VotersNotReady) } else { Ok(steps) }
 }
 
-/// Steps that move a lane with one copy to another broker. It has two replicas in between.
+/// Steps that move a single-replica lane to another broker. The lane temporarily has two replicas.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -70,7 +72,7 @@ pub fn plan_move_of_only_copy(
 ) -> Result<Vec<Operation>, NoPlan> {
     status.broker(to).ok_or(NoPlan::UnknownBroker { broker: to })?;
     let mut model = Model::of(status)?;
-    // The broker says that the lane is unknown.
+    // Let the broker report that the lane is unknown.
     let Some(known) = status.lane(lane) else {
         return Ok(vec![Operation::Replace { lane, replicas: vec![to] }]);
     };
@@ -103,7 +105,8 @@ impl Model {
         transfer.into_iter().chain([self.replace(id)]).collect()
     }
 
-    /// Steps that finish the moves of lanes with one copy. Such a lane has two replicas, and stays on the emptier broker.
+    /// Steps that finish interrupted moves of single-replica lanes. Such a lane has two replicas, and keeps the one on
+    /// the emptier broker.
     pub(super) fn finish_moves_of_only_copies(&mut self) -> Vec<Operation> {
         let moving: Vec<LaneId> =
             self.lanes.iter().filter(|(_, it)| it.replicas.len() == 2).map(|(id, _)| *id).collect();

@@ -10,7 +10,7 @@ pub struct PlannedTransfer {
     pub lane: LaneId,
     /// Current leader.
     pub from: Option<BrokerId>,
-    /// New leader. None: no replica that may lead is caught up now.
+    /// New leader, or `None` if no eligible replica is currently caught up.
     pub to: Option<BrokerId>,
 }
 
@@ -22,7 +22,7 @@ pub enum Standing {
     Done,
     /// These lanes are unfinished. The list may be empty while only the metadata leader has yet to move.
     InProgress { lanes: Vec<LaneId> },
-    /// The operation was canceled: it took too long, or a later order replaced it.
+    /// The operation was canceled: it took too long, or a later request superseded it.
     Canceled,
 }
 
@@ -35,8 +35,8 @@ pub fn planned_transfers(
     let planned =
         |lane: &LaneStatus, to| PlannedTransfer { lane: lane.lane, from: lane.leader, to };
     match *operation {
-        // Reassigning replicas keeps the leader, and only brokers without replicas are removed. A leader that moves to another
-        // disk gets its lane back.
+        // Reassigning replicas keeps the leader, and only brokers without replicas are removed. A leader that moves to
+        // another disk regains leadership afterwards.
         Operation::Replace { .. }
         | Operation::Remove { .. }
         | Operation::AddLanes { .. }
@@ -72,7 +72,7 @@ pub fn planned_transfers(
     }
 }
 
-/// Progress of an operation, according to a status of the metadata version in which it began, or of a later one.
+/// Progress of an operation, according to a status from the metadata version in which it started, or a later one.
 #[must_use]
 pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing {
     match *operation {
@@ -90,12 +90,12 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             _ => Standing::Canceled,
         },
         Operation::Replace { lane, ref replicas } => match status.lane(lane) {
-            // Another reassignment runs. An order for the present replicas would cancel it.
+            // A different reassignment is running. A request for the current replicas would cancel it.
             Some(it) if it.adding.iter().any(|new| !replicas.contains(&new.broker)) => {
                 Standing::Canceled
             }
-            // New replicas copy the lane first. Then the leader begins a new epoch with them, shown as a transfer to
-            // itself.
+            // New replicas copy the lane first. Then the leader starts a new epoch with them, which shows up as a
+            // transfer to itself.
             Some(it)
                 if !it.adding.is_empty() || it.leader.is_some() && it.moving_to == it.leader =>
             {
@@ -115,7 +115,7 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
         },
         Operation::Drain { broker } => match status.broker(broker) {
             Some(known) if known.is_draining => {
-                // A lane without a leader may still get this broker as its next one.
+                // A leaderless lane may still get this broker as its next leader.
                 let is_left = |lane: &&LaneStatus| match lane.leader {
                     Some(leader) => leader == broker,
                     None => lane.replicas.iter().any(|replica| replica.broker == broker),
@@ -187,7 +187,7 @@ fn disk_move_standing(
     }
 }
 
-/// The lanes whose erasure is not over, among the given ones. An empty list means all lanes.
+/// The given lanes whose erasure has not finished. An empty list means all lanes.
 fn erasing<'a>(
     status: &'a ClusterStatusReply,
     lanes: &'a [LaneId],
@@ -195,8 +195,8 @@ fn erasing<'a>(
     status.lanes.iter().filter(|it| it.is_erasing && (lanes.is_empty() || lanes.contains(&it.lane)))
 }
 
-/// Bytes that the operation has yet to copy or to rewrite, as far as the replicas have reported their sizes. Counts the
-/// replica with the most to do, since replicas work at the same time.
+/// Bytes that the operation has yet to copy or to rewrite, as far as the replicas have reported their sizes. Counts
+/// only the replica with the most work left, since replicas work in parallel.
 #[must_use]
 pub fn bytes_left(operation: &Operation, status: &ClusterStatusReply) -> u64 {
     let lacks = |lane: &LaneStatus, has: Option<u64>| {
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(standing(&as_now, &status), Standing::Done);
         status.lanes[0].moving_to = Some(BrokerId(1));
         let under_way = Standing::InProgress { lanes: vec![lane] };
-        // A plan waits for a reassignment in progress, and does not order one that would change nothing.
+        // A plan waits for a reassignment in progress, and does not request one that would change nothing.
         assert_eq!(standing(&other, &status), under_way);
         assert_eq!(standing(&as_now, &status), under_way);
         status.lanes[0].moving_to = None;

@@ -6,8 +6,8 @@ use crate::message::{BrokerStatus, DiskStatus, LaneLoad, ReplicaStatus};
 use crate::pool::{LanePurpose, Pool};
 use crate::random::Random;
 
-/// A cluster status. `lanes`: the replicas of each lane, as in "123 231"; the first one leads. `racks`: the rack of
-/// each broker, as in "abc"; "-" for none.
+/// Builds a cluster status. `lanes` lists the replicas of each lane, as in "123 231", with the leader first. `racks`
+/// lists the rack of each broker, as in "abc", with "-" for none.
 fn status(lanes: &str, racks: &str) -> ClusterStatusReply {
     let broker = |(id, rack): (u32, char)| BrokerStatus {
         id: BrokerId(id),
@@ -257,7 +257,7 @@ fn dead_broker_is_replaced_by_the_named_broker() {
     status.lanes[1].leader = Some(BrokerId(3));
     let steps = plan_removal(&status, BrokerId(2), &[BrokerId(4)]).expect("a plan");
     assert_eq!(text(&steps), "1:143, 2:431, 3:314, remove 2");
-    // After an interruption at any step, the new plan contains the remaining steps.
+    // After an interruption at any step, a new plan contains the remaining steps.
     for (done, step) in steps.iter().enumerate() {
         let left = plan_removal(&status, BrokerId(2), &[BrokerId(4)]).expect("a plan");
         assert_eq!(left, steps[done..]);
@@ -318,7 +318,7 @@ fn replicas_prefer_free_racks_then_the_emptiest_broker() {
     let racks = status("123 143 125 145 152", "abcbc");
     let steps = plan_removal(&racks, BrokerId(3), &[]).expect("a plan");
     assert_eq!(text(&steps), "drain 3, 1:125, 2:145, remove 3");
-    // No racks: the broker with the fewest replicas gets the first one, and then both have equally many.
+    // Without racks, the broker with the fewest replicas gets the first one, after which both have the same number.
     let anywhere = status("123 123 145 125 125", "-----");
     let steps = plan_removal(&anywhere, BrokerId(3), &[]).expect("a plan");
     assert_eq!(text(&steps), "drain 3, 1:124, 2:124, remove 3");
@@ -374,7 +374,7 @@ fn balancing_never_puts_all_replicas_into_one_rack() {
     assert_eq!(plan_balance(&status), Ok(vec![]));
 }
 
-/// Checks a plan's text, and that it goes on with the remaining steps after an interruption at any step.
+/// Checks a plan's text, and that it resumes with the remaining steps after an interruption at any step.
 fn expect_plan(
     status: &mut ClusterStatusReply,
     plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
@@ -463,7 +463,7 @@ fn loads(status: &ClusterStatusReply) -> Vec<u64> {
     status.brokers.iter().map(|broker| load_of(status, broker.id)).collect()
 }
 
-/// Executes a plan to its end, computing it anew after each step.
+/// Executes a plan to completion, recomputing it after each step.
 fn balance(status: &mut ClusterStatusReply) -> Vec<Operation> {
     let mut done = Vec::new();
     while let Some(step) = plan_balance(status).expect("a plan").into_iter().next() {
@@ -482,7 +482,7 @@ fn busy_lanes_are_spread_even_if_lane_counts_become_uneven() {
     assert_eq!(text(&plan_balance(&status).expect("a plan")), "2→2");
     balance(&mut status);
     assert_eq!(loads(&status), [50, 45, 5, 5]);
-    // A single busy lane stays, and the quiet lanes beside it move away.
+    // A single busy lane stays, and the quiet lanes on the same broker move away.
     let mut status = loaded("1234 1324 1432 2341", &[90, 10, 10, 0]);
     balance(&mut status);
     assert_eq!(loads(&status), [20, 90, 0, 0]);

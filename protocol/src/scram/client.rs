@@ -14,7 +14,7 @@ use crate::sasl::escape_name;
 /// No channel binding, and no authorization id.
 const HEADER: &str = "n,,";
 
-/// One login of a client.
+/// The client-side state of one login.
 #[derive(Clone)]
 pub struct ClientExchange {
     mechanism: Mechanism,
@@ -34,7 +34,8 @@ enum State {
 }
 
 impl ClientExchange {
-    /// Returns the exchange and its first message. `random`: at least 16 unpredictable bytes, new for each exchange.
+    /// Returns the exchange and its first message. `random` must be at least 16 unpredictable bytes, fresh for each
+    /// exchange.
     #[must_use]
     pub fn start(mechanism: Mechanism, user: &str, random: &[u8]) -> (Self, Vec<u8>) {
         Self::with_nonce(mechanism, user, nonce_of(random))
@@ -46,9 +47,10 @@ impl ClientExchange {
         (Self { mechanism, state: State::AwaitingChallenge { nonce, first_bare } }, first)
     }
 
-    /// Answers the server's challenge with the client's proof.
+    /// Responds to the server's challenge with the client's proof.
     ///
-    /// `cached` belongs to `password`. If it is missing or has other parameters, PBKDF2 runs and replaces it.
+    /// `cached` must have been derived from `password`. If it is missing or has different parameters, PBKDF2 runs and
+    /// replaces it.
     pub fn respond(
         &mut self,
         challenge: &[u8],
@@ -84,7 +86,7 @@ impl ClientExchange {
         Ok(format!("{without_proof},p={}", BASE64.encode(proof)).into_bytes())
     }
 
-    /// Checks the server's last message. Fails also if the server has skipped its challenge.
+    /// Checks the server's last message. Also fails if the server skipped its challenge.
     pub fn finish(&self, proof: &[u8]) -> Result<(), ScramError> {
         let State::AwaitingProof { server_signature } = &self.state else {
             return Err(ScramError::ServerProof);

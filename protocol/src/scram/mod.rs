@@ -27,13 +27,14 @@ use subtle::ConstantTimeEq;
 
 use crate::secret::{ExposeSecret, SecretSlice};
 
-/// Fewest iterations of PBKDF2, and the number for new passwords. Corelog's passwords are random, so more would add nothing.
+/// Minimum PBKDF2 iteration count, which is also the count for new passwords. Corelog's passwords are random, so more
+/// iterations would add nothing.
 pub const ITERATIONS_MIN: u32 = 4_096;
 
-/// Most iterations of PBKDF2. This bounds the time that the other side can demand.
+/// Maximum PBKDF2 iteration count. This bounds the CPU time that the other side can demand.
 pub const ITERATIONS_MAX: u32 = 16_384;
 
-/// Length of a new salt. The false salts of unknown users have the same length.
+/// Length of a new salt. The fake salts for unknown users have the same length.
 pub const SALT_BYTES: usize = 16;
 
 /// Maximum length of a salt.
@@ -70,7 +71,7 @@ impl Mechanism {
         Self::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
-    /// The number in requests about users, in both protocols.
+    /// The mechanism's number in user management requests, in both protocols.
     #[must_use]
     pub const fn to_wire(self) -> u8 {
         match self {
@@ -113,7 +114,7 @@ impl Mechanism {
     }
 }
 
-/// Why an exchange failed, or a verifier is invalid. No variant holds bytes of a message.
+/// Why an exchange failed, or a verifier is invalid. No variant holds any message bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScramError {
     /// A message does not have the form of RFC 5802, or came out of order.
@@ -177,21 +178,21 @@ impl SaltedPassword {
         Verifier::from_salted_password(self.mechanism, self.expose(), &self.salt, self.iterations)
     }
 
-    /// The secret bytes. They are as good as the password for a login.
+    /// The secret bytes. For logging in, they are equivalent to the password.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
         self.key.expose_secret()
     }
 }
 
-/// The part of a password that a server stores, for one mechanism. It is not enough to log in.
+/// What a server stores for a password, for one mechanism. It is not enough to log in.
 ///
 /// `==` is for tests and for the metadata. A login compares in constant time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Verifier {
-    /// Salt of PBKDF2. Any client may learn it.
+    /// PBKDF2 salt. Any client may learn it.
     pub salt: Vec<u8>,
-    /// Iterations of PBKDF2. Any client may learn them.
+    /// PBKDF2 iteration count. Any client may learn it.
     pub iterations: u32,
     /// Checks the client's proof.
     pub stored_key: Vec<u8>,
@@ -227,7 +228,7 @@ impl Verifier {
         }
     }
 
-    /// Checks the bounds of a verifier that came from outside.
+    /// Checks the bounds of an untrusted verifier.
     pub fn check(&self, mechanism: Mechanism) -> Result<(), ScramError> {
         check_parameters(&self.salt, self.iterations)?;
         let key_bytes = mechanism.key_bytes();
@@ -245,7 +246,7 @@ impl Verifier {
     }
 }
 
-/// Leaves out the keys.
+/// Omits the keys.
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Verifier").field("iterations", &self.iterations).finish_non_exhaustive()

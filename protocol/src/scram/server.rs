@@ -41,7 +41,7 @@ impl ClientFirst {
     }
 }
 
-/// One login at the server, between its challenge and the client's proof.
+/// The server-side state of one login, between the challenge and the client's proof.
 #[derive(Clone, Debug)]
 pub struct ServerExchange {
     mechanism: Mechanism,
@@ -51,8 +51,8 @@ pub struct ServerExchange {
 }
 
 impl ServerExchange {
-    /// Starts an exchange with the user's salt and iterations. `random`: at least 16 unpredictable bytes, new for each
-    /// exchange.
+    /// Starts an exchange with the user's salt and iterations. `random` must be at least 16 unpredictable bytes, fresh
+    /// for each exchange.
     #[must_use]
     pub fn start(
         mechanism: Mechanism,
@@ -94,7 +94,7 @@ impl ServerExchange {
         self.challenge.as_bytes()
     }
 
-    /// Whether the challenge has named the salt and the iterations of this verifier. Otherwise no proof can match it.
+    /// Whether the challenge used this verifier's salt and iteration count. If not, no proof can match the verifier.
     #[must_use]
     pub fn has_salt_of(&self, verifier: &Verifier) -> bool {
         self.challenge == challenge_of(&self.both_nonces, &verifier.salt, verifier.iterations)
@@ -102,7 +102,7 @@ impl ServerExchange {
 
     /// Checks the client's last message against a verifier, and returns the server's last message.
     ///
-    /// While a password is being rotated, the caller tries the verifiers of both.
+    /// While a password is being rotated, the caller tries both the old and the new verifier.
     pub fn finish(&self, response: &[u8], verifier: &Verifier) -> Result<Vec<u8>, ScramError> {
         let (without_proof, proof) =
             text_of(response)?.rsplit_once(",p=").ok_or(ScramError::Malformed)?;
@@ -127,8 +127,9 @@ impl ServerExchange {
         Ok(format!("v={}", BASE64.encode(server_signature)).into_bytes())
     }
 
-    /// librdkafka before 2.6.1, and so Debian's kcat, repeats its own nonce in front of the one that it was sent. That is
-    /// safe to accept: the server's fresh nonce is still there, and the proof covers the bytes as they were sent.
+    /// librdkafka before 2.6.1 (and therefore Debian's kcat) repeats its own nonce before the one that it was sent.
+    /// That is safe to accept: the server's fresh nonce is still there, and the proof covers the bytes as they were
+    /// sent.
     fn is_own_nonce(&self, nonce: &str) -> bool {
         nonce == self.both_nonces
             || nonce.strip_prefix(self.first.nonce.as_str()) == Some(self.both_nonces.as_str())

@@ -29,7 +29,7 @@ fn server(nonce: &str) -> ServerExchange {
     ServerExchange::with_nonce(Mechanism::Sha256, first, &PENCIL.salt, 4096, nonce)
 }
 
-/// Sends a last message with a proof that is right for its bytes.
+/// Sends a final message with a proof that is valid for its bytes.
 fn finish_signed(without_proof: &str) -> Result<Vec<u8>, ScramError> {
     let (mechanism, verifier) = (Mechanism::Sha256, PENCIL.verifier());
     let transcript = format!("{},{CHALLENGE},{without_proof}", &FIRST[3..]);
@@ -69,7 +69,7 @@ fn sha_512_accepts_only_the_right_password_and_replaces_a_stale_cache() {
     }
 }
 
-/// A replay, and right proofs over a wrong nonce or a wrong channel binding.
+/// A replay, and valid proofs over a wrong nonce or a wrong channel binding.
 #[test]
 fn response_of_another_exchange_is_refused() {
     let replayed = server("fresh").finish(RESPONSE.as_bytes(), &PENCIL.verifier());

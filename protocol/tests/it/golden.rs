@@ -1,6 +1,6 @@
 //! Golden tests: the encoded bytes of every message of every version, which must never change. Each message must encode
-//! to them and decode from them. `tests/golden/<version>/<name>.hex` is readable for people, too: position, bytes,
-//! text.
+//! to them and decode from them. `tests/golden/<version>/<name>.hex` is also human-readable, with the columns position,
+//! bytes, text.
 //!
 //! A new version gets a new folder. `CORELOG_GOLDEN=write` writes missing files; existing files are never overwritten.
 

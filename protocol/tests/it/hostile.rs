@@ -64,7 +64,7 @@ fn walk_batch(bytes: &[u8], step_bytes: usize, seen: &mut Seen) {
     let checked = view.check_records();
     seen.count(checked);
 
-    // A check in steps has the same result.
+    // An incremental check has the same result.
     let stepped = RecordCheck::new(&view).and_then(|mut check| {
         while !check.advance(&view, step_bytes)? {}
         Ok(())

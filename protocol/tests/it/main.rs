@@ -1,4 +1,4 @@
-//! Tests of the bytes on the wire. `limits.rs` is a program of its own, since it replaces the allocator.
+//! Tests of the bytes on the wire. `limits.rs` is a separate binary, since it replaces the allocator.
 
 mod golden;
 mod hostile;

@@ -1,4 +1,4 @@
-//! Samples of the messages about users, roles and rules.
+//! Sample messages for users, roles and ACL rules.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{

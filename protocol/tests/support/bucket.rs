@@ -1,4 +1,4 @@
-//! Samples of the messages about the bucket.
+//! Sample messages for tiered storage.
 
 use corelog_protocol::message::*;
 

@@ -1,4 +1,4 @@
-//! Samples of the messages about brokers and lanes.
+//! Sample messages for brokers and lanes.
 
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;

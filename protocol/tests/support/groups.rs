@@ -1,4 +1,4 @@
-//! Samples of the messages of consumer groups.
+//! Sample messages for consumer groups.
 
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
 use corelog_protocol::message::*;

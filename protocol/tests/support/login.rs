@@ -1,4 +1,4 @@
-//! Samples of the messages of a login.
+//! Sample messages for logins.
 
 use corelog_protocol::message::*;
 

@@ -1,4 +1,4 @@
-//! Samples of every message, with all states of its optional fields, and random numbers.
+//! Samples of every message, covering all states of its optional fields, and a random number generator.
 
 #![allow(dead_code, reason = "each test uses a part")]
 
@@ -72,7 +72,8 @@ impl Random {
     }
 }
 
-/// Returns random numbers from `CORELOG_SEED`, and prints the seed so that a failure can be repeated.
+/// Returns a random number generator seeded from `CORELOG_SEED`, and prints the seed so that a failure can be
+/// reproduced.
 pub fn seeded(test: &str) -> Random {
     let seed = std::env::var("CORELOG_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
     println!("{test}: CORELOG_SEED={seed}");

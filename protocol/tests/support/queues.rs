@@ -1,4 +1,4 @@
-//! Samples of the messages of work queues.
+//! Sample messages for work queues.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;

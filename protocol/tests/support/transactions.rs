@@ -1,4 +1,4 @@
-//! Samples of the messages of transactions, and of read committed.
+//! Sample messages for transactions and read committed.
 
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::*;

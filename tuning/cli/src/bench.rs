@@ -1,4 +1,4 @@
-//! Runs `corelog-bench`, which starts brokers, loads them and verifies every record.
+//! Runs `corelog-bench`, which starts brokers, puts them under load and verifies every record.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -16,23 +16,23 @@ use crate::host::{Host, ids};
 
 const NAME: &str = "corelog-bench";
 
-/// The option that selects the bench.
+/// The option that selects the benchmark program.
 #[derive(clap::Args)]
 pub struct BenchProgram {
-    /// Path of corelog-bench [default: beside this program, or in PATH]
+    /// Path of corelog-bench [default: next to this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     bench: Option<PathBuf>,
 }
 
 pub struct Bench {
     program: PathBuf,
-    /// On the data disk. Holds scenarios, results and the data of the brokers.
+    /// A temporary folder on the data disk that holds scenarios, results and the brokers' data.
     folder: TempDir,
-    /// Set by a signal. The program then ends in good order, which removes the folder and reverts the host.
+    /// Set by a signal. The program then shuts down cleanly, which removes the folder and reverts the host settings.
     is_interrupted: Arc<AtomicBool>,
 }
 
-/// A load of one client that produces, and one that consumes.
+/// A workload with one producing and one consuming client.
 #[derive(Clone, Copy)]
 pub struct Load {
     pub pace: Pace,
@@ -42,13 +42,13 @@ pub struct Load {
 
 #[derive(Clone, Copy)]
 pub enum Pace {
-    /// Durable records, as many as the broker takes.
+    /// Durable records, as fast as the broker accepts them.
     Saturating,
     /// Durable records per second.
     Durable(u64),
 }
 
-/// One line of `corelog-bench trial`.
+/// One line of output from `corelog-bench trial`.
 #[derive(Deserialize)]
 pub struct Trial {
     pub per_second: f64,
@@ -65,7 +65,7 @@ impl BenchProgram {
 }
 
 impl Bench {
-    /// Prepares runs in the first data directory of `host`. From now on a signal only ends [`Self::run`].
+    /// Prepares runs in the first data directory of `host`. From now on a signal only interrupts [`Self::run`].
     pub fn new(program: PathBuf, host: &Host) -> Result<Self> {
         let is_interrupted = Arc::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -93,7 +93,7 @@ impl Bench {
         command
     }
 
-    /// Runs the bench to its end. `on_line` gets each line of its output, and may write to its input.
+    /// Runs the bench to completion. `on_line` gets each line of its output, and may write to its input.
     pub fn run(
         &self,
         command: &mut Command,
@@ -113,7 +113,7 @@ impl Bench {
                 on_line(&line, &mut input)
             });
         if outcome.is_err() {
-            // The brokers end with the bench.
+            // The brokers exit together with the bench.
             _ = child.kill();
         }
         let status = child.wait().map_err(Error::file("wait for", &self.program))?;
@@ -121,13 +121,13 @@ impl Bench {
 
         match (status.code(), lost_records) {
             (_, Some(line)) => Err(self.failure(line)),
-            // The codes 1 and 3 are verdicts of a comparison.
+            // Exit codes 1 and 3 are comparison verdicts, not errors.
             (Some(0 | 1 | 3), None) => Ok(()),
             _ => Err(self.failure(format!("{status}; its message is above."))),
         }
     }
 
-    /// Measures each load `rounds` times in turns. Returns the trials of each load.
+    /// Measures each load `rounds` times, alternating between the loads. Returns the trials of each load.
     pub fn trials(
         &self,
         layout: &Path,
@@ -144,7 +144,7 @@ impl Bench {
             )?;
         }
         let mut trials: Vec<Vec<Trial>> = loads.iter().map(|_| Vec::new()).collect();
-        // Each round has a new broker, so that the data of only one round is on the disk.
+        // Each round starts a new broker, so that the disk only holds one round's data.
         for _ in 0..rounds {
             let mut lists = trials.iter_mut();
             self.run(
@@ -176,7 +176,7 @@ impl Bench {
 }
 
 impl Load {
-    /// A producer has five batches in flight per partition. With four partitions, that is not the limit.
+    /// A producer keeps five batches in flight per partition. With four partitions, that limit is not the bottleneck.
     pub fn saturating(record_bytes: u64) -> Self {
         Self { pace: Pace::Saturating, record_bytes, partitions: 4 }
     }
@@ -184,7 +184,7 @@ impl Load {
     fn scenario(&self) -> String {
         let Self { pace, record_bytes, partitions } = *self;
         let schedule = match pace {
-            // 8 MiB fill the commit pipelines of two lanes.
+            // 8 MiB fills the write pipelines of two lanes.
             Pace::Saturating => format!(
                 "kind = 'closed', in_flight = {}",
                 ((8 << 20) / record_bytes.max(1)).min(16_384)

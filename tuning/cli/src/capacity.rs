@@ -10,14 +10,14 @@ use crate::{files, text};
 
 pub const FILE: &str = "capacity.toml";
 
-/// Size of the smallest commit.
+/// Size of the smallest write group.
 pub const BLOCK_BYTES: u64 = 4096;
-/// Size at which the broker closes a commit.
+/// Size at which the broker closes a write group.
 pub const COMMIT_BYTES_MAX: u64 = 1 << 20;
-/// Most commits that a lane has in flight.
+/// Maximum number of write groups that a lane has in flight.
 pub const DEPTH_MAX: u64 = 4;
 
-/// Size of the records with which the probe measures acknowledgments.
+/// Record size that the probe uses to measure acknowledgment latency.
 pub const LIGHT_RECORD_BYTES: u64 = 100;
 
 #[derive(Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Capacity {
     pub disk: Disk,
     pub processor: Processor,
     pub loopback: Network,
-    /// The path to a second host.
+    /// The network path to a second host.
     pub peer: Option<Network>,
     /// Missing if the bench was not available.
     pub broker: Option<Broker>,
@@ -56,7 +56,7 @@ pub struct Disk {
     pub idle_commits: Vec<IdleCommit>,
 }
 
-/// Durable sequential writes without pauses, `depth` at a time.
+/// Back-to-back durable sequential writes, `depth` at a time.
 #[derive(Serialize, Deserialize)]
 pub struct Commit {
     pub method: FlushMethod,
@@ -68,7 +68,7 @@ pub struct Commit {
     pub latency: Latency,
 }
 
-/// An overwrite of 4 KiB with `fdatasync`, after core and disk were idle for a millisecond.
+/// A 4 KiB overwrite with `fdatasync`, after the core and the disk have been idle for a millisecond.
 #[derive(Serialize, Deserialize)]
 pub struct IdleCommit {
     pub core: usize,
@@ -76,7 +76,7 @@ pub struct IdleCommit {
     pub latency: Latency,
 }
 
-/// The broker's setting `log.flush`.
+/// The broker's `log.flush` setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FlushMethod {
@@ -88,9 +88,9 @@ pub enum FlushMethod {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileState {
-    /// Written before: a segment that is reused or filled with zeros.
+    /// Previously written, as in a reused or zero-filled segment.
     Written,
-    /// Allocated by `fallocate`: a new segment.
+    /// Allocated by `fallocate`, as in a new segment.
     Reserved,
     /// Beyond the end of the file.
     Growing,
@@ -98,7 +98,7 @@ pub enum FileState {
 
 #[derive(Serialize, Deserialize)]
 pub struct Processor {
-    /// Between buffers of 64 MiB.
+    /// Copy bandwidth between 64 MiB buffers.
     pub copy_bytes_per_second: u64,
     pub clock_read_ns: u64,
     pub system_call_ns: u64,
@@ -111,13 +111,13 @@ pub struct CoreSpeed {
     pub core: usize,
     /// CRC32C of 64 KiB, while the core is busy.
     pub checksum_bytes_per_second: u64,
-    /// The same directly after a sleep, when the core may run at a lower frequency.
+    /// The same measurement right after a sleep, when the core may be running at a lower frequency.
     pub idle_checksum_bytes_per_second: u64,
-    /// Delay of a thread after a sleep of a millisecond.
+    /// A thread's wake-up delay after sleeping for a millisecond.
     pub wake_up: Latency,
 }
 
-/// Median time of a message between two cores: half of a round trip.
+/// Median one-way message latency between two cores, measured as half a round trip.
 #[derive(Serialize, Deserialize)]
 pub struct Hop {
     pub cores: [usize; 2],
@@ -134,7 +134,7 @@ pub struct Network {
     pub round_trip: Latency,
 }
 
-/// Costs of the software, measured with one shard and the bench on a second core.
+/// Software costs, measured with one shard on one core and the bench on a second.
 #[derive(Serialize, Deserialize)]
 pub struct Broker {
     pub acks: Vec<Ack>,
@@ -148,7 +148,7 @@ pub struct Ack {
     pub p50_ns: u64,
 }
 
-/// Processor time to produce and consume one record, at the highest rate.
+/// CPU time to produce and consume one record, at the highest rate.
 #[derive(Serialize, Deserialize)]
 pub struct RecordCost {
     pub bytes: u64,
@@ -157,16 +157,17 @@ pub struct RecordCost {
     pub client_ns: u64,
 }
 
-/// The option that selects a capacity.
+/// The option that selects a capacity file.
 #[derive(clap::Args)]
 pub struct CapacityFile {
-    /// Measurements from `probe` [default: capacity.toml, if it is of this host and disk]
+    /// Measurements from `probe` [default: capacity.toml, if it matches this host and disk]
     #[arg(long, value_name = "FILE")]
     capacity: Option<PathBuf>,
 }
 
 impl CapacityFile {
-    /// Reads the capacity. One of another host or disk is an error if it was named, and is skipped otherwise.
+    /// Reads the capacity file. A file for a different host or disk is an error if it was named explicitly, and is
+    /// ignored otherwise.
     pub fn read(&self, host: &Host) -> Result<Option<Capacity>> {
         match &self.capacity {
             Some(path) => Capacity::read(path, host).map(Some),
@@ -216,7 +217,7 @@ impl Disk {
         Some(self.commit(method, FileState::Written, BLOCK_BYTES, 1)?.latency)
     }
 
-    /// Durable bytes per second into new segments, with the largest commits.
+    /// Durable bytes per second into new segments, with the largest write groups.
     pub fn durable_bandwidth(&self, method: FlushMethod, depth: u64) -> Option<u64> {
         Some(self.commit(method, FileState::Reserved, COMMIT_BYTES_MAX, depth)?.bytes_per_second)
     }
@@ -229,7 +230,7 @@ impl Processor {
 }
 
 impl Latency {
-    /// Zero without samples.
+    /// Returns zeros if there are no samples.
     pub fn of(mut nanos: Vec<u64>) -> Self {
         nanos.sort_unstable();
         let at = |percent| nanos.get(nanos.len() * percent / 100).copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The load of a running cluster. `corelog top` logs in and asks the brokers, and this module reads its JSON.
+//! The load of a running cluster. `corelog top` logs in and queries the brokers, and this module reads its JSON.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -9,17 +9,17 @@ use crate::error::{Error, Result};
 use crate::host::distinct;
 use crate::{files, text};
 
-/// Brokers report the rates of topics for their last complete 5 s, which then lie within this interval.
+/// Brokers report topic rates for their last complete 5 s window. This interval is long enough to contain that window.
 const INTERVAL: &str = "10s";
 
 /// The options that select a cluster's load.
 #[derive(clap::Args)]
 #[group(id = "observed", multiple = false)]
 pub struct LoadSource {
-    /// Read the load of this running cluster for 10 s. A secured one also needs CORELOG_PROFILE
+    /// Read the load of this running cluster for 10 s. A secured cluster also needs CORELOG_PROFILE
     #[arg(long, value_name = "HOST:PORT")]
     broker: Option<String>,
-    /// Read the load from the output of `corelog top --json`, such as one from the busiest hour
+    /// Read the load from the output of `corelog top --json`, for example from the busiest hour
     #[arg(long, value_name = "FILE")]
     load: Option<PathBuf>,
 }
@@ -52,7 +52,7 @@ pub struct Topic {
     pub rates: Rates,
 }
 
-/// Traffic of producers and consumers per second.
+/// Producer and consumer traffic per second.
 #[derive(Clone, Copy, Default, Deserialize)]
 pub struct Rates {
     pub records_in: u64,
@@ -108,7 +108,7 @@ impl Observed {
         Rates::sum(self.shards.iter().map(|shard| shard.per_second))
     }
 
-    /// Processor time per second outside the pools, on the busiest broker.
+    /// CPU time per second outside the pools, on the busiest broker.
     pub fn busy_cores(&self) -> f64 {
         let cores_of = |broker: u32| {
             let ordinary = self.shards_of(broker).filter(|shard| shard.pool.is_none());
@@ -135,12 +135,12 @@ impl Rates {
         }
     }
 
-    /// In both directions.
+    /// Total of both directions.
     pub fn bytes(self) -> u64 {
         self.bytes_in.saturating_add(self.bytes_out)
     }
 
-    /// Mean size of a record, with its part of the batch's header. `None` without records.
+    /// Mean record size, including its share of the batch header. `None` if there are no records.
     pub fn record_bytes(self) -> Option<u64> {
         Some(self.bytes_in.checked_div(self.records_in)?.clamp(1, 16 << 20))
     }

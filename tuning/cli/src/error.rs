@@ -1,4 +1,4 @@
-//! The reasons for which a command fails.
+//! The errors that make a command fail.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result};
 
-/// Above the largest real input, `/proc/interrupts` with 1,000 cores and 5,000 interrupts.
+/// Larger than the largest real input, which is `/proc/interrupts` with 1,000 cores and 5,000 interrupts.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 
-/// Reads a file of less than [`FILE_BYTES_MAX`]. Bytes that are no UTF-8 are replaced.
+/// Reads a file smaller than [`FILE_BYTES_MAX`]. Invalid UTF-8 is replaced.
 pub fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)? == FILE_BYTES_MAX {
@@ -30,7 +30,7 @@ pub fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).map_err(Error::file("write", path))
 }
 
-/// Writes `value` below a comment of one line.
+/// Writes `value` below a one-line comment.
 pub fn write_toml(path: &Path, comment: &str, value: &impl Serialize) -> Result<()> {
     let text = toml::to_string(value).map_err(|error| Error::content(path, error))?;
     write(path, &format!("# {comment}\n\n{text}"))
@@ -46,7 +46,7 @@ pub fn temporary_folder(parent: &Path) -> Result<tempfile::TempDir> {
     folder.map_err(Error::file("create a folder in", parent))
 }
 
-/// Looks for a program beside this one, and then in `PATH`.
+/// Looks for a program next to this one, and then in `PATH`.
 pub fn find_program(name: &str) -> Option<PathBuf> {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -11,7 +11,7 @@ use crate::host::{Host, distinct};
 
 pub const FILE: &str = "layout.toml";
 
-/// The kernel settings that a layout may change. `apply` runs as root, so this list is closed.
+/// The kernel settings that a layout may change. `apply` runs as root, so nothing outside this list is allowed.
 const SYSCTLS: [&str; 5] = [
     "vm.swappiness",
     "vm.zone_reclaim_mode",
@@ -25,7 +25,7 @@ const SYSCTLS: [&str; 5] = [
 pub struct Layout {
     /// Core of each shard.
     pub cores: Vec<usize>,
-    /// Limits `cores` to its first entries. 0: no limit.
+    /// Limits `cores` to its first entries. 0 means no limit.
     shards: usize,
     /// The pools take the last shards, in this order.
     pub pools: Vec<Pool>,
@@ -97,7 +97,7 @@ impl Layout {
         let mut layout = Self::read(path)?;
         let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;
 
-        // A virtual machine may lose spare cores. The rest of the layout must still be applied at its next boot.
+        // A virtual machine may lose spare cores, and the rest of the layout must still be applied at its next boot.
         layout.host.other_cores.retain(|id| host.topology.core(*id).is_some());
         let HostSettings { interrupt_cores, client_cores, .. } = &layout.host;
         let mut named = layout.broker_cores();
@@ -111,7 +111,7 @@ impl Layout {
         }
     }
 
-    /// The name of the pool that has this shard.
+    /// The name of the pool that this shard belongs to.
     pub fn pool_of(&self, shard: usize) -> Option<&str> {
         let mut first = self.cores.len();
         for pool in self.pools.iter().rev() {
@@ -123,7 +123,7 @@ impl Layout {
         None
     }
 
-    /// Cores of all threads of the broker.
+    /// The cores used by any of the broker's threads.
     pub fn broker_cores(&self) -> Vec<usize> {
         distinct(self.cores.iter().chain(&self.runtime.housekeeping_cores).copied())
     }

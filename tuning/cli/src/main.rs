@@ -1,8 +1,8 @@
 //! `corelog-tune`: inspects and measures a host, proposes a per-core layout, and proves whether it helps.
 //!
 //! [`host`] reads a machine or its recording. [`probe`] writes a [`capacity`], and [`plan`] turns both into a
-//! [`layout`]. Only [`apply`] changes settings of the host. Brokers are started only through [`mod@bench`].
-//! [`cluster`] reads the load of brokers that already run.
+//! [`layout`]. Only [`apply`] changes host settings. Brokers are started only through [`mod@bench`]. [`cluster`] reads
+//! the load of brokers that are already running.
 
 mod apply;
 mod bench;
@@ -29,15 +29,15 @@ use error::Result;
 #[command(name = "corelog-tune", version)]
 #[command(after_help = "Usual order: inspect, probe, plan, prove default layout.toml, apply.")]
 enum Command {
-    /// Show the problems of this host, worst first. Exits with 1 if the broker cannot run
+    /// Show this host's problems, worst first. Exits with 1 if the broker cannot run
     Inspect(inspect::Arguments),
     /// Measure disk, cores and network, and write capacity.toml
     Probe(probe::Arguments),
     /// Propose a layout with a reason for every line, and write layout.toml
     Plan(plan::Arguments),
-    /// Run a scenario on two layouts in turns, and say which is better
+    /// Run a scenario alternately on two layouts, and report which is better
     Prove(prove::Arguments),
-    /// List the changes of the host that a layout asks for; make them with --yes
+    /// List the host changes that a layout requires; make them with --yes
     Apply(apply::Arguments),
     /// Restore every value that `apply` has changed
     Revert(apply::Root),

@@ -1,5 +1,5 @@
-//! `prove`: compares two layouts. `corelog-bench compare` measures them in turns and gives the verdicts; this
-//! module switches the host between the turns, and names the better layout.
+//! `prove`: compares two layouts. `corelog-bench compare` measures them alternately and produces the verdicts. This
+//! module switches the host settings between measurements, and reports the better layout.
 
 use std::path::{Path, PathBuf};
 
@@ -19,27 +19,27 @@ const DEFAULT: &str = "default";
 pub struct Arguments {
     /// Layout file, or `default` for the broker without a layout
     a: PathBuf,
-    /// The same for the other side
+    /// The layout to compare against, in the same form
     b: PathBuf,
-    /// Scenario of the bench: a file, or a name from `corelog-bench scenarios`
+    /// Benchmark scenario: a file, or a name from `corelog-bench scenarios`
     #[arg(long, default_value = "fifty-keyed-producers")]
     scenario: String,
-    /// The figure that decides [default: p50; throughput in a closed loop]
+    /// The deciding metric [default: p50; throughput in a closed loop]
     #[arg(long, value_parser = ["p50", "p99", "throughput"])]
     by: Option<String>,
-    /// Pairs of measurements. More pairs find smaller differences
+    /// Number of measurement pairs. More pairs detect smaller differences
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(5..=10_000))]
     rounds: u64,
     /// Length of each measurement
     #[arg(long, default_value_t = 0.5, value_parser = text::number_within(0.1, 3600.0))]
     seconds: f64,
-    /// Smaller differences do not count [default: 5, and 25 for p99]
+    /// Ignore differences smaller than this [default: 5, and 25 for p99]
     #[arg(long, value_name = "PERCENT", value_parser = text::number_within(2.0, 100.0))]
     threshold: Option<f64>,
-    /// Apply each layout's host settings during its turns, and revert them at the end. Needs root
+    /// Apply each layout's host settings while it is being measured, and revert them at the end. Needs root
     #[arg(long)]
     with_host: bool,
-    /// Directory on the disk to use [default: that of the layouts, else .]
+    /// Directory on the disk to use [default: the layouts' data directory, else .]
     #[arg(long, value_name = "DIRECTORY")]
     data: Option<PathBuf>,
     /// Keep the bench's report.html and compare.json in this folder
@@ -57,9 +57,9 @@ pub struct Arguments {
 /// The bench's `compare.json`.
 #[derive(Deserialize)]
 struct Comparison {
-    /// A sentence about disturbances by the machine.
+    /// A sentence about how noisy the machine was.
     quiet: String,
-    /// Names of A's backend and of B's.
+    /// Names of A's and B's backends.
     io_backends: [String; 2],
     lines: Vec<Line>,
 }
@@ -82,7 +82,7 @@ struct Ratio {
     high: f64,
 }
 
-/// The better side, by the bench's verdict on B.
+/// The better side, according to the bench's verdict on B.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Better {

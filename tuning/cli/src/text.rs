@@ -1,4 +1,4 @@
-//! Text for people: units, wrapped paragraphs, tables and progress.
+//! Human-readable text: units, wrapped paragraphs, tables and progress.
 
 use std::io::Write;
 
@@ -20,14 +20,14 @@ pub fn warn(text: &str) {
     _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Columns for the output, 40 to 160: from `COLUMNS`, else of the terminal, else 100.
+/// Output width in columns, from 40 to 160. Taken from `COLUMNS`, then from the terminal, and otherwise 100.
 pub fn width() -> usize {
     let given = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
     let terminal = || console::Term::stdout().size_checked().map(|(_, columns)| columns.into());
     given.or_else(terminal).unwrap_or(100).clamp(40, 160)
 }
 
-/// Wraps `text`. `first` begins the first line, and `rest` each further one.
+/// Wraps `text`, prefixing the first line with `first` and all other lines with `rest`.
 pub fn wrap(text: &str, width: usize, first: &str, rest: &str) -> String {
     let options = textwrap::Options::new(width).initial_indent(first).subsequent_indent(rest);
     textwrap::fill(text, options.word_splitter(textwrap::WordSplitter::NoHyphenation))
@@ -76,7 +76,7 @@ pub fn cores(cores: &[usize]) -> String {
     }
 }
 
-/// Quotes a word for the shell, if it needs that.
+/// Quotes a word for the shell, if necessary.
 pub fn shell_word(word: &str) -> String {
     match word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
         true => word.to_owned(),
@@ -84,7 +84,8 @@ pub fn shell_word(word: &str) -> String {
     }
 }
 
-/// A bar on stderr that is hidden without a terminal. It has no thread that could disturb a measurement.
+/// A progress bar on stderr, hidden if there is no terminal. It has no background thread that could disturb a
+/// measurement.
 pub fn progress(steps: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:24} {pos}/{len} {elapsed} {msg}");
     let style = style.expect("the template is valid");

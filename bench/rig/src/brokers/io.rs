@@ -1,4 +1,4 @@
-//! The I/O backend of the brokers that the bench starts. `CORELOG_RUNTIME_IO` chooses it, as it does for `corelogd`.
+//! The I/O backend of the brokers that the bench starts. `CORELOG_RUNTIME_IO` selects it, as it does for `corelogd`.
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -10,18 +10,18 @@ use corelog_broker::{ChosenIo, IoBackend};
 
 const VARIABLE: &str = "CORELOG_RUNTIME_IO";
 
-/// The variable, if it is set, for [`Config::load`].
+/// Returns the environment variable, if it is set, in the form that [`Config::load`] takes.
 pub fn variable() -> Option<(String, String)> {
     Some((VARIABLE.into(), std::env::var(VARIABLE).ok()?))
 }
 
-/// Fails if the variable has a wrong value, or demands io_uring on a host without it.
+/// Fails if the variable has an invalid value, or requires io_uring on a host that lacks it.
 pub fn choose() -> Result<ChosenIo> {
     let choice = Config::load("", variable())?.runtime.io;
     Ok(ChosenIo::new(choice)?)
 }
 
-/// The backend of a broker whose settings name none.
+/// The backend that a broker uses if its settings do not specify one.
 pub fn backend() -> IoBackend {
     static BACKEND: OnceLock<IoBackend> = OnceLock::new();
     *BACKEND.get_or_init(|| {
@@ -29,8 +29,9 @@ pub fn backend() -> IoBackend {
     })
 }
 
-/// Asks running brokers. One broker on threads sets the pace, so the result is `Threads` then.
-/// `None` if no broker tells: the profile may lack the right, or the brokers may be too old.
+/// Asks running brokers for their backend. Returns `Threads` if any broker uses threads, because that broker sets the
+/// pace. Returns `None` if no broker reports a backend: the profile may lack the permission, or the brokers may be too
+/// old.
 pub fn backend_of(addresses: &[SocketAddr], profile: &Profile) -> Option<IoBackend> {
     let backends = addresses.iter().filter_map(|address| {
         let client = Client::builder().profile(profile).address(address).connect().ok()?;

@@ -1,7 +1,7 @@
-//! Brokers that a measurement starts for itself: each is a process with a data directory of its own, alone or in a
-//! cluster on this machine. They end with the thread that started them, however it ends.
+//! Starts and stops the brokers for a measurement, either standalone or as a cluster on this machine. Each broker is a
+//! process with its own data directory, and is killed when the thread that started it exits for any reason.
 //!
-//! [`network`] can cut the connections between brokers. `volume` is a file system for a single broker.
+//! [`network`] can cut the connections between brokers. `volume` gives a broker its own file system.
 
 pub mod io;
 pub mod network;
@@ -25,16 +25,16 @@ pub use volume::Volume;
 
 use crate::os;
 
-/// Name of the hidden command that runs the broker that is linked into this program.
+/// Name of the hidden command that runs the broker linked into this program.
 pub const COMMAND: &str = "broker";
 
-/// How long a broker may take until it answers.
+/// How long a starting broker may take to respond.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// How long a broker may take to shut down gracefully.
 const STOP_MAX: Duration = Duration::from_secs(40);
 
-/// Which program the brokers are.
+/// The executable that the brokers run.
 #[derive(Clone, Debug)]
 pub enum Program {
     /// The broker that is linked into this program.
@@ -55,72 +55,73 @@ impl Program {
     }
 }
 
-/// Context of the error with which the host has refused mounts or network namespaces.
+/// Error context for a host that does not permit mounts or network namespaces.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} need root")]
 pub struct NeedsRoot(&'static str);
 
 pub struct Brokers {
-    // Fields are dropped in this order: processes end before their network and file systems are removed.
+    // Fields are dropped in declaration order, so the processes exit before their network and file systems are removed.
     nodes: Vec<Node>,
     pub network: Network,
-    /// Holds a port for the Kafka clients of each broker, if they were asked for.
+    /// Reserves a Kafka listener port for each broker, if Kafka ports were requested.
     kafka_ports: Option<Network>,
     program: Program,
-    /// Resolved before [`Self::separate_disks`]. After it, a process in a chroot gets its own path as seen from outside.
+    /// Resolved before [`Self::separate_disks`], because afterwards a process in a chroot gets its own path as seen
+    /// from outside the chroot.
     program_path: PathBuf,
-    /// Has a folder for each broker.
+    /// Contains one folder per broker.
     pub folder: PathBuf,
-    /// Highest id that a broker has had: ids are not used again.
+    /// Highest broker id assigned so far. Ids are never reused.
     last_id: u32,
     /// Size of the file system that each broker gets when it first starts. `None`: the brokers share a disk.
     volume_bytes: Option<u64>,
-    /// None: the brokers have no cluster key.
+    /// `None` if the brokers have no cluster key.
     admin_profile: Option<corelog::Profile>,
 }
 
-/// An address in the network, and the broker there.
+/// A network address and the broker that uses it.
 struct Node {
     config: Config,
-    /// The broker belongs to the cluster. Otherwise another broker may get the address.
+    /// Whether the broker belongs to the cluster. If not, its address may be given to another broker.
     is_member: bool,
     child: Option<Child>,
-    /// Environment variables of the broker's next process.
+    /// Environment variables for the broker's next start.
     variables: Vec<(String, String)>,
-    /// Starts the broker in place of `config`.
+    /// If set, the broker is started with this command line instead of from `config`.
     command_line: Option<String>,
     volume: Option<Volume>,
 }
 
-/// Cores that this process may use; also after the load was pinned to some of them.
+/// The cores that this process may use. Pinning the load to some of them does not change the result.
 pub fn all_cores() -> &'static [usize] {
     static ALL: OnceLock<Vec<usize>> = OnceLock::new();
     ALL.get_or_init(corelog_tuning::allowed_cores)
 }
 
-/// Default settings with this many shards, which start on a nearly full disk too.
+/// Default settings with the given number of shards, adjusted so that a broker also starts on a nearly full disk.
 pub fn base_config(shards: usize) -> Config {
-    // An automatic port could take the port of a broker that starts later.
+    // An automatically chosen port could collide with the port of a broker that starts later.
     let admin = AdminSettings { listen: Listen::Off, ..AdminSettings::default() };
     let kafka = KafkaSettings { listen: Listen::Off, ..KafkaSettings::default() };
     Config { shards, admin, kafka, free_bytes_min: 0, ..Config::default() }
 }
 
 impl Brokers {
-    /// Starts a standalone broker, or a cluster, over loopback. Returns when all answer.
+    /// Starts a standalone broker or a cluster on loopback, and waits until all brokers respond.
     pub fn running(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
         let mut brokers = Self::new(program, folder, count, config)?;
         brokers.start_all()?;
         Ok(brokers)
     }
 
-    /// Prepares a standalone broker, or a cluster, over loopback. None is started.
+    /// Prepares a standalone broker or a cluster on loopback, without starting it.
     pub fn new(program: Program, folder: &Path, count: usize, config: &Config) -> Result<Self> {
         Self::in_network(program, folder, count, config, Network::loopback(count)?)
     }
 
-    /// Prepares brokers 1 to `count`, and starts none. Further addresses of the network are for brokers that join.
-    /// `config`: common to all.
+    /// Prepares brokers 1 to `count` without starting them. `config` applies to all of them. The network's remaining
+    /// addresses are for brokers that join later.
     pub fn in_network(
         program: Program,
         folder: &Path,
@@ -133,10 +134,10 @@ impl Brokers {
         let node = |at: usize| {
             let mut config = config.clone();
             config.listen = network.address(at);
-            // Only this host reaches the namespaces of a benchmark.
+            // The benchmark's namespaces are reachable only from this host.
             config.security.insecure = !config.has_key() && !config.listen.ip().is_loopback();
             config.data = vec![folder.join((at + 1).to_string()).join("data")];
-            // Each broker begins with the core after the last one of the broker before it.
+            // Each broker's cores start after the last core of the previous broker.
             config.cores = all_cores().to_vec();
             let first = at * config.shards % config.cores.len();
             config.cores.rotate_left(first);
@@ -165,15 +166,15 @@ impl Brokers {
         })
     }
 
-    /// Gives each broker a file system of its own, for [`fill_disk`](Self::fill_disk). Call it before the first start,
-    /// on the thread that starts the brokers and reads their data.
+    /// Gives each broker its own file system, for [`fill_disk`](Self::fill_disk). Call it before the first start, on
+    /// the thread that starts the brokers and reads their data.
     pub fn separate_disks(&mut self, bytes: u64) -> Result<()> {
         os::keep_mounts().context(NeedsRoot("disks that can be filled up"))?;
         self.volume_bytes = Some(bytes);
         Ok(())
     }
 
-    /// Lets each broker listen for Kafka clients on a reserved port of loopback. Call it before the first start.
+    /// Makes each broker listen for Kafka clients on a reserved loopback port. Call it before the first start.
     pub fn open_kafka_ports(&mut self) -> Result<()> {
         let ports = Network::loopback(self.nodes.len())?;
         for (at, node) in self.nodes.iter_mut().enumerate() {
@@ -194,7 +195,7 @@ impl Brokers {
         self.members().into_iter().map(|at| ports.address(at)).collect()
     }
 
-    /// Fills a broker's disk until only this many bytes are free; `None` removes the filling.
+    /// Fills a broker's disk until only this many bytes are free. `None` frees the space again.
     pub fn fill_disk(&self, at: usize, free_bytes: Option<u64>) -> Result<()> {
         let volume = self.nodes[at].volume.as_ref();
         let volume = volume.context("the brokers share a disk")?;
@@ -231,12 +232,12 @@ impl Brokers {
         &mut self.nodes[at].config
     }
 
-    /// Environment variables of the broker's next processes.
+    /// Sets the environment variables for all later starts of the broker.
     pub fn set_variables(&mut self, at: usize, variables: &[(String, String)]) {
         self.nodes[at].variables = variables.to_vec();
     }
 
-    /// Chooses the program for all further starts, as in an upgrade.
+    /// Selects the executable for all later starts, as in an upgrade.
     pub fn set_program(&mut self, program: Program) -> Result<()> {
         self.program_path = program.path()?;
         self.program = program;
@@ -249,7 +250,7 @@ impl Brokers {
         self.nodes[at].command_line = Some(line.to_owned());
     }
 
-    /// Where a broker has its configuration and its log.
+    /// The folder with a broker's configuration and log file.
     pub fn folder(&self, at: usize) -> PathBuf {
         self.folder.join(self.id(at).to_string())
     }
@@ -269,7 +270,7 @@ impl Brokers {
         Ok(at)
     }
 
-    /// Stops a broker that was removed from the cluster, and frees its address. Its files stay.
+    /// Stops a broker that was removed from the cluster, and frees its address. Its files are kept.
     pub fn retire(&mut self, at: usize) -> Result<()> {
         self.stop(at)?;
         self.nodes[at].is_member = false;
@@ -281,7 +282,7 @@ impl Brokers {
         self.members().into_iter().try_for_each(|at| self.wait_for_answer(at))
     }
 
-    /// Starts a broker, and returns how long it took until it answered.
+    /// Starts a broker, and returns how long it took to respond.
     pub fn start(&mut self, at: usize) -> Result<Duration> {
         let begin = Instant::now();
         self.launch(at)?;
@@ -289,8 +290,8 @@ impl Brokers {
         Ok(begin.elapsed())
     }
 
-    /// Starts a broker without waiting for it. Call it on a thread that lives as long as the run: the broker ends with
-    /// it.
+    /// Starts a broker without waiting for it. Call this on a thread that lives as long as the run, because the broker
+    /// is killed when that thread exits.
     pub fn launch(&mut self, at: usize) -> Result<()> {
         let folder = self.folder(at);
         fs::create_dir_all(&folder)?;
@@ -310,7 +311,7 @@ impl Brokers {
         withhold_variables(&mut command);
         command.envs(self.nodes[at].variables.iter().cloned());
         os::end_with_parent(&mut command);
-        // A process inherits the cores of the thread that starts it.
+        // A process inherits the CPU affinity of the thread that starts it.
         let own = corelog_tuning::allowed_cores();
         os::pin_to_any(all_cores())?;
         let child = command.process_group(0).spawn();
@@ -357,9 +358,10 @@ impl Brokers {
         self.nodes[at].child.as_ref().map(Child::id)
     }
 
-    /// Memory of the broker's process that is in RAM; 0 while it does not run.
+    /// Resident memory of the broker's process, or 0 if it is not running.
     pub fn resident_bytes(&self, at: usize) -> u64 {
-        // Checks call this while they measure latency. `status` has a counter, whereas `smaps_rollup` walks all pages.
+        // Checks call this while measuring latency, so it must be cheap. `status` reads a counter, whereas
+        // `smaps_rollup` scans all pages.
         let path = self.process(at).map(|process| format!("/proc/{process}/status"));
         path.map_or(0, |path| os::field_bytes(&path, "VmRSS"))
     }
@@ -385,7 +387,7 @@ impl Brokers {
     }
 
     /// # Errors
-    /// If a broker has exited that was not killed.
+    /// If a broker has exited without being killed.
     pub fn check(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
             let status = self.nodes[at].child.as_mut().map(Child::try_wait).transpose()?.flatten();
@@ -406,7 +408,7 @@ impl Brokers {
         self.wait_for_stop(at)
     }
 
-    /// Stops all. Returns the failures of brokers that did not shut down gracefully.
+    /// Stops all brokers. Returns an error message for each one that did not shut down gracefully.
     pub fn stop_all(&mut self) -> Result<Vec<String>> {
         (0..self.nodes.len()).try_for_each(|at| self.signal(at, Signal::TERM))?;
         let stopped = (0..self.nodes.len()).map(|at| self.wait_for_stop(at));
@@ -451,8 +453,8 @@ impl Drop for Brokers {
     }
 }
 
-/// Keeps the variables of the bench and the tests from a program, since a broker would take them for misspelled settings.
-/// Also withholds the user's own cluster and keys for S3, which no test may reach.
+/// Removes the bench's and the tests' environment variables from a command, because a broker would mistake them for
+/// misspelled settings. Also removes the variables with the user's own cluster and S3 keys, which no test may access.
 pub fn withhold_variables(command: &mut Command) {
     for name in ["CORELOG_LOG", "CORELOG_PROGRAMS", "CORELOG_BROKER", "CORELOG_PROFILE"] {
         command.env_remove(name);
@@ -465,7 +467,8 @@ pub fn withhold_variables(command: &mut Command) {
     }
 }
 
-/// Returns the configuration as TOML, without defaults. So a build with another set of settings can read it too.
+/// Returns the configuration as TOML. Defaults are omitted, so that a build with a different set of settings can read
+/// it too.
 fn settings(config: &Config) -> Result<String> {
     fn remove_defaults(given: &mut toml::Table, defaults: &toml::Table) {
         given.retain(|key, value| match (value, defaults.get(key)) {

@@ -1,8 +1,8 @@
-//! How the brokers reach each other: over loopback, or each in a network namespace of its own on one bridge. Between
-//! namespaces, the packets of one broker to another can be dropped, in one direction or both.
+//! The network between the brokers: either loopback, or one network namespace per broker, connected by a bridge. With
+//! namespaces, packets between two brokers can be dropped in one direction or both.
 //!
-//! The receiver drops them by a routing rule. The sender gets no error, as with a cut cable. Addresses in namespaces
-//! are from 198.18.0.0/15, which is reserved for benchmarks.
+//! A routing rule drops the packets at the receiver, so the sender sees no error, as with a cut cable. Addresses in
+//! namespaces are from 198.18.0.0/15, which is reserved for benchmarks.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::process::Command;
@@ -18,10 +18,10 @@ pub enum Network {
     Namespaces(Namespaces),
 }
 
-/// A TCP port on loopback that no other run of the bench takes, also while its broker is down.
+/// A loopback TCP port that no other bench run will use, even while its broker is down.
 pub struct ReservedPort {
     number: u16,
-    /// The UDP port of the same number serves as the lock. The kernel releases it however the process ends.
+    /// The UDP port with the same number serves as the lock. The kernel releases it no matter how the process exits.
     _lock: UdpSocket,
 }
 
@@ -33,12 +33,12 @@ impl ReservedPort {
     }
 }
 
-/// Removed when it is dropped.
+/// The namespaces are removed on drop.
 pub struct Namespaces {
     /// Prefix of all names, different in each run.
     tag: String,
     subnet: u8,
-    /// Namespaces that exist.
+    /// Number of namespaces created so far.
     count: usize,
 }
 
@@ -83,7 +83,7 @@ impl Network {
         match self {
             Self::Loopback { .. } => Command::new(program),
             Self::Namespaces(spaces) => {
-                // `ip` replaces itself by the program: the process keeps its id.
+                // `ip` execs the program, so the process id stays the same.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", &spaces.name(broker)]).arg(program);
                 command
@@ -91,7 +91,7 @@ impl Network {
         }
     }
 
-    /// Drops all packets of broker `from` to broker `to`, or delivers them again.
+    /// Starts or stops dropping all packets from broker `from` to broker `to`.
     pub fn cut(&self, from: usize, to: usize, is_cut: bool) -> Result<()> {
         let Self::Namespaces(spaces) = self else {
             bail!("loopback cannot be cut");

@@ -1,4 +1,4 @@
-//! Secures the brokers of a measurement: a cluster key, and a user for the load.
+//! Secures the brokers of a measurement with a cluster key, and creates a user for the load.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::Brokers;
 const ADMIN: &str = "admin";
 const USER: &str = "bench";
 
-/// Time for one attempt to log in at a broker that is starting.
+/// Timeout for one attempt to log in to a starting broker.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Brokers {
@@ -35,13 +35,14 @@ impl Brokers {
         Ok(())
     }
 
-    /// Names the admin of brokers that `corelogd init` has secured. The rig keeps its own list of their addresses.
+    /// Sets the admin profile for brokers that were secured by `corelogd init`. The rig keeps its own list of their
+    /// addresses.
     pub fn set_admin_profile(&mut self, profile: Profile) {
         self.admin_profile = Some(profile.addresses(Vec::new()));
     }
 
     /// Returns the profile for the load, which is empty if the brokers have no key. Otherwise this creates a user with
-    /// ordinary rules, since the checks of an admin cost less.
+    /// ordinary ACL rules, because permission checks are cheaper for an admin.
     pub fn add_load_user(&self) -> Result<Profile> {
         let Some(admin) = &self.admin_profile else { return Ok(Profile::default()) };
         let (member, password) = (Principal::user(USER)?, random_password());
@@ -62,12 +63,12 @@ impl Brokers {
         Ok(admin.clone().login(Some(Login::password(USER, password))))
     }
 
-    /// A client with all rights.
+    /// A client with all permissions.
     pub fn admin_client(&self) -> Result<Client> {
         Ok(self.client_builder().connect()?)
     }
 
-    /// The settings of [`Self::admin_client`], for a client that needs further ones.
+    /// The settings of [`Self::admin_client`], for a client that needs additional settings.
     pub fn client_builder(&self) -> Builder {
         let builder = Client::builder().profile(&self.admin_profile.clone().unwrap_or_default());
         self.addresses().into_iter().fold(builder, Builder::address)

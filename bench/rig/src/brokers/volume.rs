@@ -1,4 +1,4 @@
-//! A file system (ext4 in a file) for one broker's data, which a test can fill up without harm to the machine.
+//! A file system (ext4 in a file) for one broker's data, which a test can fill up without affecting the machine.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,10 +10,10 @@ use anyhow::{Context, Result};
 use super::NeedsRoot;
 use crate::os::run;
 
-/// Attempts to take the free space, each a MiB less.
+/// Number of attempts to allocate the free space. Each attempt asks for 1 MiB less.
 const ATTEMPTS: u64 = 16;
 
-/// Unmounted when it is dropped.
+/// Unmounted on drop.
 pub struct Volume {
     root: PathBuf,
 }
@@ -39,10 +39,10 @@ impl Volume {
         self.root.join("data")
     }
 
-    /// Takes all free space but about `leaves` bytes.
+    /// Allocates all free space except about `leaves` bytes.
     pub fn fill(&self, leaves: u64) -> Result<()> {
         let mut filled = Ok(());
-        // Meanwhile the broker takes some of it, and the file system needs some for itself.
+        // The allocation can fail, because the broker keeps writing and the file system needs some space for itself.
         for spared in (0..ATTEMPTS).map(|attempt| attempt << 20) {
             let free = corelog_tuning::free_bytes(&self.root)?;
             let bytes = free.saturating_sub(leaves + spared);
@@ -59,7 +59,7 @@ impl Volume {
         filled
     }
 
-    /// Frees what [`Self::fill`] has taken.
+    /// Frees the space that [`Self::fill`] allocated.
     pub fn free(&self) -> Result<()> {
         match fs::remove_file(self.filling()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
@@ -74,7 +74,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // Lazy: works while files are open, and ends when the last one is closed.
+        // A lazy unmount succeeds even while files are open, and completes when the last one is closed.
         let _ = run(Command::new("umount").arg("--lazy").arg(&self.root));
     }
 }

@@ -1,4 +1,4 @@
-//! A real MinIO on loopback. It ends with the thread that started it.
+//! A real MinIO server on loopback. It is killed when the thread that started it exits.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -18,19 +18,19 @@ const KEY_ID: &str = "test-key-id";
 const SECRET_KEY: &str = "test-secret-key";
 
 pub struct MinIo {
-    /// Has the objects and the log.
+    /// Contains the objects and the server's log.
     folder: PathBuf,
-    /// Reserves the port, also while the server is down.
+    /// Keeps the port reserved even while the server is down.
     network: Network,
     child: Option<Child>,
 }
 
 impl MinIo {
-    /// Starts the program `minio` from the `PATH`, with one empty bucket. Returns when it serves.
+    /// Starts `minio` from the `PATH` with one empty bucket, and waits until it is ready.
     pub fn running(folder: &Path) -> Result<Self> {
         let mut server =
             Self { folder: folder.to_owned(), network: Network::loopback(1)?, child: None };
-        // MinIO takes each folder of its drive for a bucket.
+        // MinIO treats each folder on its drive as a bucket.
         fs::create_dir_all(folder.join("minio").join(BUCKET))?;
         server.start()?;
         Ok(server)
@@ -71,12 +71,12 @@ impl MinIo {
         format!("s3://{BUCKET}/{folder}")
     }
 
-    /// The environment with which a broker reaches the server.
+    /// The environment variables that a broker needs to connect to the server.
     pub fn variables(&self) -> Vec<(String, String)> {
         Self::variables_through(self.address())
     }
 
-    /// The environment with which a broker reaches the server through a proxy.
+    /// The environment variables that a broker needs to connect to the server through a proxy.
     pub fn variables_through(proxy: SocketAddr) -> Vec<(String, String)> {
         vec![
             ("AWS_ENDPOINT_URL".into(), format!("http://{proxy}")),
@@ -90,7 +90,7 @@ impl MinIo {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Freezes the server for a time.
+    /// Freezes the server for the given duration.
     pub fn pause(&self, length: Duration) -> Result<()> {
         let process = Pid::from_child(self.child.as_ref().context("MinIO does not run")?);
         kill_process(process, Signal::STOP)?;

@@ -1,4 +1,4 @@
-//! The bucket of the brokers under test, and the operations on it that wait for their result.
+//! Tiered storage for the brokers under test: bucket operations that block until they have taken effect.
 
 mod minio;
 
@@ -14,10 +14,10 @@ pub use minio::MinIo;
 use crate::brokers::Brokers;
 
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Time after which the status of a bucket includes a request.
+/// How long it takes for a request to show up in the bucket status.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// Attaches an empty bucket, and waits for its first restore point. `None`: the default local retention.
+/// Attaches an empty bucket, and waits for its first restore point. `None` selects the default local retention.
 pub fn attach(brokers: &Brokers, url: &str, local_retention_ms: Option<u64>) -> Result<()> {
     let client = brokers.admin_client()?;
     let request = BucketOperate { local_retention_ms, ..BucketOperate::attach(url) };
@@ -36,9 +36,9 @@ pub fn checkpoint(client: &Client) -> Result<()> {
     await_status(client, |status| Ok(status.point_version >= version))
 }
 
-/// Returns when a single broker serves all records beyond their local retention from its bucket.
+/// Waits until a standalone broker serves all records past their local retention from its bucket.
 pub fn evict(brokers: &mut Brokers) -> Result<()> {
-    // Records leave the disks only with a sealed segment, and a restart seals the last one.
+    // Records are evicted from disk only once their segment is sealed, and a restart seals the last segment.
     let client = restart(brokers)?;
     checkpoint(&client)
 }
@@ -50,7 +50,7 @@ pub fn restart(brokers: &mut Brokers) -> Result<Client> {
     brokers.admin_client()
 }
 
-/// The requests since the start of the brokers.
+/// Returns the bucket requests made since the brokers started.
 pub fn activity(client: &Client) -> Result<BucketActivity> {
     std::thread::sleep(REPORT_DELAY);
     client.admin().bucket()?.activity.context("the brokers report no work on the bucket")

@@ -1,4 +1,4 @@
-//! Corelog, through its own client.
+//! The driver for Corelog, which uses the native client.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,11 +27,11 @@ pub struct Corelog {
     records: Records,
     /// The whole cluster, including brokers whose addresses were not given.
     brokers: Vec<(BrokerId, SocketAddr)>,
-    /// Replicas of each partition.
+    /// Replication factor.
     replicas: usize,
     /// Creates and describes topics.
     client: Client,
-    /// Topics whose creation the brokers have not refused.
+    /// Topics that may have been created: the brokers did not reject the request.
     created: Mailbox<String>,
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
@@ -43,18 +43,18 @@ struct Topics {
     plan: TopicPlan,
 }
 
-/// How long a client may take to find the topics.
+/// How long a client may take to discover the topics.
 const FINDING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How long brokers may take to form a cluster.
 const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Distance between the first cores of two brokers in [`Acknowledged::core`]: the number of possible shard ids.
+/// Number of core ids reserved per broker in [`Acknowledged::core`]. Equals the number of possible shard ids.
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
     pub fn connect(addresses: &[SocketAddr], profile: &Profile, records: &Records) -> Result<Self> {
-        // A wrong setting is refused before the run creates anything.
+        // Reject an invalid setting before the run creates anything.
         settings::apply(records, &mut corelog::engine::Config::new(Vec::new()))?;
 
         let client = builder(addresses, profile).connect()?;
@@ -71,7 +71,7 @@ impl Corelog {
         let mut brokers: Vec<_> =
             cluster.brokers.iter().map(|broker| (broker.id, broker.address)).collect();
         if let ([(_, reported)], [given]) = (&mut brokers[..], addresses) {
-            // A single broker may not know under which address it is reached.
+            // A standalone broker may not know the address at which clients reach it.
             *reported = *given;
         }
         let replicas = cluster.lanes.iter().map(|lane| lane.replicas.len()).max().unwrap_or(1);
@@ -88,12 +88,12 @@ impl Corelog {
         })
     }
 
-    /// Requests to the cluster, which may take this long.
+    /// Returns an admin client with the given timeout.
     pub fn admin(&self, timeout: Duration) -> Admin {
         self.client.admin().timeout(timeout)
     }
 
-    /// Where all partitions of the run are now.
+    /// The current placement of all partitions of the run.
     pub fn partitions(&self) -> Result<BTreeMap<Partition, PartitionPlace>> {
         let mut partitions = BTreeMap::new();
         for (topic, name) in (0..).zip(&self.topics()?.names) {
@@ -108,7 +108,7 @@ impl Corelog {
         Ok(info?.places)
     }
 
-    /// High watermarks, of those partitions whose leaders answer.
+    /// High watermarks of the partitions whose leaders respond.
     pub fn ends(&self) -> Result<BTreeMap<Partition, u64>> {
         let topics = self.topics()?;
         let admin = self.admin(Duration::from_secs(5));
@@ -133,7 +133,7 @@ impl Corelog {
         Ok((builder, consumer?))
     }
 
-    /// A client for a producer, which has found the topics.
+    /// Returns a client for a producer, once the client has discovered the topics.
     fn sender(&self, names: &[String]) -> Result<Client> {
         let (builder, _) = self.configured()?;
         let client = builder.connect_lazy()?;
@@ -275,7 +275,7 @@ impl Driver for Corelog {
     fn shards(&self) -> Result<Vec<ShardWork>> {
         let mut shards = Vec::new();
         for &(broker, address) in &self.brokers {
-            // A new client knows only this broker. One that was killed does not answer.
+            // A new client knows only this one broker, which does not respond if it was killed.
             let Ok(client) = builder(&[address], &self.profile).connect() else { continue };
             let Ok(status) = client.admin().timeout(Duration::from_secs(10)).status("") else {
                 continue;
@@ -289,7 +289,7 @@ impl Driver for Corelog {
                     name: self.core_name(core_of(Leader { broker, shard: shard.shard })),
                     records: value("records_in"),
                     bytes: value("batch_bytes_in"),
-                    // The commits of a follower contain none of the records that are counted here.
+                    // A follower's write groups contain none of the records counted here.
                     commits: value(if self.replicas > 1 { "commits_led" } else { "log_commits" }),
                 });
             }
@@ -311,8 +311,8 @@ fn core_of(leader: Leader) -> u32 {
     broker.saturating_mul(CORES_PER_BROKER).saturating_add(u32::from(leader.shard.0))
 }
 
-/// Waits until the consumer's client knows the leaders of these partitions. A client that asked for ten
-/// thousand topics under load would be late from the start, and keep the broker busy with answers.
+/// Waits until the consumer's client knows the leaders of these partitions. A client that looked up ten thousand topics
+/// under load would lag from the start, and keep the broker busy responding.
 fn wait_until_found<'a>(
     consumer: &Consumer,
     partitions: impl Iterator<Item = (&'a String, u32)>,
@@ -351,7 +351,7 @@ impl Producer for Sender {
 
 struct Receiver {
     consumer: Consumer,
-    /// Topics by name.
+    /// Maps topic names to topic numbers.
     numbers: BTreeMap<String, u32>,
     /// The offset after the last record of each partition.
     next: BTreeMap<Partition, u64>,
@@ -377,7 +377,7 @@ impl Reader for Receiver {
                 Ok(())
             }
             Err(error) => {
-                // The partition stands still until it is sought.
+                // The partition is stalled until the next seek.
                 let partition = (number(&error.topic)?, error.partition);
                 let next = Offset(self.next.get(&partition).copied().unwrap_or(0));
                 self.consumer.seek(&error.topic, error.partition, Position::Offset(next));
@@ -389,7 +389,7 @@ impl Reader for Receiver {
 
 struct Member {
     member: GroupConsumer,
-    /// Topics by name.
+    /// Maps topic names to topic numbers.
     numbers: BTreeMap<String, u32>,
     _client: Client,
 }

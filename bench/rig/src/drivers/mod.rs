@@ -1,7 +1,7 @@
-//! The interface to a broker. Another kind of broker needs only a [`Driver`] that creates topics, provides
-//! producers and readers, and states what an acknowledgment means.
+//! The interface between the bench and a broker. Supporting another kind of broker takes only a [`Driver`] that creates
+//! topics, provides producers and readers, and states what an acknowledgment means.
 //!
-//! The harness decides when a record is sent. The driver stamps an answer when it arrives ([`Deliveries::push`]).
+//! The harness decides when a record is sent. The driver timestamps each response as it arrives ([`Deliveries::push`]).
 
 pub mod corelog;
 mod settings;
@@ -25,10 +25,11 @@ use crate::scenario::SharedReading;
 pub trait Driver: Send + Sync {
     fn about(&self) -> About;
 
-    /// Called once, before producers and readers are asked for.
+    /// Called once, before any producer or reader is created.
     fn make_topics(&self, topics: &TopicPlan) -> Result<()>;
 
-    /// Deletes the topics that [`Self::make_topics`] has created, also if it has failed halfway. A topic that existed before stays.
+    /// Deletes the topics that [`Self::make_topics`] created, even if it failed halfway. Topics that existed before are
+    /// kept.
     fn delete_topics(&self) -> Result<()> {
         anyhow::bail!("the driver {} cannot delete topics", self.about().name)
     }
@@ -52,18 +53,18 @@ pub trait Driver: Send + Sync {
         Ok(None)
     }
 
-    /// Work of the broker's cores so far; empty if it does not report any.
+    /// The work done by the broker's cores so far. Empty if the broker does not report it.
     fn shards(&self) -> Result<Vec<ShardWork>> {
         Ok(Vec::new())
     }
 
-    /// Name of a core in reports, by [`Acknowledged::core`].
+    /// The name that reports use for an [`Acknowledged::core`].
     fn core_name(&self, core: u32) -> String {
         format!("core {core}")
     }
 }
 
-/// A broker as reports describe it.
+/// The description of a broker in reports.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct About {
     pub name: String,
@@ -75,7 +76,7 @@ pub struct About {
 /// New topics, numbered from 0.
 #[derive(Clone, Debug)]
 pub struct TopicPlan {
-    /// Names begin with it and end with the number.
+    /// A topic's name is this prefix followed by its number.
     pub prefix: String,
     pub count: u32,
     pub partitions: u32,
@@ -96,7 +97,7 @@ impl TopicPlan {
         (0..self.count).flat_map(|topic| (0..self.partitions).map(move |number| (topic, number)))
     }
 
-    /// Name of a partition's stream, in a broker without topics and partitions.
+    /// The stream name that stands for a partition, for brokers that have no topics or partitions.
     pub fn stream(&self, topic: u32, partition: u32) -> String {
         format!("{}-{partition}", self.name(topic))
     }
@@ -106,7 +107,7 @@ impl TopicPlan {
 pub struct Outgoing<'a> {
     pub id: RecordId,
     pub topic: u32,
-    /// `None`: the client chooses.
+    /// If `None`, the client chooses.
     pub partition: Option<u32>,
     pub key: Option<&'a [u8]>,
     pub value: &'a [u8],
@@ -127,13 +128,13 @@ pub fn id_of(tag: u64) -> RecordId {
 }
 
 pub trait Producer: Send {
-    /// Hands a record to the client. May block while the client has no room.
+    /// Hands a record to the client. May block while the client's buffers are full.
     fn send(&mut self, outgoing: &Outgoing<'_>) -> Result<(), Failure>;
 }
 
 pub trait Reader: Send {
-    /// Passes new records to `take`, and waits for them at most this long. After an error, reading continues with the
-    /// next call if that is possible.
+    /// Passes new records to `take`, waiting for them up to the timeout. After an error, the next call resumes reading
+    /// if possible.
     fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()>;
 }
 
@@ -141,7 +142,7 @@ pub trait Reader: Send {
 pub struct Record<'a> {
     pub topic: u32,
     pub partition: u32,
-    /// Dense within a partition.
+    /// Offsets are contiguous within a partition.
     pub offset: u64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
@@ -158,7 +159,7 @@ pub struct ShardWork {
 
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The record is not stored and never will be.
+    /// Whether the record is known not to be stored, now or later.
     pub definite: bool,
     pub text: Box<str>,
 }
@@ -168,7 +169,7 @@ pub struct Acknowledged {
     pub partition: u32,
     /// Offset of the first record; `None` if the broker does not report it.
     pub offset: Option<u64>,
-    /// Core that led the partition then, see [`Driver::core_name`].
+    /// The core that led the partition at the time. See [`Driver::core_name`].
     pub core: u32,
     pub stages: Option<StageTimes>,
 }
@@ -178,7 +179,7 @@ pub struct Acknowledged {
 pub struct Delivery {
     pub first: RecordId,
     pub count: u32,
-    /// When the client had the answer.
+    /// When the client received the response.
     pub at: u64,
     pub result: Result<Acknowledged, Failure>,
 }
@@ -225,7 +226,7 @@ impl Deliveries {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Waits until there are more than `known` records, or the time is over. Only one thread may call it.
+    /// Waits until there are more than `known` records, or the timeout expires. Only one thread may call this.
     pub fn wait_for_more(&self, known: u64, time: Duration) {
         self.sender.get_or_init(std::thread::current);
         self.is_awaited.store(true, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! Applies a scenario's settings to Corelog's client. Each has the name of its field in the client crate.
+//! Applies a scenario's settings to Corelog's client. Each setting is named after its field in the client crate.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ const NAMES: &str = "batch_bytes_max, delivery_nanos_max, gather_nanos, memory_b
     partition_bytes_max, rack, wait_ms_max; for both frame_bytes_max, reconnect_nanos_max, \
     reconnect_nanos_min, request_nanos_max, silence_nanos_max, suspect_nanos, topic_nanos_max";
 
-/// Changes the client's config, and returns that of its consumers.
+/// Updates the client config, and returns the consumer config.
 pub fn apply(records: &Records, client: &mut Config) -> Result<ConsumerConfig> {
     client.producer.linger_nanos = records.linger_us * 1_000;
     client.producer.compression = records.compression;

@@ -17,10 +17,10 @@ const BLOCK: usize = 4096;
 const COMMITS_START: usize = 2 * BLOCK;
 const COMMIT_HEADER: usize = 64;
 const SEGMENT_HEADER: usize = 128;
-/// Version of a segment that replaces the whole log before it.
+/// The format version of a segment that replaces the entire log before it.
 const VERSION_REBUILT: u32 = 4;
 
-/// Reads all lanes but the metadata's. `known`: the partitions of the run by their ids.
+/// Reads all lanes except the metadata lane. `known` maps partition ids to the partitions of the run.
 pub fn read(
     broker: u32,
     data: &Path,
@@ -57,8 +57,8 @@ fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Adds a segment's entries to the log, after removing those that it supersedes.
-/// `sequence_min`: a rewritten segment has replaced the files below this sequence, which a crash may have left.
+/// Adds a segment's entries to the log, after removing the entries that it supersedes. Files below `sequence_min` were
+/// replaced by a rewritten segment, but a crash may have left them behind.
 fn read_segment(
     bytes: &[u8],
     log: &mut Log,
@@ -88,7 +88,7 @@ fn read_segment(
             continue;
         };
         let entries = block.get(COMMIT_HEADER..length)?;
-        // Damaged entries leave a gap.
+        // Damaged entries leave a missing range.
         for (entry, body) in Entries::new(entries).map_while(Result::ok) {
             if !is_local(&entry) {
                 // A gap entry stands for all LSNs up to the one in its offset field.
@@ -111,7 +111,8 @@ fn is_local(entry: &EntryHeader) -> bool {
         || entry.kind == EntryKind::Checkpoint && entry.partition == LOCAL_PARTITION
 }
 
-/// A replica's log ends at its first gap: later entries were written, but not flushed, when the broker was killed.
+/// A replica's log ends at its first missing range. Later entries were written but not yet fsynced when the broker was
+/// killed.
 fn cut_at_gap(log: &mut Log) {
     let follows = |((lsn, _), (next, _)): &((&u64, &Entry), (&u64, &Entry))| **next == **lsn + 1;
     let gap = log.iter().zip(log.iter().skip(1)).find(|pair| !follows(pair));
@@ -121,7 +122,7 @@ fn cut_at_gap(log: &mut Log) {
 }
 
 fn checksum(header: &EntryHeader) -> u32 {
-    // Encoding gives the bytes on the disk, since the reserved ones are zero.
+    // Encoding reproduces the bytes on disk, because the reserved bytes are zero.
     u32_at(&header.encode(), 4).unwrap_or_default()
 }
 
@@ -141,7 +142,8 @@ fn batch_in(
     Some((partition, ReadBatch { base: header.base_offset.0, at: u64::MAX, records }))
 }
 
-/// Length of the commit at the start of `block`, if it is intact and belongs to this use of the file.
+/// Length of the write group at the start of `block`, if it is intact and was not left over from an earlier use of the
+/// file.
 fn commit_length(block: &[u8], nonce: u64, position: u64) -> Option<usize> {
     let header = block.get(..COMMIT_HEADER)?;
     // The checksum covers everything but itself.

@@ -1,4 +1,4 @@
-//! The end of a run with faults: reads everything that the brokers hold, and reports what contradicts the
+//! The final check of a run with faults: reads everything that the brokers store, and reports whatever contradicts the
 //! acknowledgments.
 
 use std::collections::BTreeMap;
@@ -18,13 +18,13 @@ use crate::run::{Batches, Finished};
 
 const READING_MAX: Duration = Duration::from_secs(120);
 
-/// High watermarks that have not moved for so long are the ends of the partitions.
+/// A high watermark that has not moved for this long is taken as the end of its partition.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// Reads all partitions through their leaders, stops the brokers, reads their disks, and checks everything.
 ///
-/// Returns also the failures of brokers that did not stop in good order. `announce` gets each of the two steps
-/// before it begins.
+/// Also returns an error message for each broker that did not shut down gracefully. `announce` is called before each of
+/// the two steps.
 pub fn examine(
     driver: &Corelog,
     brokers: &mut Brokers,
@@ -43,7 +43,7 @@ pub fn examine(
     let places = driver.partitions()?;
     let partitions: Vec<Partition> = places.keys().copied().collect();
     let last = read_everything(driver, &partitions, history.content())?;
-    // Gives the followers time to copy the last entries.
+    // Give the followers time to replicate the last entries.
     std::thread::sleep(Duration::from_secs(1));
     let failures = brokers.stop_all()?;
 
@@ -64,7 +64,7 @@ pub fn examine(
     Ok((result, failures))
 }
 
-/// Reads every partition to its end. If that takes too long, the reading is incomplete.
+/// Reads every partition to its end. On a timeout, the result is incomplete.
 pub fn read_everything(
     driver: &Corelog,
     partitions: &[Partition],
@@ -87,7 +87,7 @@ pub fn read_everything(
         while Instant::now() < until {
             let mut batches = Batches::new(content);
             let take = &mut |record: Record<'_>| batches.add(&record, u64::MAX);
-            // After an error the reader continues where it was.
+            // After an error, the reader resumes where it left off.
             _ = reader.poll(Duration::from_millis(50), take);
             batches.list.into_iter().for_each(|(partition, batch)| reading.push(partition, batch));
         }
@@ -95,7 +95,7 @@ pub fn read_everything(
     Ok(reading)
 }
 
-/// Whether nothing is wrong, and something was acknowledged.
+/// Whether the check found nothing wrong and at least one record was acknowledged.
 pub fn is_proved(result: &CheckResult, failures: &[String]) -> bool {
     let acknowledged = result.counts(Durability::QuorumDurable).acknowledged;
     result.is_clean() && failures.is_empty() && acknowledged > 0

@@ -1,4 +1,4 @@
-//! The faults and planned operations that a broker of a cluster can suffer.
+//! The faults and planned operations that can be applied to a broker in a cluster.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +23,7 @@ pub enum Fault {
     Transfer,
     /// The broker is drained, then undrained.
     Drain,
-    /// A new broker joins and takes over all replicas of this one, which is removed and stopped.
+    /// A new broker joins and takes over all of this broker's replicas. This broker is then removed and stopped.
     Replace,
     Kill,
     Pause,
@@ -38,14 +38,14 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Planned operations may lose nothing at any level, and no send may fail.
+    /// Planned operations must not lose records at any durability level, or cause any send to fail.
     pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
 }
 
-/// Begins and ends faults. Its seed decides all that a [`Fault`] leaves open.
+/// Injects and heals faults. Its seed determines every detail that a [`Fault`] leaves open.
 pub struct Injector {
     pub random: Random,
-    /// Faults that have begun and not ended, each with the index of its broker.
+    /// Ongoing faults, each with the index of its broker.
     active: BTreeSet<(Fault, usize)>,
 }
 
@@ -54,7 +54,7 @@ impl Injector {
         Self { random: Random::new(seed), active: BTreeSet::new() }
     }
 
-    /// Begins a fault, and ends it after a random time that suits its kind.
+    /// Injects a fault, and heals it after a random time that depends on its kind.
     pub fn inflict(&mut self, brokers: &mut Brokers, fault: Fault, at: usize) -> Result<()> {
         self.begin(brokers, fault, at)?;
         let millis = match fault {
@@ -71,7 +71,7 @@ impl Injector {
         self.end_all(brokers)
     }
 
-    /// Begins a fault that lasts until [`Self::end_all`].
+    /// Injects a fault that lasts until [`Self::end_all`].
     pub fn begin(&mut self, brokers: &mut Brokers, fault: Fault, at: usize) -> Result<()> {
         self.active.insert((fault, at));
         let broker = brokers.id(at);
@@ -83,10 +83,10 @@ impl Injector {
             Fault::Kill => brokers.kill(at),
             Fault::Pause => brokers.freeze(at, true),
             Fault::Fill => {
-                // A broker with segments of 4 MiB reserves 48 MiB for the metadata, and for entries that free space.
+                // A broker with 4 MiB segments reserves 48 MiB for metadata and for entries that free space.
                 brokers.fill_disk(at, Some(self.random.below(60) << 20))?;
                 if self.random.below(2) == 0 {
-                    // A start needs a new segment, so the broker may not answer until there is space.
+                    // Startup needs a new segment, so the broker may not respond until there is space.
                     brokers.kill(at)?;
                     brokers.launch(at)?;
                 }
@@ -98,7 +98,7 @@ impl Injector {
         }
     }
 
-    /// Ends all faults. Returns when the brokers that were stopped or killed answer again.
+    /// Heals all faults, and waits until the stopped or killed brokers respond again.
     pub fn end_all(&mut self, brokers: &mut Brokers) -> Result<()> {
         let mut launched = Vec::new();
         for (fault, at) in std::mem::take(&mut self.active) {
@@ -117,7 +117,7 @@ impl Injector {
             }
         }
 
-        // A broker may need its peers in order to answer, so all are launched first.
+        // A broker may need its peers in order to respond, so launch all of them before waiting.
         launched.into_iter().try_for_each(|at| brokers.wait_for_answer(at))
     }
 
@@ -128,7 +128,7 @@ impl Injector {
     }
 }
 
-/// Drops the packets between a broker and its peers in the directions of the fault, or delivers them again.
+/// Starts or stops dropping packets between a broker and its peers, in the directions that the fault specifies.
 fn cut(brokers: &Brokers, fault: Fault, at: usize, is_cut: bool) -> Result<()> {
     for peer in brokers.members().into_iter().filter(|peer| *peer != at) {
         if fault != Fault::BlockIncoming {
@@ -153,7 +153,7 @@ fn transfer(brokers: &Brokers, broker: BrokerId, random: &mut Random) -> Result<
     carry_out(brokers, &Operation::Transfer { lane: lane.lane, to })
 }
 
-/// Adds a broker, gives it all replicas of the one at this index, and removes that one from the cluster.
+/// Adds a broker, moves all replicas from the broker at this index to it, and removes the old broker from the cluster.
 fn replace(brokers: &mut Brokers, at: usize) -> Result<()> {
     let admin = admin(brokers)?;
     let joined = brokers.add()?;

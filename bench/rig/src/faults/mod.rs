@@ -1,8 +1,8 @@
-//! Real brokers suffer faults under load. After the run, all records are read back from the leaders and from the disks,
-//! and compared with the acknowledgments.
+//! Injects faults into real brokers under load. After the run, all records are read back from the leaders and from the
+//! disks, and compared with the acknowledgments.
 //!
-//! [`prove`] runs the load and the check, while its caller inflicts faults with an [`Injector`]. No fault here proves that
-//! the brokers flushed, since the caches of kernel and device survive a kill. The simulator tests that.
+//! [`prove`] runs the load and the check, while its caller injects faults with an [`Injector`]. No fault here proves
+//! that the brokers fsynced, because the page cache and the device cache survive a kill. The simulator tests that.
 
 mod disk;
 mod examine;
@@ -24,7 +24,7 @@ use crate::run::{Prepared, Progress, Run};
 use crate::scenario::{Records, Scenario, Topics};
 use crate::schedule::Plan;
 
-/// Keys and level of each producer.
+/// Key count and durability level of each producer.
 const PRODUCERS: [(u64, Durability); 7] = [
     (0, Durability::QuorumDurable),
     (0, Durability::QuorumMemory),
@@ -35,9 +35,9 @@ const PRODUCERS: [(u64, Durability); 7] = [
     (0, Durability::None),
 ];
 
-/// Sends a steady [`load`] to running brokers during `faults`. Then stops the brokers, and checks every record.
+/// Sends a steady [`load`] to running brokers while `faults` runs, then stops the brokers and checks every record.
 ///
-/// `is_promise`: whether the records that are acknowledged at a level must survive these faults.
+/// `is_promise` returns whether records acknowledged at a given level must survive these faults.
 pub fn prove(
     brokers: &mut Brokers,
     per_second: f64,
@@ -51,7 +51,7 @@ pub fn prove(
     let (ended, finished) =
         Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
             wait_for_all(run, brokers)?;
-            // An error ends the faults, and not the check. It is printed now, since the check may fail because of it.
+            // An error stops the faults but not the check. Print it now, because it may cause the check to fail.
             let ended = faults(run, brokers, &driver).and_then(|()| wait_for_all(run, brokers));
             Ok(ended.inspect_err(|error| println!("FAILED: {error:#}")))
         })?;
@@ -63,7 +63,7 @@ pub fn prove(
     Ok(result)
 }
 
-/// A steady load at every level, from two clients, until the caller ends it.
+/// A steady load at every durability level, from two clients, that runs until the caller stops it.
 pub fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     let producers = 2 * PRODUCERS.len() as u32;
@@ -83,8 +83,8 @@ pub fn wait_for_all(run: &Run<'_>, brokers: &mut Brokers) -> Result<Duration> {
     wait_for_service(run, brokers, &partitions)
 }
 
-/// Waits until each partition has acknowledged a record of its level that was sent after this call. Returns the
-/// time.
+/// Waits until each partition has acknowledged, at the given level, a record sent after this call. Returns how long
+/// that took.
 pub fn wait_for_service(
     run: &Run<'_>,
     brokers: &mut Brokers,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::latency::show;
 
-/// Faults with the longest outages that a summary names.
+/// How many of the longest outages a summary lists.
 const WORST: usize = 3;
 
-/// Outages are measured up to so long after the fault, ns.
+/// Outages are measured for this long after a fault, in ns.
 const WINDOW: u64 = 10_000_000_000;
 
 /// Time without an acknowledgment.
@@ -20,8 +20,9 @@ pub struct Outage {
     pub after: Duration,
 }
 
-/// `times`: of acknowledgments, ascending; `from` and `until`: when this fault and the next one began; all ns. `None`:
-/// there was no service before.
+/// Finds the longest outage after a fault. `times` holds the acknowledgment times in ascending order, and `from` and
+/// `until` are the start times of this fault and the next, all in ns. Returns `None` if nothing was acknowledged before
+/// the fault.
 pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Outage> {
     let until = until.min(from + WINDOW);
     let first = times.partition_point(|at| *at < from).checked_sub(1)?;
@@ -30,7 +31,7 @@ pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Out
         if pair[0] >= until {
             break;
         }
-        // A later gap belongs to the next fault.
+        // Any later outage belongs to the next fault.
         let length = pair[1].min(until) - pair[0];
         if length > longest {
             (longest, begin) = (length, pair[0]);
@@ -44,7 +45,7 @@ pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Out
     Some(Outage { length: Duration::from_nanos(longest), fault, after })
 }
 
-/// p50, p99 and maximum, and the faults with the longest outages, to find them in the logs.
+/// Formats p50, p99 and maximum, and lists the faults with the longest outages so that they can be found in the logs.
 pub fn summary(gaps: &mut [Outage]) -> String {
     gaps.sort_unstable();
     let at = |percent: usize| {

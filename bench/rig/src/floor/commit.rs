@@ -1,4 +1,5 @@
-//! The simplest group commit: batches are copied into an aligned buffer while another commit is in flight.
+//! The simplest form of group commit: batches are copied into an aligned buffer while the previous write group is in
+//! flight.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -11,9 +12,9 @@ use super::ring::Order;
 pub enum Mode {
     /// The batch is in memory.
     Memory,
-    /// The write is complete, and not flushed.
+    /// The write is complete, but not fsynced.
     Unflushed,
-    /// The write is complete, and so is a flush that began after it.
+    /// The write is complete, and so is an fsync that started after it.
     Durable,
 }
 
@@ -27,16 +28,16 @@ impl Mode {
     }
 }
 
-/// Bytes of one read from a socket: several frames of the largest shape, within the second-level cache.
+/// Size of one socket read. Holds several frames of the largest load shape, and still fits in the L2 cache.
 pub const RECEIVE_BYTES: usize = 256 << 10;
-/// A commit is full from this size on.
+/// A write group is full once it reaches this size.
 const TARGET_BYTES: usize = 1 << 20;
-/// Leaves room for the batches of one more read. An entry is never twice as large as its frame.
+/// Leaves space for the batches from one more read. An entry is always less than twice the size of its frame.
 const BUFFER_BYTES: usize = TARGET_BYTES + 2 * RECEIVE_BYTES;
 const IN_FLIGHT_MAX: usize = 4;
-/// A commit of this size starts even while earlier commits are in flight.
+/// A write group of this size is submitted even while earlier ones are in flight.
 const PIPELINE_BYTES: usize = 64 << 10;
-/// Size of the broker's headers of a commit and of an entry.
+/// Size of the broker's write group header, and of its entry header.
 const HEADER_BYTES: usize = 64;
 
 pub struct Request {
@@ -51,11 +52,11 @@ struct InFlight {
 
 /// The log of the bare loop. It makes no system calls.
 pub struct Commits {
-    /// The open commit, which has the batches of `requests` in its first `filled` bytes.
+    /// The open write group. Its first `filled` bytes hold the batches of `requests`.
     open: Buffer,
     filled: usize,
     requests: Vec<Request>,
-    /// Closed commits in their order. The first one has the number `oldest`.
+    /// Closed write groups, oldest first. The first one has the number `oldest`.
     in_flight: VecDeque<InFlight>,
     oldest: u64,
     idle_buffers: Vec<Buffer>,
@@ -81,7 +82,7 @@ impl Commits {
         self.filled >= TARGET_BYTES
     }
 
-    /// Copies a batch into the open commit.
+    /// Copies a batch into the open write group.
     pub fn append(&mut self, request: Request, batch: &[u8]) {
         let start = self.filled + HEADER_BYTES;
         let end = start + batch.len();
@@ -91,13 +92,13 @@ impl Commits {
         self.requests.push(request);
     }
 
-    /// Empties the open commit, and returns its requests.
+    /// Empties the open write group, and returns its requests.
     pub fn clear_open(&mut self) -> Vec<Request> {
         self.filled = HEADER_BYTES;
         mem::take(&mut self.requests)
     }
 
-    /// Closes the open commit if none is in flight, or if it has enough batches. Returns its write.
+    /// Closes the open write group if none is in flight or if it has enough batches, and returns its write request.
     pub fn close(&mut self) -> Option<Order<'static>> {
         let may_overlap = self.in_flight.len() < IN_FLIGHT_MAX && self.filled >= PIPELINE_BYTES;
         if self.requests.is_empty() || !(self.in_flight.is_empty() || may_overlap) {
@@ -125,7 +126,7 @@ impl Commits {
         self.in_flight[(commit - self.oldest) as usize].is_complete = true;
     }
 
-    /// Returns the next requests to acknowledge. A complete commit waits for the ones before it.
+    /// Returns the next requests to acknowledge. A completed write group waits for the earlier ones.
     pub fn pop_complete(&mut self) -> Option<Vec<Request>> {
         let commit = self.in_flight.pop_front_if(|commit| commit.is_complete)?;
         self.oldest += 1;

@@ -1,4 +1,5 @@
-//! The device alone, through plain calls: small commits one at a time, and sequential bandwidth.
+//! Measures the raw device with plain system calls: the latency of small synced writes, one at a time, and sequential
+//! bandwidth.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,7 +25,7 @@ pub(super) const BLOCK: usize = 4096;
 
 #[derive(Clone, Default)]
 pub struct Device {
-    /// Write and flush of one block.
+    /// Latency of writing and fsyncing one block.
     pub commit: Latencies,
     /// Size of a write, and bytes per second with [`DEPTH`] writes in flight.
     pub bandwidth: Vec<(usize, f64)>,
@@ -34,8 +35,8 @@ fn file_in(folder: &Path) -> PathBuf {
     folder.join("floor.data")
 }
 
-/// Creates the data file unless it exists: zero-filled and flushed, with a durable directory entry. So every later
-/// write overwrites, as in a segment that was prepared ahead.
+/// Creates the data file unless it exists. The file is zero-filled and fsynced, and its directory entry is durable, so
+/// every later write is an overwrite, as in a preallocated segment.
 pub fn prepare(folder: &Path, bytes: u64) -> io::Result<()> {
     let path = file_in(folder);
     if fs::metadata(&path).is_ok_and(|facts| facts.len() == bytes) {
@@ -58,7 +59,7 @@ pub(super) fn open(folder: &Path, bytes: u64) -> Result<File> {
     let path = file_in(folder);
     prepare(folder, bytes).with_context(|| format!("cannot fill {}", path.display()))?;
     let file = open_direct(&path)?;
-    // A direct write is slower if it must first remove its pages from the cache.
+    // A direct write is slower if it must first evict its pages from the page cache.
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     Ok(file)
 }
@@ -87,9 +88,10 @@ pub fn run(folder: &Path, options: &Options) -> Result<Device> {
     thread.join()
 }
 
-/// Fills a new file of `file_bytes` in the largest pieces, and flushes it. Returns bytes per second, with the flush.
+/// Fills a new file of `file_bytes` using the largest write size, and fsyncs it. Returns bytes per second, including
+/// the fsync.
 ///
-/// The file's space is reserved and not zero-filled, like that of a new segment under a large load.
+/// The file's space is allocated but not zero-filled, like that of a new segment under heavy load.
 pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> Result<f64> {
     const BYTES: usize = SIZES[SIZES.len() - 1];
     let path = folder.join("new.data");
@@ -126,8 +128,8 @@ fn sequential(file: &File, bytes: usize, options: &Options) -> Result<f64> {
     Ok(written as f64 / elapsed.as_secs_f64())
 }
 
-/// Writes pieces of `bytes` round the file, from [`DEPTH`] threads. `is_wanted` gets the bytes that were ordered so far.
-/// Returns the bytes that were written.
+/// Writes chunks of `bytes` from [`DEPTH`] threads, wrapping around at the end of the file. `is_wanted` is called with
+/// the number of bytes submitted so far. Returns the number of bytes written.
 fn write_while(
     file: &File,
     bytes: usize,
@@ -149,7 +151,7 @@ fn write_while(
     Ok(ordered.into_inner())
 }
 
-/// Bytes that begin at a multiple of [`BLOCK`], as direct I/O demands.
+/// A buffer aligned to [`BLOCK`], as direct I/O requires.
 pub(super) struct Buffer {
     memory: Vec<u8>,
     aligned: Range<usize>,
@@ -157,7 +159,7 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub fn new(bytes: usize) -> Self {
-        // Not zeros, which a virtual disk may skip.
+        // Avoid zeros, which a virtual disk may skip.
         let memory = vec![7_u8; bytes + BLOCK];
         let start = memory.as_ptr().align_offset(BLOCK);
         Self { memory, aligned: start..start + bytes }

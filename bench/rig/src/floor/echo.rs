@@ -1,4 +1,4 @@
-//! A round trip of 100 bytes over the loopback to the broker's core. No request can be faster.
+//! Measures a 100-byte round trip over loopback to the broker's core. No request can be faster than this.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,9 +1,10 @@
-//! The floor: the least that such a broker could cost on this machine. It has the broker's pinning and a file in the
-//! same state, but none of the broker's runtime. The broker's figures are given as ratios to it, from the same run.
+//! The baseline: the least that a broker of this kind could cost on this machine. It uses the same CPU pinning as the
+//! broker and a file in the same state, but none of the broker's runtime. The broker's results are reported as ratios
+//! to the baseline from the same run.
 //!
-//! [`echo`] measures a round trip, [`disk`] the device. [`run_loop`] is a bare loop on one core: it receives, checks,
-//! copies once, commits in groups and acknowledges. It has no topics, offsets, limits, retention or recovery. The ratio
-//! shows their cost.
+//! [`echo`] measures a round trip, and [`disk`] measures the device. [`run_loop`] is a bare loop on one core that
+//! receives batches, validates them, copies them once, writes them in groups and acknowledges them. It has no topics,
+//! offsets, limits, retention or recovery, so the ratio shows what those cost.
 
 mod commit;
 pub mod disk;
@@ -34,7 +35,8 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// The first and the last core that this process may use. The brokers of a cluster take theirs from the first on.
+    /// Picks the first and the last core that this process may use. The brokers of a cluster are assigned cores
+    /// starting from the first.
     pub fn choose() -> Self {
         let cores = all_cores();
         let core = |core: Option<&usize>| core.copied().unwrap_or(0);
@@ -42,7 +44,7 @@ impl Cores {
     }
 }
 
-/// Size of the zero-filled file: that of a full-grown segment.
+/// Size of the zero-filled file, which equals that of a full-size segment.
 pub const FILE_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +52,7 @@ pub struct Options {
     pub backend: IoBackend,
     /// Length of each measurement.
     pub span: Span,
-    /// Size of the log file. At its end, the loop continues at its start.
+    /// Size of the log file. The loop wraps around at its end.
     pub file_bytes: u64,
     pub cores: Cores,
 }
@@ -82,7 +84,8 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
     if let Err(error) = &outcome {
-        // A connection without a hello ends a server that still waits for the load. Either side may have the cause.
+        // Connecting without a hello stops a server that is still waiting for the load. Either side may have caused the
+        // failure.
         _ = std::net::TcpStream::connect(target.address);
         server
             .join()
@@ -93,7 +96,7 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
     outcome
 }
 
-/// A thread on one core.
+/// A thread pinned to one core.
 struct Pinned<T>(JoinHandle<Result<T>>);
 
 impl<T: Send + 'static> Pinned<T> {
@@ -109,7 +112,7 @@ impl<T: Send + 'static> Pinned<T> {
     }
 }
 
-/// Repeats `work` for the span, and measures it at least once.
+/// Times `work` repeatedly for the duration of the span, and at least once.
 fn time_each(span: Span, mut work: impl FnMut() -> std::io::Result<()>) -> Result<Latencies> {
     let mut latencies = Latencies::default();
     let measure_from = Instant::now() + span.warm_up;

@@ -1,6 +1,6 @@
-//! The only place where the floor's server waits: one io_uring for sockets and disk, entered once for each wake-up.
+//! The only place where the baseline server blocks: a single io_uring for sockets and disk, entered once per wake-up.
 //!
-//! Without io_uring, writes and flushes block the thread, and `poll` waits for the sockets.
+//! Without io_uring, writes and fsyncs block the thread, and `poll` waits for the sockets.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,9 +20,9 @@ use crate::os::uninterrupted;
 
 const ENTRIES: u32 = 256;
 
-/// Work for the kernel. [`Ring::wait`] returns each order once it is complete.
+/// An I/O request. [`Ring::wait`] returns each request once it has completed.
 pub enum Order<'a> {
-    /// Complete when the socket is readable.
+    /// Completes when the socket is readable.
     Poll {
         connection: usize,
         socket: &'a TcpStream,
@@ -57,7 +57,7 @@ impl<'a> Ring<'a> {
         Ok(Self { uring, file, in_flight: BTreeMap::new(), next_tag: 0 })
     }
 
-    /// Queues an order. It starts with the next wait at the latest.
+    /// Queues a request. It is submitted with the next wait at the latest.
     pub fn push(&mut self, order: Order<'a>) -> io::Result<()> {
         let tag = self.next_tag;
         self.next_tag += 1;
@@ -77,15 +77,15 @@ impl<'a> Ring<'a> {
             Order::Flush { .. } => opcode::Fsync::new(file).flags(FsyncFlags::DATASYNC).build(),
         };
         let entry = entry.user_data(tag);
-        // SAFETY: the descriptors outlive the ring. A buffer's bytes are on the heap, and `in_flight` keeps them until the
-        // completion, even beyond a drop.
+        // SAFETY: the descriptors outlive the ring. A buffer's bytes are on the heap, and `in_flight` keeps them alive
+        // until the completion, even if the ring is dropped.
         while unsafe { uring.submission().push(&entry) }.is_err() {
             uring.submit()?;
         }
         Ok(())
     }
 
-    /// Starts the queued orders, waits for a completion, and adds all complete orders to `complete`.
+    /// Submits the queued requests, waits for a completion, and adds all completed requests to `complete`.
     pub fn wait(&mut self, complete: &mut Vec<Order<'a>>) -> io::Result<()> {
         let Some(uring) = &mut self.uring else { return self.wait_with_plain_calls(complete) };
         uninterrupted(|| uring.submit_and_wait(1))?;
@@ -134,7 +134,7 @@ impl<'a> Ring<'a> {
 
 impl Drop for Ring<'_> {
     fn drop(&mut self) {
-        // Orders are left only after an error. The kernel may still read their buffers.
+        // Requests remain in flight only after an error. The kernel may still read their buffers.
         if !self.is_idle() {
             mem::forget(mem::take(&mut self.in_flight));
         }

@@ -1,4 +1,4 @@
-//! The server of the floor: it does only what every durable broker must do.
+//! The baseline server, which does only what every durable broker must do.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,7 +17,7 @@ use crate::load::wire;
 /// Level of all acknowledgments.
 pub const LEVEL: Durability = Durability::LeaderDurable;
 
-/// Serves this many connections, and returns after the end of the last one.
+/// Serves the given number of connections, and returns when the last one has closed.
 pub fn serve(
     listener: &TcpListener,
     connections: usize,
@@ -41,7 +41,7 @@ pub fn serve(
     server.run()
 }
 
-/// Accepts a connection, and answers its hello. The load sends nothing else before that answer.
+/// Accepts a connection and replies to its hello. The load sends nothing else until it has that reply.
 fn accept(listener: &TcpListener) -> Result<TcpStream> {
     let (mut socket, _) = listener.accept()?;
     socket.set_nodelay(true)?;
@@ -71,7 +71,7 @@ struct Server<'a> {
     ring: Ring<'a>,
     commits: Commits,
     connections: Vec<Connection<'a>>,
-    /// Connections with bytes to read. They wait here while the open commit is full.
+    /// Connections with bytes to read. They wait here while the open write group is full.
     readable: VecDeque<usize>,
     /// Send buffer.
     acks: Vec<u8>,
@@ -150,7 +150,7 @@ impl Server<'_> {
         for requests in requests.chunk_by(|first, second| first.connection == second.connection) {
             self.acks.clear();
             for request in requests {
-                // The floor has no offsets, so the correlation stands in for one.
+                // The baseline has no offsets, so the correlation id stands in for one.
                 wire::ack(&mut self.acks, request.correlation, LEVEL, request.correlation);
             }
             self.connections[requests[0].connection].socket.write_all(&self.acks)?;

@@ -13,10 +13,10 @@ pub struct Location {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
 pub enum Reader {
-    /// Reads along while the run goes on.
+    /// Reads while the run is in progress.
     #[strum(to_string = "the consumer")]
     Consumer,
-    /// Reads everything through the leaders after the run. Its records are those that the cluster holds.
+    /// Reads everything through the leaders after the run. What it reads defines what the cluster holds.
     #[strum(to_string = "the last reader")]
     Last,
     /// The log on the disk of a stopped broker.
@@ -24,20 +24,20 @@ pub enum Reader {
     Disk(u32),
 }
 
-/// A broken rule. As a `&str` it is the name of its kind, for counting.
+/// A violated rule. Converting it to a `&str` gives the name of its kind, which is used for counting.
 #[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr, thiserror::Error)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Anomaly {
-    /// Acknowledged at a level that survives every fault of the run, and not there.
+    /// Missing, although acknowledged at a level that survives every fault of the run.
     #[error("lost: {id}, acknowledged at {}", or_unknown(.acknowledged, "offset"))]
     Lost { id: RecordId, acknowledged: Option<Location> },
-    /// Acknowledged at a lower level, and not there, though only planned operations took place.
+    /// Acknowledged at a lower level and missing, although only planned operations took place.
     #[error("dropped: {id}, acknowledged at {}", or_unknown(.acknowledged, "offset"))]
     Dropped { id: RecordId, acknowledged: Option<Location> },
     /// Not acknowledged, though only planned operations took place.
     #[error("disturbed: {id} was not acknowledged during planned operations")]
     Disturbed { id: RecordId },
-    /// Stored twice. The first location is forgotten when streaming.
+    /// Stored twice. In streaming mode, the first location is no longer known.
     #[error("duplicate: {id} at {second}, and before at {}", or_unknown(.first, "offset, or refused"))]
     Duplicate { id: RecordId, first: Option<Location>, second: Location },
     /// Stored after a later record of the same stream, in the same partition.
@@ -46,13 +46,13 @@ pub enum Anomaly {
     /// Stored before a record that was acknowledged before this one was sent.
     #[error("overtook: {id} at {location} was sent after the ack of {other} at {other_location}")]
     Overtook { id: RecordId, location: Location, other: RecordId, other_location: Location },
-    /// Damaged, under another key, or not sent by then to this topic.
+    /// Damaged, stored under the wrong key, or not yet sent to this topic when it was read.
     #[error("phantom: {reader} read {} at {location}: damaged, or not sent there", or_unknown(.id, "record"))]
     Phantom { id: Option<RecordId>, location: Location, reader: Reader },
     /// Visible after a definite failure.
     #[error("refused, yet there: {id} at {location}")]
     Refused { id: RecordId, location: Location },
-    /// Stored elsewhere than its acknowledgment said.
+    /// Stored at a different location than its acknowledgment reported.
     #[error("misplaced: {id}, acknowledged at {acknowledged}, found at {found}")]
     Misplaced { id: RecordId, acknowledged: Location, found: Location },
     /// One offset was acknowledged for two records.
@@ -61,7 +61,7 @@ pub enum Anomaly {
     /// Records with the same key are in two partitions of a topic.
     #[error("key in two partitions: {id} at {location}, its key was in partition {other} before")]
     KeySplit { id: RecordId, location: Location, other: u32 },
-    /// Only a part of a batch is stored or acknowledged.
+    /// Only part of a batch was stored or acknowledged.
     #[error("split batch: {records} records from {location}, read by {reader}")]
     SplitBatch { location: Location, records: u64, reader: Reader },
     /// Offsets are missing.
@@ -70,13 +70,14 @@ pub enum Anomaly {
     /// The consumer read a record that the cluster does not hold at this offset.
     #[error("vanished: {id} at {location}, once read by {reader}")]
     Vanished { location: Location, id: RecordId, reader: Reader },
-    /// A disk has another record at this offset than the cluster.
+    /// A disk and the cluster have different records at this offset.
     #[error("divergence: {location}, on {reader}")]
     Divergence { location: Location, reader: Reader },
-    /// A disk has another entry at this LSN than the log with the latest epoch, and it is no tail of a former leader.
+    /// A disk's entry at this LSN differs from the log with the latest epoch, and is not part of a former leader's
+    /// uncommitted tail.
     #[error("forked: lane {lane}, LSN {lsn}, on {reader}")]
     Forked { lane: u32, lsn: u64, reader: Reader },
-    /// Acknowledged by a quorum's disks, and on fewer disks than that.
+    /// Acknowledged as durable on a quorum, but found on fewer disks than that.
     #[error("too few copies: {id} at {location} is on {copies} disks")]
     TooFewCopies { id: RecordId, location: Location, copies: u64 },
 }

@@ -1,5 +1,6 @@
-//! The rules: every record that a promise was made for is there, once, where its acknowledgment said, in order, and the
-//! same for every reader and on every replica. Nothing is there that was not sent.
+//! The checker's rules. Every record that was guaranteed to survive must be stored exactly once, in order, and at the
+//! location that its acknowledgment reported. All readers and replicas must agree on it, and nothing may be stored that
+//! was not sent.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +9,17 @@ use super::{
     RecordId, Reply, Sent, Stream,
 };
 
-/// Replicas that make a quorum of three.
+/// Quorum size for three replicas.
 const QUORUM: u64 = 2;
 
 impl History {
-    /// Notes that the reader has given up. The records that it lacks then count as unread, and not as lost.
+    /// Records that the reader gave up. The records that it is missing then count as unread rather than lost.
     pub fn on_read_failed(&mut self, reason: String) {
         self.result.unread.push(reason);
     }
 
-    /// Checks the run. `partitions`: those that must have been read to their ends; none when streaming.
+    /// Checks the run. `partitions` lists the partitions that must have been read to the end, and is empty in streaming
+    /// mode.
     pub fn check(mut self, partitions: &[Partition]) -> CheckResult {
         let last = self.readings.iter().position(|reading| reading.reader == Reader::Last);
         let last = last.map(|at| self.readings.remove(at));
@@ -47,7 +49,8 @@ impl History {
         self.result
     }
 
-    /// Checks what the deciding reader got. `first_read` gets the due time of each record that it had not read before.
+    /// Checks a batch from the authoritative reader. `first_read` is called with the due time of each record that is
+    /// read for the first time.
     pub(super) fn check_batch(
         &mut self,
         partition: Partition,
@@ -76,7 +79,7 @@ impl History {
         self.progress.insert(partition, progress);
     }
 
-    /// Whether the record had been sent to this topic at this time.
+    /// Whether the record had been sent to this topic by the given time.
     fn can_be_in(&self, id: RecordId, partition: Partition, at: u64) -> bool {
         self.streams.get(id.stream as usize).is_some_and(|sends| {
             let is_forgotten = id.sequence < sends.base;
@@ -85,7 +88,7 @@ impl History {
         })
     }
 
-    /// Returns when the record was due if it is read for the first time.
+    /// Returns the record's due time if this is the first time that it is read.
     fn check_record(
         &mut self,
         id: RecordId,
@@ -127,7 +130,7 @@ impl History {
         Some(sent.due)
     }
 
-    /// When streaming: checks and drops the oldest records of a stream, as far as nothing more will be heard of them.
+    /// In streaming mode, checks and drops a stream's oldest records, up to the first one whose outcome is still open.
     pub(super) fn forget(&mut self, stream: u32) {
         let is_settled = |sent: &mut Sent| match sent.reply {
             Some((_, Reply::Acknowledged { .. })) => sent.found.is_some(),
@@ -208,7 +211,7 @@ impl History {
         }
     }
 
-    /// All records of a batch have the same outcome.
+    /// Checks that all records of a batch have the same outcome.
     fn check_unity(&mut self, partition: Partition, batch: &ReadBatch) {
         let outcome = |id: &RecordId| {
             let sent = self.streams.get(id.stream as usize)?.get(id.sequence)?;
@@ -227,7 +230,7 @@ impl History {
         }
     }
 
-    /// Compares another reading with the last one.
+    /// Compares another reader's records with those of the final read.
     fn compare(
         &mut self,
         reading: &Reading,
@@ -246,7 +249,7 @@ impl History {
                     self.result.note(Anomaly::Gap { expected, found: batch.base, reader });
                 }
                 next = batch.end();
-                // A disk may reach further than the high watermark: those records are not committed.
+                // A disk may hold uncommitted records beyond the high watermark.
                 if batch.base >= last.next_offset(partition) && (is_disk || !is_complete) {
                     continue;
                 }
@@ -286,7 +289,8 @@ impl History {
         }
     }
 
-    /// Every record that a quorum's disks acknowledged is on a quorum's disks. Says nothing unless three were read.
+    /// Checks that every record acknowledged as durable on a quorum is on a quorum of disks. Does nothing unless three
+    /// disks were read.
     fn check_copies(&mut self, readings: &[Reading]) {
         let is_disk = |reading: &&Reading| matches!(reading.reader, Reader::Disk(_));
         let disks: Vec<&Reading> = readings.iter().filter(is_disk).collect();

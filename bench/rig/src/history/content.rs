@@ -1,20 +1,20 @@
-//! Records whose bytes follow from the stream that they belong to and their sequence number. So every byte of a record
-//! can be checked without remembering it.
+//! Generates records whose bytes are derived from their stream and sequence number, so that every byte can be verified
+//! without storing the record.
 //!
 //! ```text
 //! value:  seed u64 │ stream u32 │ length u32 │ sequence u64 │ pseudorandom bytes, drawn from all of these
 //! ```
-//! With a payload, a piece of it takes the place of the pseudorandom bytes.
+//! If the scenario has a payload, a slice of it replaces the pseudorandom bytes.
 
 use std::fmt;
 use std::sync::Arc;
 
 use corelog_protocol::random::Random;
 
-/// Bytes in front of the pseudorandom ones: the least length of a value.
+/// Size of the header before the pseudorandom bytes, and therefore the minimum length of a value.
 pub const HEAD_BYTES: usize = 24;
 
-/// A record of the run. Sequence numbers of a stream are dense from 0.
+/// Identifies a record of the run. A stream's sequence numbers are contiguous and start at 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RecordId {
     pub stream: u32,
@@ -22,7 +22,7 @@ pub struct RecordId {
 }
 
 impl RecordId {
-    /// The id that the head of a value names. No other byte is checked.
+    /// Reads the id from a value's header, without checking any other byte.
     pub fn in_head(value: &[u8]) -> Option<Self> {
         let head = value.first_chunk::<HEAD_BYTES>()?;
         let stream = u32::from_le_bytes(*head[8..].first_chunk()?);
@@ -36,11 +36,11 @@ impl fmt::Display for RecordId {
     }
 }
 
-/// Makes the records of a run, and identifies them when they are read.
+/// Generates the records of a run, and identifies them when they are read back.
 #[derive(Clone, Debug)]
 pub struct Content {
     pub seed: u64,
-    /// Distinct keys of each stream; 0: its records have none.
+    /// Number of distinct keys in each stream, or 0 if its records have no key.
     keys: Arc<[u64]>,
     /// Empty without a payload.
     payload: Arc<[u8]>,
@@ -56,7 +56,7 @@ impl Content {
         Self { payload, ..self }
     }
 
-    /// The bytes behind the head of a value of this length. A stream goes round the payload, value by value.
+    /// The bytes that follow the header in a value of this length. A stream's values cycle through the payload.
     fn payload_pieces(&self, id: RecordId, bytes: usize) -> impl Iterator<Item = &[u8]> {
         let len = self.payload.len() as u64;
         let number = id.sequence.wrapping_add(mix(id.stream.into())) % len;
@@ -92,7 +92,7 @@ impl Content {
         self.key(id)
     }
 
-    /// The record with this key and value. `None`: the run has not made these bytes.
+    /// Identifies the record with this key and value. Returns `None` if this run did not generate these bytes.
     pub fn identify(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<RecordId> {
         let value = value?;
         let (head, body) = value.split_at_checked(HEAD_BYTES)?;
@@ -113,7 +113,7 @@ impl Content {
         (is_intact && self.key(id).as_ref().map(|key| &key[..]) == key).then_some(id)
     }
 
-    /// One of the stream's keys, in a scattered order.
+    /// Returns the record's key. Records use the stream's keys in a scrambled order.
     pub fn key(&self, id: RecordId) -> Option<[u8; 16]> {
         let keys = *self.keys.get(id.stream as usize)?;
         let chosen = mix(id.sequence.wrapping_mul(31) + u64::from(id.stream)).checked_rem(keys)?;
@@ -124,13 +124,13 @@ impl Content {
     }
 }
 
-/// The pseudorandom bytes of a record, eight with each call.
+/// Returns a generator that yields a record's pseudorandom bytes, eight per call.
 fn filler(seed: u64, id: RecordId) -> impl FnMut() -> [u8; 8] {
     let mut random = Random::new(mix(seed ^ mix(u64::from(id.stream)) ^ id.sequence));
     move || random.next_u64().to_le_bytes()
 }
 
-/// Scatters the bits of a number.
+/// Scrambles the bits of a number.
 fn mix(number: u64) -> u64 {
     Random::new(number).next_u64()
 }

@@ -1,9 +1,10 @@
-//! Compares the replicas' logs of each lane: which entries belong to one history, and which are the uncommitted tail of
-//! a former leader.
+//! Compares the logs of each lane's replicas, to separate the entries that they have in common from the uncommitted
+//! tails of former leaders.
 //!
-//! An entry is identified by LSN and epoch. The *reference* is the log with the latest last epoch, and the furthest of
-//! those. A quorum chose its leader, so it has everything that was ever acknowledged. Another log has the same entries
-//! up to some LSN. The entries after it have older epochs, and are truncated when the broker follows again:
+//! An entry is identified by LSN and epoch. The reference log is the one whose last entry has the highest epoch, with
+//! ties broken by the highest LSN. A quorum elected its leader, so it contains everything that was ever acknowledged.
+//! Any other log matches it up to some LSN. The entries after that LSN have older epochs, and are truncated when the
+//! broker becomes a follower again:
 //!
 //! ```text
 //!   A  1 1 1 1 2 2 3 3 3     the reference
@@ -11,8 +12,8 @@
 //!   C  1 1 1 1 1 1           led epoch 1: its last two entries are a tail
 //! ```
 //!
-//! Entries in a tail do not count as copies. A log is *forked* if it agrees with the reference again after a
-//! difference, has another entry for the same LSN and epoch, or differs within the reference's last epoch.
+//! Entries in a tail do not count toward a record's replicas. A log has forked if it matches the reference again after
+//! diverging, has a different entry for the same LSN and epoch, or differs within the reference's last epoch.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +23,9 @@ use super::{Anomaly, Partition, ReadBatch, Reader, Reading};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub epoch: u64,
-    /// Checksum of the header, which includes the checksum of the body. `None`: the cleaner has removed the entry.
+    /// Checksum of the header, which includes the body's checksum. `None` if the cleaner has removed the entry.
     pub checksum: Option<u32>,
-    /// If it is a batch of the run.
+    /// Set if the entry is a batch from this run.
     pub batch: Option<(Partition, ReadBatch)>,
 }
 
@@ -40,10 +41,10 @@ pub struct Disk {
 
 #[derive(Default)]
 pub struct Compared {
-    /// Each disk without its tails.
+    /// The records on each disk, excluding uncommitted tails.
     pub readings: Vec<Reading>,
     pub forked: Vec<Anomaly>,
-    /// Number of records in tails.
+    /// Number of records in uncommitted tails.
     pub in_tails: u64,
 }
 
@@ -55,7 +56,7 @@ pub fn compare(disks: &[Disk]) -> Compared {
         for (&lane, log) in &disk.lanes {
             let mut fork = |lsn| compared.forked.push(Anomaly::Forked { lane, lsn, reader });
             falling_epochs(log).for_each(&mut fork);
-            // The first of equals.
+            // Reversed so that the first disk wins a tie.
             let logs = disks.iter().rev().filter_map(|disk| disk.lanes.get(&lane));
             let tail = logs.max_by_key(last).and_then(|reference| tail(log, reference, fork));
             for (lsn, entry) in log {
@@ -77,13 +78,13 @@ fn last(log: &&Log) -> Option<(u64, u64)> {
     log.last_key_value().map(|(lsn, entry)| (entry.epoch, *lsn))
 }
 
-/// LSNs whose epoch is lower than the one before: epochs never fall.
+/// LSNs whose epoch is lower than the previous entry's. Epochs must never decrease.
 fn falling_epochs(log: &Log) -> impl Iterator<Item = u64> {
     let pairs = log.iter().zip(log.iter().skip(1));
     pairs.filter(|((_, one), (_, next))| next.epoch < one.epoch).map(|(_, (lsn, _))| *lsn)
 }
 
-/// First LSN of the log's tail. `fork` gets every LSN at which the log is forked.
+/// Returns the first LSN of the log's uncommitted tail. Calls `fork` for every LSN at which the log has forked.
 fn tail(log: &Log, reference: &Log, mut fork: impl FnMut(u64)) -> Option<u64> {
     let last_epochs = [last(&log)?.0, last(&reference)?.0];
     let mut tail = None;
@@ -115,7 +116,8 @@ mod tests {
 
     const LANE: u32 = 3;
 
-    /// A log of batches of one record with these epochs, from LSN 0. Record and checksum follow from LSN and epoch.
+    /// Builds a log of single-record batches with these epochs, starting at LSN 0. Records and checksums are derived
+    /// from LSN and epoch.
     fn log(epochs: &[u64]) -> Log {
         let entry = |(lsn, &epoch): (u64, &u64)| {
             let id = RecordId { stream: epoch as u32, sequence: lsn };
@@ -183,7 +185,7 @@ mod tests {
         let mut other = log(&[1, 1, 2]);
         other.get_mut(&1).unwrap().checksum = Some(7);
         assert_eq!(outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]).2, [(3, 1)]);
-        // Also in front of a tail.
+        // A fork is also detected before a tail.
         let mut other = log(&[1, 1, 1, 1]);
         other.get_mut(&0).unwrap().checksum = Some(7);
         let (left, in_tails, forks) = outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]);

@@ -1,12 +1,12 @@
-//! The checker of records. It compares the records that were sent, acknowledged and read, and reports every
-//! contradiction as an [`Anomaly`].
+//! The record checker. It compares the records that were sent, acknowledged and read, and reports every contradiction
+//! as an [`Anomaly`].
 //!
 //! It works in one of two ways:
 //!
-//! - **Streaming**, for runs of any length: one consumer reads every record during the run. Each record is
-//!   checked when it is read, and forgotten once it is both acknowledged and read.
-//! - **Afterwards**, for runs with faults: everything is remembered. At the end all partitions are read again through
-//!   their leaders, then the disks of the stopped brokers. [`History::check`] compares all of it.
+//! - **Streaming**, for runs of any length: one consumer reads every record during the run. Each record is checked when
+//!   it is read, and forgotten once it is both acknowledged and read.
+//! - **Afterwards**, for runs with faults: everything is kept in memory. At the end all partitions are read again
+//!   through their leaders, and then from the disks of the stopped brokers. [`History::check`] compares all of it.
 //!
 //! Times are nanoseconds since the run began. This module has no clock, no sockets and no files. The rules are in
 //! `check.rs`, the comparison of the replicas' logs in `lineage.rs`.
@@ -28,14 +28,14 @@ use corelog_protocol::Durability;
 pub use lineage::{Disk, Entry, Log};
 pub use result::CheckResult;
 
-/// A partition: its topic's number in the run, and its own number in the topic.
+/// A partition, as the topic's number within the run and the partition's number within the topic.
 pub type Partition = (u32, u32);
 
 /// The records that one producer sends to one topic, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stream {
     pub topic: u32,
-    /// Distinct keys; 0: the records have none.
+    /// Number of distinct keys, or 0 if the records have no key.
     pub keys: u64,
     pub level: Durability,
 }
@@ -47,20 +47,20 @@ pub struct History {
     /// Records acknowledged at these levels must survive every fault of the run.
     is_promise: fn(Durability) -> bool,
     is_streaming: bool,
-    /// How far the deciding reader has come: the consumer when streaming, else the last one.
+    /// Progress of the authoritative reader: the consumer in streaming mode, and otherwise the final reader.
     progress: BTreeMap<Partition, Progress>,
-    /// The partition of each topic's keys.
+    /// The partition that each key of each topic was found in.
     key_homes: BTreeMap<(u32, [u8; 16]), u32>,
-    /// Records sent in this time met nothing but planned operations.
+    /// Records sent during this period were exposed only to planned operations.
     planned: Range<u64>,
-    /// Records from all readers. The first reading is the consumer's, and stays empty when streaming.
+    /// Records from all readers. The first element belongs to the consumer, and stays empty in streaming mode.
     readings: Vec<Reading>,
     result: CheckResult,
 }
 
 struct Sends {
     stream: Stream,
-    /// Sequence number of the first record that is remembered.
+    /// Sequence number of the oldest record still tracked.
     base: u64,
     records: VecDeque<Sent>,
 }
@@ -77,18 +77,18 @@ impl Sends {
 
 #[derive(Clone, Copy)]
 struct Sent {
-    /// When the schedule wanted it sent.
+    /// The scheduled send time.
     due: u64,
     at: u64,
     reply: Option<(u64, Reply)>,
-    /// Where the deciding reader found it.
+    /// Where the authoritative reader found the record.
     found: Option<Location>,
 }
 
 /// The outcome of a record, as the producer knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Level `none` has no offset, nor have some other brokers.
+    /// There is no offset at level `none`, and some other brokers never report one.
     Acknowledged { partition: u32, offset: Option<u64> },
     /// Definite failure: the record must never become visible.
     Refused,
@@ -100,7 +100,7 @@ pub enum Reply {
 struct Progress {
     /// Offset expected next.
     next: u64,
-    /// By stream: the highest sequence number so far.
+    /// The highest sequence number so far in each stream.
     newest: BTreeMap<u32, u64>,
     /// The record that was sent last among those read so far, with its send time.
     latest: Option<(u64, RecordId, Location)>,
@@ -110,9 +110,9 @@ struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadBatch {
     pub base: u64,
-    /// When they were read; `u64::MAX`: after the end of the run.
+    /// When they were read, or `u64::MAX` if that was after the run.
     pub at: u64,
-    /// `None`: not a record of this run, see [`Content::identify`].
+    /// An element is `None` if the record does not belong to this run. See [`Content::identify`].
     pub records: Vec<Option<RecordId>>,
 }
 
@@ -127,7 +127,7 @@ impl ReadBatch {
 pub struct Reading {
     pub reader: Reader,
     pub partitions: BTreeMap<Partition, Vec<ReadBatch>>,
-    /// Of the last reading: each partition's high watermark, as its leader reported it.
+    /// For the final read: each partition's high watermark, as reported by its leader.
     pub ends: BTreeMap<Partition, u64>,
 }
 
@@ -165,7 +165,8 @@ impl Reading {
 }
 
 impl History {
-    /// Remembers everything. No acknowledged record may be lost, unless [`promising`](Self::promising) says otherwise.
+    /// Creates a history that keeps every record. No acknowledged record may be lost, unless
+    /// [`promising`](Self::promising) says otherwise.
     pub fn new(seed: u64, streams: &[Stream]) -> Self {
         let sends = |&stream: &Stream| Sends { stream, base: 0, records: VecDeque::new() };
         Self {
@@ -192,7 +193,7 @@ impl History {
         Self { content: self.content.with_payload(payload), ..self }
     }
 
-    /// `is_promise`: whether records acknowledged at a level must survive the faults of the run.
+    /// `is_promise` returns whether records acknowledged at a given level must survive the run's faults.
     #[must_use]
     pub fn promising(mut self, is_promise: fn(Durability) -> bool) -> Self {
         self.is_promise = is_promise;
@@ -207,14 +208,14 @@ impl History {
         self.streams.iter().map(|sends| sends.stream).collect()
     }
 
-    /// The next record of a stream is about to be sent.
+    /// Called just before the next record of a stream is sent.
     pub fn on_send(&mut self, stream: u32, due: u64, at: u64) -> RecordId {
         let sends = &mut self.streams[stream as usize];
         sends.records.push_back(Sent { due, at, reply: None, found: None });
         RecordId { stream, sequence: sends.base + sends.records.len() as u64 - 1 }
     }
 
-    /// Returns when the record was due and when it was sent; `None` if it had a reply before.
+    /// Returns when the record was due and when it was sent, or `None` if it already had a reply.
     pub fn on_reply(&mut self, id: RecordId, at: u64, reply: Reply) -> Option<(u64, u64)> {
         let sent = self.streams[id.stream as usize].get_mut(id.sequence)?;
         let is_first = sent.reply.replace((at, reply)).is_none();
@@ -223,8 +224,8 @@ impl History {
         is_first.then_some(times)
     }
 
-    /// The consumer has read a batch during the run. When streaming, `first_read` gets the due time of each record that
-    /// had not been read before.
+    /// Called when the consumer has read a batch during the run. In streaming mode, `first_read` is called with the due
+    /// time of each record that is read for the first time.
     pub fn on_read(&mut self, partition: Partition, batch: ReadBatch, first_read: impl FnMut(u64)) {
         if self.is_streaming {
             return self.check_batch(partition, &batch, first_read);
@@ -244,13 +245,13 @@ impl History {
         self.result.in_tails += compared.in_tails;
     }
 
-    /// Only planned operations took place in this time. They may lose nothing that was acknowledged, at any level, and
-    /// must not cause an error.
+    /// Declares that only planned operations took place during this period. They must not lose any acknowledged record,
+    /// at any level, or cause an error.
     pub fn expect_no_loss(&mut self, planned: Range<u64>) {
         self.planned = planned;
     }
 
-    /// Records that are acknowledged and not yet read. 0 unless streaming.
+    /// Number of records that are acknowledged but not yet read. Always 0 outside streaming mode.
     pub fn unread(&self) -> u64 {
         let records = self.streams.iter().flat_map(|sends| &sends.records);
         let is_unread = |sent: &&Sent| {
@@ -259,12 +260,12 @@ impl History {
         if self.is_streaming { records.filter(is_unread).count() as u64 } else { 0 }
     }
 
-    /// Anomalies that have shown so far.
+    /// Number of anomalies found so far.
     pub fn anomalies_found(&self) -> u64 {
         self.result.anomalies_found()
     }
 
-    /// Acknowledged records of a level: the partition, when the record was due, when it was acknowledged.
+    /// Returns the partition, due time and acknowledgment time of each record acknowledged at a level.
     pub fn acknowledgments(
         &self,
         level: Durability,
@@ -280,7 +281,7 @@ impl History {
         })
     }
 
-    /// When the partition acknowledged records of this level, ascending.
+    /// The times at which the partition acknowledged records of this level, in ascending order.
     pub fn acknowledged_at(&self, partition: Partition, level: Durability) -> Vec<u64> {
         let of_partition = self.acknowledgments(level).filter(|(at, ..)| *at == partition);
         let mut times: Vec<u64> = of_partition.map(|(.., at)| at).collect();

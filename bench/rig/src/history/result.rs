@@ -1,4 +1,4 @@
-//! The result of a check, in numbers and examples.
+//! The result of a check: counts, and examples of anomalies.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct Counts {
     pub unknown: u64,
     /// Records of unknown outcome that were read.
     pub unknown_found: u64,
-    /// Acknowledged at a level that a fault may undo, and gone.
+    /// Missing, but acknowledged only at a level that need not survive a fault.
     pub lost: u64,
 }
 
@@ -25,7 +25,7 @@ pub struct Counts {
 pub struct CheckResult {
     /// By level, in the order of [`Durability::ALL`].
     counts: [Counts; Durability::ALL.len()],
-    /// Records that the brokers hold, as the deciding reader got them.
+    /// Records that the brokers hold, according to the authoritative reader.
     pub held: u64,
     /// Records that the consumer read during a run that is checked afterwards.
     pub consumed: u64,
@@ -34,16 +34,16 @@ pub struct CheckResult {
     pub on_disks: u64,
     /// Records that the brokers hold and a disk lacks, summed over all disks.
     pub missing_on_disks: u64,
-    /// Records in uncommitted tails of former leaders that have not followed again.
+    /// Records in the uncommitted tails of former leaders that have not yet rejoined as followers.
     pub in_tails: u64,
     /// Partitions and disks that could not be read. Losses are reported only if this is empty.
     pub unread: Vec<String>,
     pub found: BTreeMap<&'static str, u64>,
-    /// The first of each kind.
+    /// The first few examples of each kind.
     pub anomalies: Vec<Anomaly>,
 }
 
-/// Examples kept of each kind of anomaly.
+/// Number of examples kept for each kind of anomaly.
 const EXAMPLES_MAX: u64 = 5;
 
 impl CheckResult {
@@ -63,7 +63,7 @@ impl CheckResult {
         &mut self.counts[usize::from(level.to_wire())]
     }
 
-    /// Over all levels.
+    /// Sums the counts of all levels.
     pub fn total(&self) -> Counts {
         self.counts.iter().fold(Counts::default(), |sum, of| Counts {
             sent: sum.sent + of.sent,
@@ -79,7 +79,7 @@ impl CheckResult {
         self.found.values().sum()
     }
 
-    /// No anomaly, and everything was read.
+    /// Whether everything was read and no anomaly was found.
     pub fn is_clean(&self) -> bool {
         self.found.is_empty() && self.unread.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Each anomaly, put into a history that is clean without it.
+//! Injects each anomaly into an otherwise clean history.
 
 use super::*;
 
@@ -9,15 +9,15 @@ const fn stream(level: Durability) -> Stream {
     Stream { topic: 0, keys: 0, level }
 }
 
-/// The third stream sends nothing, unless a test does.
+/// The third stream is idle unless a test sends on it.
 const STREAMS: [Stream; 3] = [
     stream(Durability::QuorumDurable),
     stream(Durability::LeaderMemory),
     stream(Durability::QuorumDurable),
 ];
 
-/// Two streams have sent four records each to partition 0, in batches of two: offsets 0 to 3 are the first one's, 4 to
-/// 7 the second one's.
+/// Two streams have each sent four records to partition 0, in batches of two. Offsets 0 to 3 belong to the first
+/// stream, and 4 to 7 to the second.
 struct Clean {
     history: History,
     last: Reading,
@@ -81,7 +81,7 @@ impl Clean {
         result.found.into_keys().collect()
     }
 
-    /// Changes what every reader gets of partition 0.
+    /// Modifies what every reader sees in partition 0.
     fn change_all_reads(mut self, change: impl Fn(&mut Vec<ReadBatch>)) -> Self {
         let readings = [&mut self.last, &mut self.consumer].into_iter().chain(&mut self.disks);
         readings.for_each(|reading| change(reading.partitions.entry(P).or_default()));
@@ -124,7 +124,7 @@ fn planned_operations_may_lose_nothing_and_cause_no_error() {
     let mut clean = Clean::new();
     clean.history.expect_no_loss(0..1050);
     assert!(clean.check().is_clean());
-    // Two of the four lost records were sent in that time, and two after it.
+    // Two of the four lost records were sent during the no-loss window, and two after it.
     let mut clean = Clean::new();
     clean.history.expect_no_loss(0..1050);
     let result = clean.change_all_reads(|batches| batches.truncate(2)).check();
@@ -139,7 +139,7 @@ fn planned_operations_may_lose_nothing_and_cause_no_error() {
 fn a_record_that_is_stored_twice_is_a_duplicate() {
     let clean = Clean::new().change_all_reads(|batches| batches.push(batch(8, u64::MAX, 0, 0..1)));
     assert_eq!(clean.anomalies(), ["duplicate"]);
-    // Also in another partition.
+    // A duplicate in another partition counts too.
     let mut clean = Clean::new();
     clean.last.push(Q, batch(0, u64::MAX, 0, 3..4));
     clean.last.ends.insert(Q, 1);
@@ -227,7 +227,7 @@ fn records_of_a_batch_have_one_outcome() {
     let mut clean = Clean::new();
     clean.history.on_reply(id(1, 1), 1050, Reply::Unknown);
     assert_eq!(clean.anomalies(), ["split-batch"]);
-    // A disk with a part of a batch.
+    // One disk holds only part of a batch.
     let mut clean = Clean::new();
     clean.disks[1].partitions.get_mut(&P).unwrap()[3].records.pop();
     assert_eq!(clean.anomalies(), ["split-batch"]);
@@ -283,7 +283,7 @@ fn an_incomplete_reading_is_unclean_and_proves_no_loss() {
     assert!(!History::new(1, &STREAMS).check(&[P]).unread.is_empty(), "nothing was read");
 }
 
-/// The reading's batches as a log of lane 1 in epoch 1.
+/// Converts the batches that were read into a log of lane 1 in epoch 1.
 fn log_of(reading: &Reading) -> Log {
     let entry = |(lsn, batch): (u64, &ReadBatch)| {
         (
@@ -294,7 +294,7 @@ fn log_of(reading: &Reading) -> Log {
     (0..).zip(&reading.partitions[&P]).map(entry).collect()
 }
 
-/// Checks a clean history whose disks have these logs, made from the clean one.
+/// Checks a clean history against the disk logs that `logs` derives from the clean log.
 fn check_logs(logs: impl FnOnce(Log) -> [Log; 3]) -> CheckResult {
     let Clean { mut history, last, consumer, disks } = Clean::new();
     let disk = |(broker, log)| Disk { broker, lanes: BTreeMap::from([(1, log)]) };
@@ -304,7 +304,7 @@ fn check_logs(logs: impl FnOnce(Log) -> [Log; 3]) -> CheckResult {
     history.check(&[P, Q])
 }
 
-/// The log with its second half in epoch 2.
+/// Moves the second half of the log to epoch 2.
 fn continued(mut log: Log) -> Log {
     log.values_mut().skip(2).for_each(|entry| entry.epoch = 2);
     log
@@ -314,7 +314,8 @@ fn continued(mut log: Log) -> Log {
 fn the_tail_of_a_former_leader_is_no_divergence() {
     let result = check_logs(|log| {
         let mut former = log.clone();
-        // Two batches that no follower copied. The followers have batches of the second stream there.
+        // Two batches that were never replicated. At these positions, the followers have batches from the second
+        // stream.
         former.get_mut(&2).unwrap().batch = Some((P, batch(4, u64::MAX, 0, 4..6)));
         former.get_mut(&3).unwrap().batch = Some((P, batch(6, u64::MAX, 0, 6..8)));
         [continued(log.clone()), continued(log), former]
@@ -325,7 +326,7 @@ fn the_tail_of_a_former_leader_is_no_divergence() {
 
 #[test]
 fn a_record_in_a_tail_does_not_count_as_a_copy() {
-    // The first stream's second batch is on the leader's disk, and otherwise in a tail only.
+    // The first stream's second batch is on the leader's disk. Its only other copy is in a divergent log tail.
     let result = check_logs(|log| {
         let mut leader = continued(log.clone());
         leader.get_mut(&1).unwrap().epoch = 2;
@@ -350,11 +351,11 @@ fn replicas_that_differ_in_committed_entries_are_forked() {
         entry.batch = Some((P, batch(2, u64::MAX, 1, 0..2)));
     });
     assert_eq!(found, ["divergence", "forked"]);
-    // Other bytes around the same records.
+    // The same records, but the entry's bytes differ.
     assert_eq!(with(|entry| entry.checksum = Some(77)), ["forked"]);
 }
 
-/// Ten acknowledged records of one stream, and the batches of one record each that a consumer reads.
+/// Returns a history of ten acknowledged records from one stream, and the single-record batches that a consumer reads.
 fn streaming(keys: u64) -> (History, Vec<ReadBatch>) {
     let stream = Stream { keys, ..stream(Durability::LeaderMemory) };
     let mut history = History::new(1, &[stream]).streaming();

@@ -1,4 +1,4 @@
-//! Requests about topics and counters over a plain connection, one at a time.
+//! Topic and counter requests, sent one at a time over a plain connection.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -60,7 +60,7 @@ impl Admin {
     }
 
     fn ask(&mut self, request: &impl Message, expected: FrameKind) -> Result<Vec<u8>> {
-        // A broker refuses requests until it has caught up with the metadata: wait for that up to 20 s.
+        // A broker rejects requests until it has caught up with the metadata, so retry for up to 20 s.
         for _ in 0..400 {
             match self.ask_once(request, expected) {
                 Err(error) if wire::is_recovering(&error) => {

@@ -1,4 +1,4 @@
-//! One connection of the bare loop: frames to send, requests without an answer, and received bytes.
+//! One connection of the bare loop, with its frames to send, outstanding requests and received bytes.
 
 use std::collections::VecDeque;
 use std::io::{IoSlice, Read, Write};
@@ -19,22 +19,22 @@ const SMALL_FRAME_BYTES_MAX: usize = 4096;
 
 pub struct Connection {
     pub socket: TcpStream,
-    /// The frame to send. Only its correlation changes.
+    /// The frame to send. Only its correlation id changes.
     frame: Vec<u8>,
     level: Durability,
-    /// Small frames to send, from `small_sent` on.
+    /// Small frames to send, starting at `small_sent`.
     small: Vec<u8>,
     small_sent: usize,
-    /// Correlations of the large frames to send, and the bytes of the first one that are sent.
+    /// Correlation ids of the large frames to send, and how many bytes of the first one have been sent.
     large: VecDeque<u64>,
     large_sent: usize,
-    /// When each unanswered request was due. The first one has the correlation `oldest`.
+    /// The due time of each outstanding request. The first one has the correlation id `oldest`.
     waiting: VecDeque<Instant>,
     oldest: u64,
     /// Receive buffer. Its first `filled` bytes are not decoded yet.
     received: Vec<u8>,
     filled: usize,
-    /// The socket was full.
+    /// Whether the last send found the socket buffer full.
     wants_write: bool,
 }
 
@@ -61,7 +61,7 @@ impl Connection {
         self.waiting.len()
     }
 
-    /// Queues one request. Its latency counts from `due`.
+    /// Queues one request. Its latency is measured from `due`.
     pub fn ask(&mut self, due: Instant) {
         let correlation = self.oldest + self.waiting.len() as u64;
         self.waiting.push_back(due);
@@ -73,12 +73,12 @@ impl Connection {
         }
     }
 
-    /// Whether bytes are left because the socket was full.
+    /// Whether unsent bytes remain because the socket buffer was full.
     pub fn wants_write(&self) -> bool {
         self.wants_write
     }
 
-    /// Sends as much as the socket takes. For the rest, `epoll` reports `token` when the socket is writable.
+    /// Sends as much as the socket accepts. If bytes remain, `epoll` reports `token` once the socket is writable.
     pub fn flush(&mut self, epoll: &Epoll, token: usize) -> Result<()> {
         let left = self.send()?;
         if left != self.wants_write {
@@ -88,7 +88,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns whether bytes are left.
+    /// Returns whether unsent bytes remain.
     fn send(&mut self) -> Result<bool> {
         while self.small_sent < self.small.len() {
             match unless_blocked(|| self.socket.write(&self.small[self.small_sent..]))? {
@@ -116,7 +116,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// Reads once. Calls `acknowledged` with the due time of each answered request. A refusal is an error.
+    /// Reads once, and calls `acknowledged` with the due time of each acknowledged request. Fails if the broker
+    /// rejected a request.
     pub fn receive(&mut self, mut acknowledged: impl FnMut(Instant)) -> Result<()> {
         let count = match unless_blocked(|| self.socket.read(&mut self.received[self.filled..]))? {
             Some(0) => bail!("the broker closed the connection"),

@@ -1,4 +1,4 @@
-//! The loop that sends a shape of load to a target.
+//! The loop that sends a load of a given shape to a target.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use crate::os::{Epoll, Ready};
 use crate::schedule::{Plan, Schedule};
 use crate::{PATIENCE, os};
 
-/// Unanswered batches of a connection in an open loop. Further ones are sent later, and their latency counts from when
-/// they were due.
+/// Maximum number of outstanding batches per connection in an open loop. Additional batches are sent later, but their
+/// latency is still measured from when they were due.
 const OPEN_IN_FLIGHT_MAX: usize = 4096;
 
-/// Batches in a row before answers are read.
+/// Maximum number of batches to send before reading responses.
 const BURST_MAX: usize = 4096;
 
 /// Runs the load on the calling thread, after pinning it to `cpu`.
@@ -31,7 +31,7 @@ struct Generator<'a> {
     shape: &'a Shape,
     connections: Vec<Connection>,
     epoll: Epoll,
-    /// A closed loop with one connection has nothing to choose from, so it reads blockingly.
+    /// A closed loop with a single connection has nothing to multiplex, so it uses blocking reads.
     is_blocking: bool,
     start: Instant,
     measure_from: Instant,
@@ -112,14 +112,14 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Reads answers. In a closed loop each one makes room for the next request.
+    /// Reads responses. In a closed loop, each response frees a slot for the next request.
     fn receive(&mut self, token: usize) -> Result<()> {
         let Self { shape, connections, outcome, measure_from, measure_to, schedule, .. } = self;
         let connection = &mut connections[token];
         let mut count = 0;
         let mut now = None;
         connection.receive(|due| {
-            // Answers of one read have one time: they arrived together.
+            // Responses from the same read arrived together, so they share a timestamp.
             let now = *now.get_or_insert_with(Instant::now);
             count += 1;
             outcome.batches_in_all += 1;

@@ -1,8 +1,8 @@
-//! The bare loop: one thread that sends prepared frames over raw sockets, and only counts the answers. It loads the
-//! floor, and brokers in checks that need a cheap load beside their faults.
+//! The bare loop: one thread that sends pre-encoded frames over raw sockets and only counts the responses. It generates
+//! the load for the baseline, and for checks that need a cheap load on the brokers while they inject faults.
 //!
-//! Start at [`run`], which sends a [`Shape`] of load to a [`Target`]. To verify every record, use the
-//! [run](crate::run).
+//! Start at [`run`], which sends a [`Shape`] of load to a [`Target`]. To verify every record, use the [run](crate::run)
+//! module instead.
 
 pub mod admin;
 mod connection;
@@ -22,10 +22,10 @@ pub use generator::run;
 use crate::PATIENCE;
 use crate::latency::Latencies;
 
-/// Size and pace of a load.
+/// The size and rate of a load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shape {
-    /// In tables.
+    /// The name shown in tables.
     pub name: &'static str,
     pub connections: usize,
     pub pace: Pace,
@@ -35,10 +35,11 @@ pub struct Shape {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// Closed loop: each connection has this many batches in flight. Good for throughput, and for the latency of one
-    /// batch at a time. Its tail latencies are too low, since a slow answer delays the next request.
+    /// Closed loop: each connection has this many batches in flight. Good for measuring throughput, and the latency of
+    /// one batch at a time. It underestimates tail latency, because a slow response delays the next request.
     InFlight(usize),
-    /// Open loop: batches per second over all connections, each at its intended time. Latency counts from that time.
+    /// Open loop: batches per second across all connections. Each batch is sent at its scheduled time, and latency is
+    /// measured from that time.
     PerSecond(f64),
 }
 
@@ -74,12 +75,12 @@ pub struct Target {
     pub shard: ShardId,
     /// Connection `n` writes to partition `n` modulo their number.
     pub partitions: Vec<PartitionId>,
-    /// Not `none`, which has no answers.
+    /// Must not be `none`, which has no responses.
     pub level: Durability,
 }
 
 impl Target {
-    /// Creates a topic, and finds the broker that leads it. `addresses`: of a single broker, or of a whole cluster.
+    /// Creates a topic, and finds the broker that leads it. `addresses` lists a standalone broker or a whole cluster.
     pub fn create(
         addresses: &[SocketAddr],
         topic: &str,
@@ -91,12 +92,12 @@ impl Target {
         loop {
             for &address in addresses {
                 let mut admin = Admin::connect(address)?;
-                // Refused until the brokers have formed a cluster, and once the topic exists.
+                // This fails until the brokers have formed a cluster, and again once the topic exists.
                 refused = admin.create_topic(topic, partitions).err().or(refused);
                 let Ok(info) = admin.describe_topic(topic) else { continue };
                 let Some(first) = info.places.first() else { continue };
                 let leader = info.brokers.get(first.broker).map(|broker| broker.address);
-                // A single broker reports no brokers, and leads everything.
+                // A standalone broker reports no broker list, and leads every partition.
                 let leader = leader.or(info.brokers.places.is_empty().then_some(address));
                 if let Some(address) = leader {
                     let partitions = info.places.iter().map(|place| place.partition).collect();
@@ -115,17 +116,17 @@ impl Target {
 /// How long to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// Sent, but not counted.
+    /// Requests are sent during this time, but not counted.
     pub warm_up: Duration,
     pub measured: Duration,
 }
 
-/// Answers within the measured time.
+/// The responses received during the measured period.
 #[derive(Clone, Default)]
 pub struct Outcome {
     pub batches: u64,
     pub records: u64,
-    /// Bytes of the records' values.
+    /// Total size of the record values.
     pub value_bytes: u64,
     pub seconds: f64,
     pub latencies: Latencies,
@@ -138,13 +139,13 @@ impl Outcome {
         self.records as f64 / self.seconds
     }
 
-    /// 10^6 bytes.
+    /// A megabyte is 10^6 bytes.
     pub fn megabytes_per_second(&self) -> f64 {
         self.value_bytes as f64 / self.seconds / 1e6
     }
 }
 
-/// [`run`] on a new thread that is pinned to `cpu`, so that the calling thread keeps its cores. Waits until it is over.
+/// Calls [`run`] on a new thread pinned to `cpu` and waits for it, so that the calling thread keeps its CPU affinity.
 pub fn run_beside(shape: &Shape, target: &Target, span: Span, cpu: usize) -> Result<Outcome> {
     std::thread::scope(|scope| crate::os::join(scope.spawn(|| run(shape, target, span, Some(cpu)))))
 }

@@ -1,6 +1,6 @@
-//! A scenario's neighbour: another application, which loads every shard outside the pools and is not measured.
+//! A scenario's noisy neighbour: another application that loads every shard outside the pools and is not measured.
 //!
-//! It writes records at a fixed rate, and causes further work with lookups of offsets. Those need no disk, and cost the
+//! It writes records at a fixed rate, and creates extra work with offset lookups, which need no disk I/O and cost the
 //! broker more than the client.
 
 use std::collections::BTreeMap;
@@ -20,12 +20,12 @@ use super::wire;
 use crate::os;
 use crate::scenario::Neighbour;
 
-/// A name of its own gives the neighbour an account of its own.
+/// A distinct client name gives the noisy neighbour its own account.
 const CLIENT_NAME: &str = "neighbour";
 /// Enough to reach every lane, and so every shard.
 const PARTITIONS_PER_SHARD: u32 = 4;
 
-/// With so many lookups in flight, a shard still has work while the clients read.
+/// With this many lookups in flight, a shard still has work while the clients are reading.
 const CONNECTIONS_PER_SHARD: usize = 4;
 const LOOKUPS_PER_CONNECTION: u64 = 4;
 
@@ -34,7 +34,7 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Where the neighbour runs.
+/// Where the noisy neighbour runs.
 pub struct Site<'a> {
     pub address: SocketAddr,
     /// Name of the topic that the neighbour creates, and deletes after the run.
@@ -52,7 +52,8 @@ struct Running<'a> {
     is_stopped: AtomicBool,
 }
 
-/// Runs the neighbour for as long as `measure` takes. Fails if the neighbour does, since the figures would then flatter.
+/// Runs the noisy neighbour for as long as `measure` takes. Fails if the neighbour fails, because the results would
+/// then look too good.
 pub fn during<T>(
     neighbour: Neighbour,
     site: &Site<'_>,
@@ -87,7 +88,7 @@ impl<'a> Running<'a> {
 
     fn beside<T>(&self, measure: impl FnOnce() -> Result<T>) -> Result<T> {
         std::thread::scope(|scope| -> Result<T> {
-            // The clients end in any case, also after a panic.
+            // Stop the clients in every case, even after a panic.
             let guard = StopOnDrop(&self.is_stopped);
             let mut clients = Vec::new();
             for (&shard, &partition) in &self.partitions {
@@ -116,7 +117,7 @@ impl<'a> Running<'a> {
         wire::greet_as(TcpStream::connect(self.site.address)?, shard, CLIENT_NAME)
     }
 
-    /// Sends one shard's part of the records. It falls behind if the broker holds it back.
+    /// Sends one shard's share of the records. Falls behind schedule if the broker applies backpressure.
     fn produce(&self, mut socket: TcpStream, partition: PartitionId) -> Result<()> {
         os::pin_to_any(self.site.cores)?;
         let per_second = self.neighbour.per_second as f64 / self.partitions.len() as f64;

@@ -1,4 +1,4 @@
-//! The frames that the bare loop sends and reads, and those that the floor's server sends.
+//! The frames that the bare loop sends and reads, and those that the baseline server sends.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,10 +17,10 @@ use corelog_protocol::{Durability, ErrorCode};
 
 const CLIENT_NAME: &str = "corelog-bench";
 
-/// Every frame of the bare loop is smaller.
+/// Upper bound on the size of the bare loop's frames.
 pub const FRAME_BYTES_MAX: u32 = 1 << 20;
 
-/// How long a blocking connection waits for an answer.
+/// How long a blocking connection waits for a response.
 pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The acknowledgment of a batch.
@@ -30,7 +30,7 @@ pub struct Ack {
     pub level: Durability,
 }
 
-/// A complete frame. The checksums of header and control part are valid.
+/// A complete frame, whose header and control part have valid checksums.
 pub struct Frame<'a> {
     pub kind: FrameKind,
     pub correlation: u64,
@@ -56,7 +56,7 @@ pub fn greet(socket: TcpStream, shard: ShardId) -> Result<TcpStream> {
     greet_as(socket, shard, CLIENT_NAME)
 }
 
-/// The same under the name of another application.
+/// Like `greet`, but identifies itself as a different application.
 pub fn greet_as(mut socket: TcpStream, shard: ShardId, name: &str) -> Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;
@@ -78,7 +78,7 @@ pub fn read_control(source: &mut impl Read, expected: FrameKind) -> Result<Vec<u
     Ok(control.to_vec())
 }
 
-/// A batch of equal records.
+/// A batch of identical records.
 pub fn batch(records: usize, record_bytes: usize) -> Vec<u8> {
     let value: Vec<u8> = (0..record_bytes).map(|index| (index * 31) as u8).collect();
     let mut builder = BatchBuilder::new(FRAME_BYTES_MAX as usize, records as u32);
@@ -89,13 +89,13 @@ pub fn batch(records: usize, record_bytes: usize) -> Vec<u8> {
     builder.finish().to_vec()
 }
 
-/// A produce frame. [`set_correlation`] sets its correlation.
+/// Builds a produce frame. Use [`set_correlation`] to set its correlation id.
 pub fn produce(partition: PartitionId, durability: Durability, batch: &[u8]) -> Vec<u8> {
     let control = Produce::new(partition, durability);
     [&control.encode_head(0, batch.len())[..], batch].concat()
 }
 
-/// Writes the correlation into a frame's header, and updates the checksum.
+/// Writes the correlation id into a frame's header, and updates the checksum.
 pub fn set_correlation(frame: &mut [u8], correlation: u64) {
     let (header, _) = frame.split_at_mut(FRAME_HEADER_BYTES);
     header[16..24].copy_from_slice(&correlation.to_le_bytes());
@@ -103,7 +103,7 @@ pub fn set_correlation(frame: &mut [u8], correlation: u64) {
     header[28..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The frame at the start of `bytes`; `None`: it is not complete.
+/// Parses the frame at the start of `bytes`. Returns `None` if it is incomplete.
 #[inline]
 pub fn frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     let header = match FrameHeader::decode(bytes, FRAME_BYTES_MAX) {
@@ -122,7 +122,8 @@ pub fn frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     }))
 }
 
-/// The acknowledgment at the start of `bytes`, and its length; `None`: it is not complete. A refusal is an error.
+/// Parses the acknowledgment at the start of `bytes`, and returns it with its length, or `None` if it is incomplete.
+/// Fails if the broker rejected the request.
 pub fn reply(bytes: &[u8]) -> Result<Option<(Ack, usize)>> {
     let Some(frame) = frame(bytes)? else { return Ok(None) };
     let level = match frame.kind {
@@ -147,12 +148,12 @@ impl From<&ErrorReply> for Refusal {
     }
 }
 
-/// Whether a broker has refused a request because it is still starting.
+/// Whether a broker rejected a request because it is still starting.
 pub fn is_recovering(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(|refusal: &Refusal| refusal.code == ErrorCode::Recovering)
 }
 
-/// The floor's answer to a hello.
+/// The baseline server's reply to a hello.
 pub fn hello_reply(out: &mut Vec<u8>) {
     let reply = HelloReply {
         version: 1,
@@ -171,7 +172,7 @@ pub fn hello_reply(out: &mut Vec<u8>) {
     reply.encode(0, out);
 }
 
-/// The floor's acknowledgment: size and checksums are those of the broker's.
+/// The baseline server's acknowledgment, which has the same size and checksums as the broker's.
 #[inline]
 pub fn ack(out: &mut Vec<u8>, correlation: u64, level: Durability, offset: u64) {
     let ack = ProduceAck {

@@ -1,8 +1,8 @@
-//! The results of a run while it goes on: response times, service times, and the [`History`] that verifies every
-//! record. One thread enters everything. This module has no clock and no sockets.
+//! Collects the results of a run in progress: response times, service times, and the [`History`] that verifies every
+//! record. A single thread records everything. This module has no clock and no sockets.
 //!
-//! Response time counts from when a record was meant to be sent, service time from when it was sent. No histogram has
-//! both.
+//! Response time is measured from when a record was scheduled to be sent, and service time from when it was actually
+//! sent. No histogram mixes the two.
 
 mod series;
 mod stages;
@@ -32,24 +32,24 @@ pub struct Results {
     pub history: History,
     /// Length of a record's value.
     bytes: u64,
-    /// Records that were due earlier are in no figure.
+    /// Records that were due before this time are excluded from the results.
     warm_up: u64,
     pub series: Series,
     pub totals: Totals,
-    /// Stages of each core that acknowledged records.
+    /// Latency stages for each core that acknowledged records.
     pub stages: BTreeMap<u32, ShardStages>,
 }
 
-/// All counts and histograms of a finished run. Those of several machines can be added.
+/// All counts and histograms of a finished run. Samples from several machines can be merged.
 #[derive(Serialize, Deserialize)]
 pub struct Samples {
     pub series: Series,
     pub totals: Totals,
-    /// Stages of each core that acknowledged records, with the name of the core.
+    /// Latency stages for each core that acknowledged records, with the core's name.
     pub stages: Vec<(String, ShardStages)>,
 }
 
-/// Over the whole run without its warm-up.
+/// Totals over the whole run, excluding the warm-up.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Totals {
     pub due: u64,
@@ -57,9 +57,9 @@ pub struct Totals {
     /// Bytes of all acknowledged values.
     pub bytes: u64,
     pub failed: u64,
-    /// Failures by text; texts beyond `FAILURES_MAX` are only in `failed`.
+    /// Failure counts by error message. Messages beyond the first `FAILURES_MAX` are counted only in `failed`.
     pub failures: Vec<(Box<str>, u64)>,
-    /// Due, and not sent before the run ended.
+    /// Records that were due but not sent before the run ended.
     pub unsent: u64,
     pub response: Latencies,
     pub service: Latencies,
@@ -95,8 +95,8 @@ impl Results {
         }
     }
 
-    /// A record was due, and had not been sent when the run ended at `at`. Its response time is at least the time
-    /// since.
+    /// Called for a record that was due but still unsent when the run ended at `at`. Its response time is at least the
+    /// time since it was due.
     pub fn on_unsent(&mut self, due: u64, at: u64) {
         self.series.at(due).due += 1;
         if due >= self.warm_up {
@@ -142,7 +142,7 @@ impl Results {
                     self.totals.add_failure(&failure.text);
                 }
             }
-            // A failure is an answer too: its time counts.
+            // A failure is a response too, so its latency counts.
             if is_counted {
                 self.on_response(due, delivery.at);
             }
@@ -169,7 +169,7 @@ impl Results {
 }
 
 impl Samples {
-    /// Adds a run of the same scenario with the same start.
+    /// Merges in another run of the same scenario with the same start time.
     pub fn add(&mut self, other: Self) {
         self.series.add(&other.series);
         self.totals.add(other.totals);
@@ -181,7 +181,7 @@ impl Samples {
         }
     }
 
-    /// Length of the time in which the counted records were acknowledged.
+    /// Length of the period in which the counted records were acknowledged.
     pub fn seconds_of(&self, scenario: &Scenario) -> f64 {
         let end = (self.totals.last_at as f64 / 1e9).max(scenario.seconds);
         (end - scenario.warm_up_seconds).max(1e-9)

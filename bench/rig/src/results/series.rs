@@ -1,5 +1,5 @@
-//! A run in intervals of equal length. A latency belongs to the interval in which its record was due, so that an
-//! outage shows where it began. An acknowledgment is counted when it arrives.
+//! A run's results as a time series with equal intervals. A latency belongs to the interval in which its record was
+//! due, so that an outage shows up where it began. An acknowledgment is counted when it arrives.
 
 use std::ops::Range;
 
@@ -12,12 +12,12 @@ use crate::latency::NANOS_MAX;
 pub struct Series {
     length: u64,
     intervals: Vec<Interval>,
-    /// Index and times of the last used interval, which is mostly used again.
+    /// Index and time range of the most recently used interval, which is usually the next one needed.
     #[serde(skip)]
     last: (usize, Range<u64>),
 }
 
-/// The histograms have two digits, since there may be hundreds of intervals.
+/// The histograms have only two significant digits, because there may be hundreds of intervals.
 #[derive(Serialize, Deserialize)]
 pub struct Interval {
     pub due: u64,
@@ -31,7 +31,7 @@ pub struct Interval {
     pub end_to_end: Histogram<u64>,
 }
 
-/// Later records count in the last interval.
+/// Records beyond this many intervals are counted in the last one.
 const INTERVALS_MAX: usize = 4_000;
 
 impl Series {
@@ -54,7 +54,7 @@ impl Series {
         interval.map_or(0.0, |interval| interval.acknowledged as f64 * 1e9 / self.length as f64)
     }
 
-    /// Adds a series with the same start and the same length of intervals.
+    /// Merges in a series with the same start time and interval length.
     pub fn add(&mut self, other: &Self) {
         self.intervals.resize_with(self.intervals.len().max(other.intervals.len()), Interval::new);
         for (sum, added) in self.intervals.iter_mut().zip(&other.intervals) {

@@ -4,8 +4,8 @@ use corelog_protocol::produce::StageTimes;
 
 use crate::latency::Latencies;
 
-/// In the order of a record's way. The last one is the rest of the service time: client, network, and the wait
-/// until the broker reads its socket. A broker that stands still has no clock for that wait.
+/// The stages in the order in which a record passes through them. The last one is the remainder of the service time:
+/// client, network, and the wait until the broker reads its socket. A stalled broker cannot measure that wait.
 pub const STAGES: [&str; 9] =
     ["socket", "queue", "append", "write", "flush", "replicate", "quorum", "reply", "outside"];
 

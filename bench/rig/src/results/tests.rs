@@ -1,4 +1,4 @@
-//! Records with known times.
+//! Tests that use records with known timings.
 
 use super::*;
 use crate::drivers::{Acknowledged, Failure};

@@ -1,4 +1,4 @@
-//! Chooses the times and the victims for the faults of a scenario.
+//! Chooses when each of a scenario's faults happens, and which broker it hits.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::drivers::Driver;
 use crate::faults::{Fault, Injector};
 use crate::scenario::FaultKind;
 
-/// Inflicts all faults at their times, or as many as the run leaves time for. Returns the brokers' use of resources.
+/// Injects the faults at their scheduled times, as many as fit into the run. Returns the brokers' resource usage.
 pub fn inflict(
     run: &Run<'_>,
     driver: &dyn Driver,

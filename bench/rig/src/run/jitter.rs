@@ -1,4 +1,5 @@
-//! Measures how late a sleeping thread wakes up during a run: the delay that the machine adds to every figure.
+//! Measures how late a sleeping thread wakes up during a run. This is the delay that the machine adds to every
+//! measurement.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

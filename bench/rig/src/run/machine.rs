@@ -1,4 +1,4 @@
-//! The machine during a run: whether something else has disturbed it, and whether the bench itself was the limit.
+//! Monitors the machine during a run, to detect whether it was noisy and whether the bench itself was the bottleneck.
 
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use crate::latency::show;
 use crate::os;
 use crate::scenario::Bounds;
 
-/// The kernel's threads and interrupts work for the run too, but are booked to no process. This estimate
-/// is their share beside that of the processes.
+/// Kernel threads and interrupts also work for the run, but their time is not accounted to any process. This estimates
+/// that time as a fraction of the processes' CPU time.
 const KERNEL_SHARE: f64 = 0.25;
-/// A run that uses this much of its processors delays its own threads.
+/// A run that uses this share of its CPUs delays its own threads.
 const OWN_DELAY_PERCENT: f64 = 25.0;
 const SATURATED_PERCENT: f64 = 90.0;
 
@@ -23,11 +23,11 @@ const SATURATED_PERCENT: f64 = 90.0;
 pub struct Machine {
     pub steal_percent: f64,
     pub busy_percent: f64,
-    /// Processor time of other programs. Unknown for brokers that the bench did not start.
+    /// CPU time of other programs. Unknown if the bench did not start the brokers.
     pub others_percent: Option<f64>,
-    /// Processor time of the bench, as a share of the cores that it may use.
+    /// CPU time of the bench, as a share of the cores that it may use.
     pub bench_percent: f64,
-    /// Processor time of the bench's busiest thread, as a share of one core. 0 if senders spin.
+    /// CPU time of the bench's busiest thread, as a share of one core. 0 if senders spin.
     pub busiest_thread_percent: f64,
     pub load: f64,
     pub jitter_p99_ns: u64,
@@ -35,8 +35,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Measures from the first record until the sending has nearly ended, while all threads of the run still exist.
-    /// `broker_seconds`: the processor time of the brokers so far, if the bench has started them.
+    /// Measures from the first record until shortly before sending ends, while all threads of the run still exist.
+    /// `broker_seconds` returns the brokers' CPU time so far, if the bench started them.
     pub(super) fn watch(run: &Run<'_>, broker_seconds: impl Fn() -> Option<f64>) -> Self {
         run.await_start();
         let begin = Instant::now();
@@ -95,10 +95,10 @@ impl Machine {
         self.bench_percent.max(with_brokers) >= OWN_DELAY_PERCENT
     }
 
-    /// Says why the bench could not have sent more, and how to cure that.
+    /// Explains why the bench could not have sent more, and how to fix that.
     pub fn bench_limit(&self) -> Option<String> {
         let cause = if self.busiest_thread_percent == 0.0 {
-            // Senders that spin are busy by choice.
+            // Spinning senders are busy by design.
             return None;
         } else if self.bench_percent >= SATURATED_PERCENT {
             format!(

@@ -1,7 +1,7 @@
-//! One run: some threads send by a schedule, as many read and verify, and one enters the results.
+//! A single run. Several threads send on a schedule, the same number read and verify, and one records the results.
 //!
-//! The threads talk through mailboxes, which are emptied every few milliseconds, so that neither the
-//! sender nor a client waits for the results. The caller's thread may do something to the brokers meanwhile.
+//! The threads communicate through mailboxes that are drained every few milliseconds, so that neither a sender nor a
+//! client waits for the results thread. Meanwhile, the caller's thread is free to act on the brokers.
 
 mod faults;
 mod jitter;
@@ -36,16 +36,16 @@ use crate::os::join;
 use crate::results::{Results, Samples, Sent};
 use crate::scenario::{FaultKind, Scenario};
 
-/// Between the creation of the clients and the first record.
+/// Delay between creating the clients and sending the first record.
 const LEAD_TIME: Duration = Duration::from_millis(50);
 
 /// How often the mailboxes are emptied.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How often a waiting thread looks whether the run has ended.
+/// How often a waiting thread checks whether the run has ended.
 const POLL: Duration = Duration::from_millis(20);
 
-/// How long records may stay without an answer, or unread, after the last one was sent.
+/// How long to wait for outstanding responses and unread records after the last record was sent.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Shared state of the threads of a run.
@@ -60,10 +60,10 @@ pub struct Run<'a> {
     /// Records that were never sent: when they were due, and when the sender gave up.
     unsent: Mailbox<(u64, u64)>,
     read_errors: Mailbox<anyhow::Error>,
-    /// Records from `read` that were entered into the results.
+    /// Number of records from `read` that have been added to the results.
     read_count: AtomicU64,
     phase: AtomicU8,
-    /// Ends the sending early. The records that were sent are still verified.
+    /// Stops sending early. The records already sent are still verified.
     interrupt: Interrupt,
 }
 
@@ -71,9 +71,9 @@ pub struct Run<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Phase {
     Sending,
-    /// An endless schedule ends here.
+    /// An unbounded schedule stops in this phase.
     Ending,
-    /// All records are sent, and some are without an answer or unread.
+    /// All records have been sent, but some are still unacknowledged or unread.
     Draining,
     Over,
 }
@@ -97,7 +97,7 @@ impl Run<'_> {
         self.outboxes.iter().map(|outbox| outbox.deliveries.count()).sum()
     }
 
-    /// Records without an answer.
+    /// Number of records awaiting a response.
     pub fn in_flight(&self) -> u64 {
         self.sent().saturating_sub(self.answered())
     }
@@ -107,12 +107,12 @@ impl Run<'_> {
             || phase == Phase::Ending && self.interrupt.is_raised()
     }
 
-    /// Sleeps until the first record is due. Returns false if the run is cut short before.
+    /// Sleeps until the first record is due. Returns false if the run is aborted first.
     fn await_start(&self) -> bool {
         self.lasts_until(0.0)
     }
 
-    /// Sleeps until this time of the run. Returns false if the run is over or interrupted before.
+    /// Sleeps until the given time in the run. Returns false if the run finishes or is interrupted first.
     fn lasts_until(&self, seconds: f64) -> bool {
         let at = (seconds * 1e9) as u64;
         while !self.clock.until(at).is_zero() {
@@ -129,7 +129,7 @@ impl Run<'_> {
     }
 }
 
-/// A run whose topics exist and whose clients have found them.
+/// A run whose topics have been created and discovered by its clients.
 pub struct Prepared<'a> {
     run: Run<'a>,
     driver: &'a dyn Driver,
@@ -153,7 +153,7 @@ pub struct Finished {
 }
 
 impl<'a> Prepared<'a> {
-    /// `history`: of the scenario's streams, see [`Scenario::streams`].
+    /// `history` must cover the scenario's streams. See [`Scenario::streams`].
     pub fn new(scenario: &'a Scenario, driver: &'a dyn Driver, history: History) -> Result<Self> {
         Self::with_start(scenario, driver, history, None)
     }
@@ -213,8 +213,8 @@ impl<'a> Prepared<'a> {
         Ok(Self { run, driver, producers, consumers, catch_up, fan_out })
     }
 
-    /// Sends, reads and verifies while `meanwhile` runs on this thread, and until everything is answered and read. An
-    /// endless schedule ends with `meanwhile`.
+    /// Sends, reads and verifies while `meanwhile` runs on this thread, and continues until every record has had a
+    /// response and been read. An unbounded schedule stops when `meanwhile` returns.
     pub fn run<T>(
         self,
         progress: Progress,
@@ -223,7 +223,7 @@ impl<'a> Prepared<'a> {
         let Self { run, driver, producers, consumers, catch_up, fan_out } = self;
         let (value, catch_up, fan_out) = std::thread::scope(|scope| -> Result<_> {
             let run = &run;
-            // The other threads end in any case, also after a panic.
+            // Stop the other threads in every case, even after a panic.
             let guard = EndOnDrop(run);
             for consumer in consumers {
                 scope.spawn(move || reading::consume(run, consumer));
@@ -264,7 +264,7 @@ impl<'a> Prepared<'a> {
     }
 }
 
-/// Fails if the start has passed.
+/// Fails if the start time has already passed.
 pub fn time_until(start: SystemTime) -> Result<Duration> {
     start.duration_since(SystemTime::now()).map_err(|late| {
         anyhow!(
@@ -274,7 +274,7 @@ pub fn time_until(start: SystemTime) -> Result<Duration> {
     })
 }
 
-/// Start of the names of a run's topics.
+/// The common prefix of a run's topic names.
 pub fn topic_prefix(seed: u64) -> String {
     format!("bench-{seed:x}")
 }
@@ -299,7 +299,7 @@ impl Drop for EndOnDrop<'_> {
     }
 }
 
-/// Enters everything into the results until it is complete, or nothing has changed for [`ANSWER_TIME_MAX`].
+/// Drains the mailboxes into the results until they are complete, or nothing has changed for [`ANSWER_TIME_MAX`].
 fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()> {
     let mut meter = (progress == Progress::Shown).then(|| Meter::new(run.scenario));
     let mut last_change = Instant::now();
@@ -308,7 +308,7 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     let mut in_order = reading::InOrder::default();
     loop {
         let is_last = run.has_reached(Phase::Draining);
-        // Take the read records first and enter them last, so that the sends of all of them are already entered.
+        // Take the reads first but record them last, so that the matching sends have already been recorded.
         run.read.take(&mut read);
         for outbox in &run.outboxes {
             outbox.deliveries.take(&mut delivered);
@@ -348,13 +348,13 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     }
 }
 
-/// The circumstances of one measurement.
+/// The parameters of one measurement.
 pub struct Attempt<'a> {
-    /// Also part of the names of its topics.
+    /// Also part of the topic names.
     pub seed: u64,
     pub progress: Progress,
     pub interrupt: &'a Interrupt,
-    /// When the first record is due. `None`: as soon as the clients are ready.
+    /// When the first record is due. If `None`, as soon as the clients are ready.
     pub start: Option<SystemTime>,
 }
 
@@ -363,23 +363,23 @@ pub struct Measured {
     pub about: About,
     pub checked: CheckResult,
     pub samples: Samples,
-    /// The time of the run at which Ctrl-C has ended the sending.
+    /// The point in the run at which Ctrl-C stopped the sending.
     pub interrupted_at_seconds: Option<f64>,
     pub catch_up: Vec<CatchUp>,
     pub fan_out: Vec<CatchUp>,
     pub backlog: Option<CatchUp>,
-    /// Bytes that the brokers read from their disks, per byte of the values that all readers got. With a backlog, only
-    /// its reading counts. `None` if a process is unknown, or was killed meanwhile.
+    /// Bytes that the brokers read from disk, per value byte delivered to all readers. With a backlog, only the backlog
+    /// read counts. `None` if a process is unknown or was killed during the run.
     pub disk_read_per_byte: Option<f64>,
     pub conditions: Machine,
-    /// Start of the run, seconds since 1970.
+    /// Start of the run, in seconds since the Unix epoch.
     pub began: u64,
     /// Work of the broker's cores during the run.
     pub shards: Vec<ShardWork>,
     pub broker_cpu_seconds: Option<f64>,
     /// Empty for a short run, and for brokers that the bench has not started.
     pub resources: Vec<Resources>,
-    /// Time from the first record to the last answer.
+    /// Time from the first record to the last response.
     pub seconds: f64,
 }
 
@@ -389,18 +389,18 @@ impl Measured {
         self.catch_up.iter().chain(&self.fan_out).chain(&self.backlog)
     }
 
-    /// Whether every record was verified, and every reader was complete.
+    /// Whether every record was verified and every reader finished.
     pub fn is_clean(&self) -> bool {
         self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
     }
 
-    /// Whether no record was refused, or left without an answer.
+    /// Whether no record was rejected or left without a response.
     pub fn is_all_acknowledged(&self) -> bool {
         let counts = self.checked.total();
         counts.refused + counts.unknown == 0
     }
 
-    /// Acknowledged records.
+    /// Acknowledged records per second.
     pub fn per_second(&self, scenario: &Scenario) -> f64 {
         self.samples.totals.acknowledged as f64 / self.samples.seconds_of(scenario)
     }
@@ -428,8 +428,8 @@ pub fn measure(
     let has_fault = |kind| scenario.faults.iter().any(|fault| fault.what == kind);
     let is_killed = has_fault(FaultKind::Kill);
 
-    // Other programs can be told apart only from a fixed set of own processes. The kernel's writeback of
-    // another broker's page cache would count as a disturbance too.
+    // The CPU time of other programs can be isolated only if the set of our own processes is fixed. Kernel writeback of
+    // another broker's page cache would also count as noise.
     let is_fixed = processes.started().is_some() && !is_killed && !has_fault(FaultKind::Join);
     let ids = processes.ids().filter(|_| is_fixed);
     let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());
@@ -453,7 +453,7 @@ pub fn measure(
             })
         })?;
 
-    // A consumer that has never worked is a mistake of the setup. A later failure is a result.
+    // A consumer that never worked indicates a setup error, whereas a later failure is part of the result.
     if let Some(error) = finished.read_errors.first() {
         ensure!(finished.read_count > 0, "{error}");
         finished.results.history.on_read_failed(error.to_string());
@@ -503,7 +503,7 @@ pub fn measure(
         began,
         shards: work.sums,
         resources,
-        // The time of a killed process is lost.
+        // The CPU time of a killed process is lost.
         broker_cpu_seconds: cpu.filter(|_| !is_killed),
         seconds,
     })
@@ -513,7 +513,7 @@ fn since(now: &[ShardWork], before: &[ShardWork]) -> Vec<ShardWork> {
     let difference = |work: &ShardWork| {
         let earlier = before.iter().find(|before| before.name == work.name);
         let earlier = earlier.cloned().unwrap_or_default();
-        // The counters of a broker that was started again began with 0.
+        // A restarted broker's counters start again from 0.
         let grown = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
         ShardWork {
             name: work.name.clone(),

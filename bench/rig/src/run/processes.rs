@@ -27,18 +27,18 @@ impl Processes<'_> {
         }
     }
 
-    /// User and system time of all processes that run now.
+    /// User and system time of all currently running processes.
     pub fn cpu_seconds(&self) -> Option<f64> {
         Some(self.ids()?.into_iter().map(os::cpu_seconds_of).sum())
     }
 
-    /// Bytes that these processes have read from disks, with read-ahead. Hits in the page cache do not count.
+    /// Bytes that these processes have read from disk, including read-ahead. Page cache hits do not count.
     pub fn disk_read_bytes(&self) -> Option<u64> {
         let of = |id: u32| os::field(&format!("/proc/{id}/io"), "read_bytes")?.parse::<u64>().ok();
         self.ids()?.into_iter().map(of).sum()
     }
 
-    /// Divides the growth of [`Self::disk_read_bytes`] by the bytes that readers got meanwhile.
+    /// Divides the increase in [`Self::disk_read_bytes`] by the bytes delivered to readers in the same period.
     pub fn disk_read_per_byte(&self, before: Option<u64>, delivered_bytes: u64) -> Option<f64> {
         let read_bytes = self.disk_read_bytes()?.checked_sub(before?)?;
         (delivered_bytes > 0).then(|| read_bytes as f64 / delivered_bytes as f64)
@@ -47,7 +47,7 @@ impl Processes<'_> {
     /// Makes the next read of these topics go to the disk. Does nothing for unknown processes.
     pub fn empty_caches(&mut self, plan: &TopicPlan) -> Result<()> {
         match self {
-            // Corelog reads past the page cache. Its own caches end with its process.
+            // Corelog bypasses the page cache, and a restart clears its own caches.
             Self::Started(brokers) => restart(brokers, plan),
             Self::Given(ids) => ids.iter().copied().try_for_each(evict_open_files),
         }
@@ -64,7 +64,8 @@ impl Processes<'_> {
     }
 }
 
-/// Returns when all partitions are served again, so that no reader pays for the recovery.
+/// Restarts the brokers and waits until all partitions are served again, so that no reader's time includes the
+/// recovery.
 fn restart(brokers: &mut Brokers, plan: &TopicPlan) -> Result<()> {
     let failures = brokers.stop_all()?;
     ensure!(failures.is_empty(), "{}", failures.join("; "));

@@ -1,4 +1,4 @@
-//! Shows the progress of a run: one changing line in a terminal, or else a line every few seconds.
+//! Shows the progress of a run: a single updating line on a terminal, and otherwise a new line every few seconds.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ pub struct Meter<'a> {
     scenario: &'a Scenario,
     /// Hidden without a terminal, and cleared when it is dropped.
     bar: ProgressBar,
-    /// Time of the last update, and the work of the broker's cores until then.
+    /// Time of the last update, and the work done by the broker's cores up to then.
     last: Instant,
     before: Vec<ShardWork>,
 }
@@ -46,7 +46,7 @@ impl<'a> Meter<'a> {
         self.last = Instant::now();
         let length = results.series.length();
         let complete = results.series.intervals().take((now / length) as usize);
-        // The last complete interval with answers: they may be late.
+        // Responses may be late, so use the last complete interval that has any.
         let Some(interval) = complete.filter(|it| !it.service.is_empty()).last() else { return };
         let mut line = thousands(results.series.rate_before(now)) + "/s";
         if self.scenario.schedule.is_open() {

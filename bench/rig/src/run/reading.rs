@@ -1,4 +1,4 @@
-//! The reading threads. One verifies all records during the run, and further readers get them again.
+//! The reader threads. One verifies all records during the run, and additional readers read them again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ impl<'a> Batches<'a> {
         Self { content, list: Vec::new() }
     }
 
-    /// `at`: when the record was read.
+    /// `at` is when the record was read.
     pub fn add(&mut self, record: &Record<'_>, at: u64) {
         let partition = (record.topic, record.partition);
         let id = self.content.identify(record.key, record.value);
@@ -36,10 +36,10 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// Puts the batches of several readers into the order of their offsets, which the checker needs. Each keeps its time.
+/// Sorts the batches from several readers into offset order, as the checker requires. Each batch keeps its read time.
 ///
-/// Groups and queues may deliver a record again, so only the first copy passes. A missing record keeps back all later ones
-/// of its partition, and the checker reports them as unread.
+/// Groups and queues may redeliver a record, so only the first delivery is passed on. A missing record holds back all
+/// later records of its partition, and the checker reports them as unread.
 #[derive(Default)]
 pub struct InOrder {
     partitions: BTreeMap<Partition, Waiting>,
@@ -47,14 +47,14 @@ pub struct InOrder {
 
 #[derive(Default)]
 struct Waiting {
-    /// All records before this offset have passed.
+    /// All records before this offset have been passed on.
     next: u64,
-    /// The batches that wait for earlier records, by first offset and time of reading.
+    /// Batches waiting for earlier records, keyed by first offset and read time.
     batches: BTreeMap<(u64, u64), ReadBatch>,
 }
 
 impl InOrder {
-    /// Replaces `batches` with the batches that can pass now.
+    /// Replaces `batches` with the batches that can now be passed on.
     pub fn sort(&mut self, batches: &mut Vec<(Partition, ReadBatch)>) {
         for (partition, batch) in std::mem::take(batches) {
             let waiting = self.partitions.entry(partition).or_default();
@@ -74,13 +74,13 @@ impl InOrder {
     }
 }
 
-/// Reads everything until the run is over. In a scenario with an end, an error ends the run.
+/// Reads everything until the run is over. In a scenario of finite length, an error aborts the run.
 pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
     let mut batches = Batches::new(&run.content);
     while !run.has_reached(Phase::Over) {
         let mut at = None;
         let polled = reader.poll(POLL, &mut |record| {
-            // Records that arrive together have one time: when the program had them.
+            // Records that arrive together share one timestamp: the moment the program received them.
             batches.add(&record, *at.get_or_insert_with(|| run.now()));
         });
         let count = batches.list.iter().map(|(_, batch)| batch.records.len() as u64).sum();
@@ -97,7 +97,7 @@ pub fn consume(run: &Run<'_>, mut reader: Box<dyn Reader>) {
     }
 }
 
-/// Spends the time that a slow consumer needs for so many records, or less if the sending ends.
+/// Simulates a slow consumer's processing time for this many records. Returns early if sending ends.
 fn work_on(run: &Run<'_>, count: u64) {
     let end = run.now() + count * u64::from(run.scenario.readers.work_us) * 1_000;
     while run.now() < end && !run.has_reached(Phase::Ending) {
@@ -105,7 +105,7 @@ fn work_on(run: &Run<'_>, count: u64) {
     }
 }
 
-/// The result of a further reader, which started from the first record.
+/// The result of an additional reader that started from the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct CatchUp {
     pub records: u64,
@@ -127,7 +127,7 @@ impl CatchUp {
     }
 }
 
-/// Counts the records of a further reader, and checks their bytes and offsets.
+/// Counts an additional reader's records, and checks their bytes and offsets.
 struct Pass<'a> {
     content: &'a Content,
     begin: Instant,
@@ -160,7 +160,7 @@ impl<'a> Pass<'a> {
         Ok(self.found.records - before)
     }
 
-    /// Reads until the pass has `wanted` records, or none has come for [`ANSWER_TIME_MAX`].
+    /// Reads until the pass has `wanted` records, or none has arrived for [`ANSWER_TIME_MAX`].
     fn read_to_end(
         mut self,
         reader: &mut dyn Reader,
@@ -203,7 +203,7 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     Ok(pass.finish(wanted))
 }
 
-/// Follows all partitions during the run, and goes on until it has as many records as the consumer that verifies.
+/// Tails all partitions during the run, and continues until it has read as many records as the verifying consumer.
 pub fn follow(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     let mut pass = Pass::start(&run.content);
     while !run.has_reached(Phase::Over) {
@@ -220,7 +220,7 @@ pub fn backlog(
     wanted: u64,
     work_us: u32,
 ) -> Result<CatchUp> {
-    // The time includes the client's start, since Corelog's client fetches before its first poll.
+    // The time includes client startup, because Corelog's client fetches before its first poll.
     let pass = Pass::start(content);
     let mut reader = driver.reader(plan, &Vec::from_iter(plan.partitions()))?;
     pass.read_to_end(&mut *reader, wanted, work_us)

@@ -1,4 +1,4 @@
-//! Memory, open files and disk space of the brokers, over the time of a long run.
+//! Tracks the brokers' memory, open files and disk space over a long run.
 
 use std::fs;
 use std::path::Path;
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::Run;
 use crate::brokers::Brokers;
 
-/// Shorter runs show no trend, and are not disturbed by samples.
+/// Shorter runs show no trend, so they are not sampled, which avoids disturbing them.
 const SECONDS_MIN: f64 = 60.0;
-/// Parts of a run that the report compares.
+/// Number of periods that the report divides a run into.
 const PERIODS: f64 = 6.0;
 const SAMPLES_PER_PERIOD: f64 = 20.0;
 
-/// The highest values of any broker in one part of a run.
+/// The peak values across all brokers in one period of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Resources {
     pub until_seconds: f64,
@@ -31,7 +31,7 @@ pub struct ResourceMeter {
 }
 
 impl ResourceMeter {
-    /// Takes samples until this time of the run. Returns false if the run is over before.
+    /// Takes samples until the given time in the run. Returns false if the run finishes first.
     pub fn watch_until(&mut self, run: &Run<'_>, brokers: &Brokers, seconds: f64) -> bool {
         while is_sampled(run) && self.next_seconds < seconds && run.lasts_until(self.next_seconds) {
             self.sample(run, brokers);
@@ -63,7 +63,7 @@ impl ResourceMeter {
         self.periods.push(most);
     }
 
-    /// Takes samples until the schedule ends, and returns all.
+    /// Takes samples until the schedule ends, and returns all of them.
     pub fn finish(mut self, run: &Run<'_>, brokers: &Brokers) -> Vec<Resources> {
         if is_sampled(run) {
             self.watch_until(run, brokers, run.scenario.seconds);

@@ -1,5 +1,5 @@
-//! A thread that sends its share of the load. In an open loop it follows the schedule and never looks at answers; in a closed loop it
-//! follows the answers.
+//! A thread that sends its share of the load. In an open loop it follows the schedule and ignores responses. In a
+//! closed loop, the responses trigger the sends.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,13 +13,13 @@ use crate::mailbox::Mailbox;
 use crate::os;
 use crate::schedule::{Plan, Schedule};
 
-/// Records in a row before the sender looks whether the run has ended.
+/// How many records the sender sends before checking whether the run has ended.
 const BURST_MAX: u32 = 256;
 
-/// Time after the end of a run in which overdue records are still sent. The rest count as unsent.
+/// How long after the end of a run overdue records are still sent. The rest count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
-/// The sends and answers of one thread. Each thread has its own, so that they share no lock.
+/// One thread's sends and responses. Each thread has its own, so that threads share no lock.
 pub struct Outbox {
     pub deliveries: Arc<Deliveries>,
     pub sent: Mailbox<Sent>,
@@ -37,7 +37,7 @@ impl Outbox {
     }
 }
 
-/// The threads take the producers, and the times of the schedule, in turn.
+/// Producers and scheduled send times are assigned to the threads round-robin.
 pub fn send(run: &Run<'_>, thread: u32, clients: Vec<Box<dyn Producer>>) {
     os::precise_timers();
     let scenario = run.scenario;
@@ -58,7 +58,7 @@ pub fn send(run: &Run<'_>, thread: u32, clients: Vec<Box<dyn Producer>>) {
     sender.drain();
 }
 
-/// The numbers below `count` that belong to one of so many threads.
+/// The numbers below `count` that are assigned to the given thread.
 pub fn share_of(count: u32, thread: u32, threads: u32) -> impl ExactSizeIterator<Item = u32> {
     (thread..count).step_by(threads as usize)
 }
@@ -76,7 +76,7 @@ struct Sender<'a> {
 }
 
 struct ProducerState {
-    /// Among the producers of all threads.
+    /// The producer's number across all threads.
     number: u32,
     next_topic: u32,
     /// Next sequence number in each topic.
@@ -88,7 +88,7 @@ impl<'a> Sender<'a> {
         let records = &run.scenario.records;
         let topics = run.scenario.topics.count;
 
-        // Each producer goes round all topics, and they start at different ones.
+        // Each producer cycles through all topics, starting at a different one.
         let producers =
             share_of(records.producers, thread, records.threads).map(|number| ProducerState {
                 number,
@@ -126,7 +126,8 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                // Far above the broker's rate, so many records are left that Ctrl-C cannot wait for them.
+                // If the schedule far exceeds the broker's rate, too many records remain to process them all after
+                // Ctrl-C.
                 for due in next.into_iter().chain(schedule) {
                     if self.run.interrupt.is_raised() {
                         break;
@@ -138,7 +139,7 @@ impl<'a> Sender<'a> {
             let due = next.unwrap_or(first);
             let until = due.saturating_sub(spin);
             if burst == 0 && clock.now() < until {
-                // A long pause of the schedule must not delay Ctrl-C.
+                // A long pause in the schedule must not delay Ctrl-C.
                 clock.sleep_until(until.min(now + POLL.as_nanos() as u64));
                 continue;
             }
@@ -158,7 +159,7 @@ impl<'a> Sender<'a> {
             }
             let answered = self.outbox.deliveries.count();
             for _ in 0..in_flight.saturating_sub(self.count - answered) {
-                // In a closed loop a record is due when there is room for it.
+                // In a closed loop, a record is due as soon as a slot is free.
                 self.send(now);
             }
             self.outbox.deliveries.wait_for_more(answered, clock.until(end).min(POLL));
@@ -181,12 +182,12 @@ impl<'a> Sender<'a> {
         let Stream { topic, keys, level } = self.run.streams[stream as usize];
         let id = RecordId { stream, sequence };
         let key = self.run.content.write(id, scenario.records.bytes, &mut self.value);
-        // The caller of an endless run may wait for each partition, so each must get records.
+        // The caller of an unbounded run may wait on any partition, so every partition must get records.
         let is_spread = keys == 0 && scenario.seconds.is_infinite();
         let partition =
             is_spread.then(|| (sequence % u64::from(scenario.topics.partitions)) as u32);
 
-        // Reported before an answer can come.
+        // Report the send before a response can arrive.
         self.outbox.sent.push(Sent { stream, due, at: clock.now() });
         self.outbox.sent_count.fetch_add(1, Ordering::SeqCst);
         let key = key.as_ref().map(|key| &key[..]);
@@ -197,7 +198,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Waits until every record has an answer.
+    /// Waits until every record has a response.
     fn drain(&mut self) {
         let limit = Instant::now() + ANSWER_TIME_MAX;
         loop {

@@ -1,5 +1,5 @@
-//! The work of each core during a run. The counters of a broker end with its process, so they are also read before a
-//! kill.
+//! The work done by each core during a run. A broker's counters are lost when its process exits, so they are also read
+//! before a kill.
 
 use crate::drivers::ShardWork;
 

@@ -1,8 +1,8 @@
-//! Draws stored results of `beside-kafka` as one SVG file: a panel for each load, and the machine below.
-//! If the first loads differ only in their rate, they share two panels of latency against load.
+//! Draws stored `beside-kafka` results as one SVG file, with a panel for each load and a description of the machine
+//! below. If the first loads differ only in their rate, they share two panels that plot latency against load.
 //!
-//! The panels of a row share the names of the sides. The picture paints its own background, light or dark, so that it
-//! is legible on a page of either kind.
+//! The panels in a row share one set of side labels. The image paints its own light or dark background, so that it is
+//! legible on either kind of page.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -19,10 +19,11 @@ use crate::harness::page::escape;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Folders of the results, from one machine. If the first ones differ only in their rising rate, they are drawn as lines
+    /// Result folders, all from one machine. If the first ones differ only in rate, in increasing order, they are drawn
+    /// as lines
     #[arg(required = true)]
     results: Vec<PathBuf>,
-    /// File for the chart
+    /// Output file for the chart
     #[arg(long, default_value = "chart.svg")]
     out: PathBuf,
 }
@@ -33,30 +34,30 @@ const SERIES_NOTES_PER_LINE: usize = 3;
 /// All lengths are in pixels.
 const WIDTH: u32 = 800;
 const MARGIN: u32 = 14;
-/// Leaves room for the names of the sides.
+/// Leaves space for the side labels.
 const PANELS_LEFT: f64 = 156.0;
 const PANEL_WIDTH: f64 = 320.0;
-/// Room for the value behind the longest bar.
+/// Space for the value label after the longest bar.
 const VALUE_WIDTH: f64 = 76.0;
 const LINE_HEIGHT: u32 = 17;
 const ROW_GAP: u32 = 10;
-/// The grid of a panel with lines. The labels of its times stand in front of it.
+/// Left edge of a line chart's grid. The latency labels go to the left of it.
 const GRID_LEFT: f64 = 52.0;
 const GRID_WIDTH: f64 = 240.0;
 const GRID_HEIGHT: u32 = 170;
-/// Room between the grid's edges and the outer rates.
+/// Space between the grid's edges and the outermost rates.
 const GRID_PADDING: f64 = 20.0;
-/// The lines of two sides stand so far apart, or their ranges would hide each other.
+/// Offset between the lines of two sides, so that their ranges do not hide each other.
 const SIDE_SHIFT: f64 = 2.5;
-/// One wild round must not shrink all bars. So a range is cut at this multiple of the longest bar.
+/// Ranges are clipped at this multiple of the longest bar, so that one outlier round does not shrink all bars.
 const RANGE_FACTOR_MAX: f64 = 1.3;
 
-/// Characters of a line of the notes.
+/// Maximum characters per line in the notes.
 const NOTE_LENGTH_MAX: usize = 120;
-/// Characters of a line of a panel's title.
+/// Maximum characters per line in a panel title.
 const TITLE_LENGTH_MAX: usize = 39;
 
-/// Programs outside a browser know no variables in CSS, so each rule names its colors.
+/// Renderers other than browsers do not support CSS variables, so each rule spells out its colors.
 const STYLE: &str = "\
 text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-size: 12px; fill: #1f2328; }
 .back { fill: #ffffff; stroke: #d1d9e0; }
@@ -101,7 +102,7 @@ fn class_of(side: &str) -> &'static str {
 struct Figure {
     name: &'static str,
     is_lower_better: bool,
-    /// Gets the bytes of a record too.
+    /// The second argument is the record size in bytes.
     of: fn(&Round, usize) -> Option<f64>,
     show: fn(f64) -> String,
 }
@@ -142,7 +143,7 @@ const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Fi
     Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
 }
 
-/// An open loop sets the rate, and a closed loop has no response time. So each has its own figures.
+/// An open loop fixes the rate, and a closed loop has no response time, so they show different metrics.
 fn figures_of(report: &Report) -> &'static [Figure] {
     let scenario = &report.scenario;
     if scenario.readers.backlog {
@@ -156,7 +157,7 @@ fn figures_of(report: &Report) -> &'static [Figure] {
     }
 }
 
-/// The place of one group of bars in its row.
+/// The position of one group of bars in its row.
 struct Column<'a> {
     left: f64,
     width: f64,
@@ -196,15 +197,15 @@ fn read(folder: &Path) -> Result<Report> {
     Ok(report)
 }
 
-/// The note of a load that the machine has disturbed too often for a winner.
+/// The note for a load that had too many noisy measurements to name a winner.
 ///
-/// Sides are compared only within a load, so each load is judged alone, as in its report.
+/// Sides are compared only within a load, so each load is judged on its own, as in its report.
 fn panel_note(report: &Report) -> Option<String> {
     let counts = report.disturbances();
     counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.disturbed, counts.all))
 }
 
-/// The line that counts the disturbed measurements of all loads, and explains the panels' notes.
+/// The line that counts the noisy measurements of all loads, and explains the panel notes.
 fn overall_warning(reports: &[Report]) -> Option<String> {
     let sides = reports.iter().flat_map(|report| &report.sides);
     let Disturbances { disturbed, all } = Disturbances::of(sides);
@@ -251,7 +252,7 @@ impl Picture {
         _ = writeln!(self.body, r#"<text x="{x:.0}" y="{y}" class="{class}">{text}</text>"#);
     }
 
-    /// Draws the median and the p99 against the rate, with the names of the sides at their left.
+    /// Plots the median and the p99 against the rate, with the side labels on the left.
     fn add_series(&mut self, series: &Series<'_>) {
         self.y += ROW_GAP + LINE_HEIGHT;
         self.add_text(PANELS_LEFT, self.y, "load", &series.title());
@@ -287,7 +288,7 @@ impl Picture {
         let bottom = self.y + ROW_GAP + GRID_HEIGHT;
         self.add_text(left, self.y, "soft", name);
 
-        // One wild round must not flatten all lines, so only the medians choose the scale.
+        // Only the medians determine the scale, so that one outlier round does not flatten all lines.
         let medians = || lines.iter().flat_map(|line| &line.points).map(|point| point.median_ns);
         let lowest = medians().fold(f64::MAX, f64::min);
         let highest = medians().fold(0.0, f64::max);
@@ -345,7 +346,7 @@ impl Picture {
     }
 
     fn add_panels(&mut self, row: &[Report]) {
-        // Only a durable load has a flushing Kafka, so the loads of a row may differ in their sides.
+        // Only a durable load includes Kafka with fsync, so the loads in a row may have different sides.
         let mut sides: Vec<&str> = Vec::new();
         for side in row.iter().flat_map(|report| &report.sides) {
             if !sides.contains(&side.name.as_str()) {
@@ -371,7 +372,7 @@ impl Picture {
         }
     }
 
-    /// Draws the figure's name on the last line, and its bars on the lines that follow.
+    /// Draws the metric's name on the last line, and its bars on the lines that follow.
     fn add_bars(
         &mut self,
         column: &Column<'_>,
@@ -480,7 +481,7 @@ mod tests {
 
     const BEST: &str = r#"class="best""#;
 
-    /// A stored result with one figure and 12 measurements, of which the first ones are disturbed.
+    /// A stored result with one metric and 12 measurements, the first of which are noisy.
     fn report(disturbed: usize) -> Report {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results/beside-kafka/throughput");
         let mut report = read(&folder).unwrap();
@@ -492,7 +493,7 @@ mod tests {
         report
     }
 
-    /// The coordinate `axis` of the first element with this text.
+    /// The `axis` coordinate of the first element with this text.
     fn coordinate(picture: &Picture, axis: char, text: &str) -> u32 {
         let line = picture.body.lines().find(|line| line.contains(text)).unwrap();
         let (_, rest) = line.split_once(&format!(" {axis}=")).unwrap();

@@ -1,7 +1,8 @@
-//! Runs one scenario against Corelog's native port, Corelog's Kafka port and other Kafka brokers, and writes one report.
+//! Runs one scenario against Corelog's native port, Corelog's Kafka port and other Kafka brokers, and writes one
+//! report.
 //!
-//! The sides are measured in turns, so that a slow change of the machine affects all of them. A short disturbance
-//! affects only one side, so disturbed figures cannot be compared.
+//! The sides are measured alternately, so that slow drift in the machine affects all of them. A short burst of noise
+//! affects only one side, so noisy results cannot be compared.
 
 pub mod chart;
 mod series;
@@ -30,9 +31,9 @@ const RESULT_FILE: &str = "beside-kafka.json";
 const NATIVE_PORT: &str = "Corelog, native port";
 const KAFKA_PORT: &str = "Corelog, Kafka port";
 const REDIS: &str = "Redis Streams";
-/// Name of the bare loop, which only receives, writes, flushes and answers.
+/// Name of the bare loop, which only receives, writes, fsyncs and responds.
 const FLOOR: &str = "Floor: a bare loop";
-/// Name of the side that leaves flushes to Kafka's own settings.
+/// Name of the side that leaves fsync to Kafka's own settings.
 const AS_CONFIGURED: &str = "Kafka, as configured";
 /// Note for a result that has neither medians nor ranges.
 const ONE_ROUND: &str = "One round only, so it is unknown how much the figures vary.";
@@ -46,37 +47,37 @@ const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 pub struct Arguments {
     /// TOML file, or name of a shipped scenario
     scenario: String,
-    /// Addresses of the Kafka to compare with (default: only Corelog's two ports)
+    /// Addresses of the Kafka cluster to compare with (default: only Corelog's two ports)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     kafka: Vec<String>,
-    /// Process ids of that Kafka, if it runs on this machine: to measure processor time and reads from the disk
+    /// Process ids of that Kafka cluster, if it runs on this machine. Used to measure CPU time and disk reads
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "kafka")]
     kafka_pid: Vec<u32>,
-    /// Describes that Kafka in the report, as in "Kafka 4.4.0 on three hosts"
+    /// Description of that Kafka cluster for the report, such as "Kafka 4.4.0 on three hosts"
     #[arg(long, value_name = "TEXT", requires = "kafka")]
     kafka_label: Option<String>,
-    /// Address of a Redis to compare with
+    /// Address of a Redis server to compare with
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
-    /// Also measure this machine's floor in each round: a bare loop under the same load
+    /// Also measure this machine's baseline in each round: a bare loop under the same load
     #[arg(long)]
     floor: bool,
-    /// Native addresses of a Corelog that already runs (default: start brokers as the scenario says)
+    /// Native addresses of a running Corelog cluster (default: start brokers as the scenario specifies)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]
     corelog: Vec<String>,
-    /// Kafka addresses of that Corelog
+    /// Kafka addresses of that Corelog cluster
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog")]
     corelog_kafka: Vec<String>,
     /// Start this corelogd instead of the broker that is linked into the bench
     #[arg(long, value_name = "PATH", conflicts_with = "corelog")]
     binary: Option<PathBuf>,
-    /// Measurements of each side, after one that warms it up
+    /// Number of measurements per side, after one warm-up measurement
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Run this many times as long as the scenario says
+    /// Multiply the scenario's duration by this factor
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Folder on the disk to use (default: under target/)
+    /// Data folder, on the disk to test (default: under target/)
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Folder for the result (default: bench-results/beside-kafka)
@@ -84,7 +85,7 @@ pub struct Arguments {
     out: Option<PathBuf>,
 }
 
-/// One broker, reached by one protocol.
+/// One broker, accessed through one protocol.
 struct Side {
     session: Session,
     scenario: Scenario,
@@ -96,12 +97,12 @@ struct SideResult {
     name: String,
     about: About,
     brokers: String,
-    /// Every record of every round was acknowledged and verified, also in the warm-up.
+    /// Whether every record was acknowledged and verified, in every round including the warm-up.
     is_verified: bool,
     rounds: Vec<Round>,
 }
 
-/// The figures of one measurement.
+/// The results of one measurement.
 #[derive(Serialize, Deserialize)]
 struct Round {
     is_disturbed: bool,
@@ -120,7 +121,7 @@ struct Round {
     backlog_per_second: Option<f64>,
     /// See [`Measured::disk_read_per_byte`].
     disk_read_per_byte: Option<f64>,
-    /// Quantile and nanoseconds.
+    /// Pairs of quantile and latency in ns.
     curve: Vec<(f64, u64)>,
 }
 
@@ -129,15 +130,15 @@ struct Report {
     scenario: Scenario,
     began_unix_seconds: u64,
     host: Host,
-    /// How many of the measurements the machine disturbed.
+    /// How many of the measurements were noisy.
     quiet: String,
     sides: Vec<SideResult>,
-    /// The times of the bare loop in each round, if it was measured.
+    /// The bare loop's latencies in each round, if it was measured.
     #[serde(default)]
     floor: Vec<Quantiles>,
 }
 
-/// Counts the measurements that the machine disturbed.
+/// Counts the noisy measurements.
 struct Disturbances {
     disturbed: usize,
     all: usize,
@@ -169,7 +170,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let began_unix_seconds = unix_seconds();
     let mut sides = start_sides(arguments, &scenario)?;
     let mut floor = Vec::new();
-    // Round 0 warms up, which a JVM needs. Each round begins with another side.
+    // Round 0 is a warm-up, which a JVM needs. Each round starts with a different side.
     for round in 0..=arguments.rounds as usize {
         for turn in 0..sides.len() {
             let at = (round + turn) % sides.len();
@@ -206,7 +207,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(report.is_verified())
 }
 
-/// Corelog comes first: its start divides the cores, so that all sides have the same ones for their load.
+/// Corelog comes first, because starting it divides up the cores, and all sides must use the same cores for their load.
 fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> {
     let start = |name: &'static str,
                  driver,
@@ -246,7 +247,8 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
 
     let first_of_kafka = sides.len();
     let pids = arguments.kafka_pid.as_slice();
-    // Kafka usually runs without flushes. So a durable scenario has one side with the same promise, and one as usual.
+    // Kafka usually runs without fsync, so a durable scenario gets two Kafka sides: one with the same guarantee, and
+    // one with the usual settings.
     if level.is_durable() {
         sides.push(start("Kafka, flushing", Kind::Kafka, &arguments.kafka, pids, level)?);
     }
@@ -282,14 +284,14 @@ impl Round {
 }
 
 impl SideResult {
-    /// A figure of all rounds that have it, ascending.
+    /// A metric's values from all rounds that have it, in ascending order.
     fn sorted(&self, figure: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
         let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
         values.sort_by(f64::total_cmp);
         values
     }
 
-    /// The median of a figure over the rounds, and its range. Each is empty if there are too few values.
+    /// The median of a metric over the rounds, and its range. Each is empty if there are too few values.
     fn cells(
         &self,
         figure: fn(&Round) -> Option<f64>,
@@ -319,7 +321,7 @@ impl Report {
         if self.scenario.schedule.is_open() { "response time" } else { "service time" }
     }
 
-    /// Rows for each figure, and one column for each side.
+    /// Builds a table with rows for each metric and a column for each side.
     fn table(&self) -> Table {
         let names: Vec<_> = self.sides.iter().map(|side| side.name.as_str()).collect();
         let mut table = Table::new(&format!("| {}", names.join(" | ")));
@@ -348,7 +350,7 @@ impl Report {
         table
     }
 
-    /// How to read the table, and what an acknowledgment of each side means.
+    /// Explains how to read the table, and what an acknowledgment means on each side.
     fn notes(&self) -> Vec<String> {
         let rounds = self.sides.first().map_or(0, |side| side.rounds.len());
         let mut notes = vec![match rounds {

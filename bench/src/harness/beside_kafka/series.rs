@@ -1,4 +1,4 @@
-//! A *series* is one load of writers at rising rates. The chart draws it as latency against load.
+//! A series of results for the same producer load at increasing rates, which the chart plots as latency against load.
 
 use corelog_rig::latency::{Quantiles, median};
 use corelog_rig::report::thousands;
@@ -8,19 +8,19 @@ use corelog_rig::schedule::Plan;
 use super::{FLOOR, Report, Round};
 
 pub(super) struct Series<'a> {
-    /// Two or more reports, by rising rate.
+    /// Two or more reports, in order of increasing rate.
     reports: &'a [Report],
     /// Records per second of each report.
     rates: Vec<f64>,
 }
 
-/// One figure of one side, at each rate at which the side was measured.
+/// One metric of one side, at each rate at which the side was measured.
 pub(super) struct Line<'a> {
     pub side: &'a str,
     pub points: Vec<Point>,
 }
 
-/// A figure over all rounds at one rate.
+/// A metric over all rounds at one rate.
 pub(super) struct Point {
     pub rate: f64,
     pub lowest_ns: f64,
@@ -29,7 +29,7 @@ pub(super) struct Point {
 }
 
 impl<'a> Series<'a> {
-    /// Returns the series with which the reports begin, and the reports behind it.
+    /// Splits the reports into the leading series and the remaining reports.
     pub fn split_off(reports: &'a [Report]) -> (Option<Self>, &'a [Report]) {
         let mut rates: Vec<f64> = Vec::new();
         for Report { scenario, .. } in reports {
@@ -70,7 +70,7 @@ impl<'a> Series<'a> {
         (rate / lowest).log(highest / lowest)
     }
 
-    /// Returns a line for each side and for the floor. The two functions choose the figure.
+    /// Returns a line for each side and for the baseline. The two functions select the metric.
     pub fn lines(
         &self,
         of_round: fn(&Round) -> u64,
@@ -95,7 +95,7 @@ impl<'a> Series<'a> {
 }
 
 impl Point {
-    /// `None` without any round.
+    /// Returns `None` if there are no rounds.
     fn new(rate: f64, times_ns: &[u64]) -> Option<Self> {
         Some(Self {
             rate,

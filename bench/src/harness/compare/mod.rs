@@ -1,4 +1,5 @@
-//! Says whether side B is worse than side A. [`turns`] measures the sides, or [`stored`] reads them. This file judges and reports.
+//! Determines whether side B is worse than side A. [`turns`] measures the sides or [`stored`] loads them, and this file
+//! judges and reports the result.
 
 mod stored;
 mod turns;
@@ -19,14 +20,14 @@ use super::{folder, page, results_folder};
 
 #[derive(Args)]
 pub struct Arguments {
-    /// The folder of a result, `own` (the broker linked into the bench), the path of a corelogd, or a scenario
+    /// A result folder, `own` (the broker linked into the bench), the path of a corelogd, or a scenario
     a: String,
-    /// The same for the other side. Without it, the stored run A is repeated
+    /// The other side, in the same form as A. If omitted, the stored run A is repeated
     b: Option<String>,
-    /// The figures that decide (default: p50, p99 and throughput)
+    /// The metrics to judge by (default: p50, p99 and throughput)
     #[arg(long, value_enum, value_delimiter = ',')]
     by: Vec<FigureName>,
-    /// Smaller differences do not count (default: 5, and 25 for tails; for stored results 20 and 50)
+    /// Ignore differences below this percentage (default: 5, and 25 for tails; for stored results 20 and 50)
     #[arg(long, value_name = "PERCENT")]
     threshold: Option<f64>,
     /// Folder for the result (default: bench-results/compare)
@@ -34,7 +35,7 @@ pub struct Arguments {
     out: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
-    /// Length of each measurement of the floor, if a stored run is repeated
+    /// Length of each baseline measurement, if a stored run is repeated
     #[arg(long, default_value_t = 1.0)]
     floor_seconds: f64,
     #[command(flatten)]
@@ -55,16 +56,16 @@ enum FigureName {
 struct Sides {
     a: String,
     b: String,
-    /// Names of A's backend and of B's, if they were measured in turns.
+    /// Names of A's and B's I/O backends, if the sides were measured alternately.
     io_backends: Option<[&'static str; 2]>,
     /// Sentences about the method and the machine.
     notes: Vec<String>,
-    /// Says how many of the measurements the machine disturbed.
+    /// States how many of the measurements were noisy.
     quiet: String,
     is_disturbed: bool,
-    /// No record was lost, changed or refused.
+    /// Whether no record was lost, changed or rejected.
     is_clean: bool,
-    /// The bench was at its limit, and so may have hidden a difference.
+    /// Whether the bench was saturated, which may have hidden a difference.
     is_bench_saturated: bool,
     is_interrupted: bool,
     is_open_loop: bool,
@@ -76,8 +77,8 @@ struct Sides {
     noise: Noise,
 }
 
-/// The default thresholds: the shares by which equal brokers differ, for example by the place of
-/// their files on the disk.
+/// The default thresholds: the fractions by which identical brokers can differ, for example because of where their
+/// files are on the disk.
 #[derive(Clone, Copy)]
 struct Noise {
     /// For the median and the throughput.
@@ -90,14 +91,14 @@ struct Line {
     figure: &'static str,
     a: String,
     b: String,
-    /// Nanoseconds, or per second.
+    /// In nanoseconds, or records per second.
     a_value: f64,
     b_value: f64,
     ratio: Ratio,
     verdict: Verdict,
 }
 
-/// The contents of `compare.json`. `corelog-tune prove` reads them.
+/// The contents of `compare.json`, which `corelog-tune prove` reads.
 #[derive(Serialize)]
 struct Report {
     #[serde(flatten)]
@@ -132,7 +133,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
 }
 
 impl FigureName {
-    /// `None` if the sides lack this figure, or have too few samples.
+    /// Returns `None` if the sides lack this metric or have too few samples.
     fn judge(self, sides: &Sides, threshold_percent: Option<f64>) -> Option<Line> {
         let (name, figure, noise) = match self {
             Self::Throughput => ("throughput", Figure::Throughput, sides.noise.typical),
@@ -164,7 +165,7 @@ impl Report {
         let lines: Vec<_> =
             figures.iter().filter_map(|figure| figure.judge(&sides, arguments.threshold)).collect();
 
-        // Of the usual figures, a closed loop has only its throughput.
+        // Throughput is the only default metric that a closed loop has.
         let needed = if arguments.by.is_empty() && !sides.is_open_loop { 1 } else { figures.len() };
         let lacks_figures = lines.len() < needed;
         let least = if lacks_figures { Verdict::Unknown } else { Verdict::Same };
@@ -236,12 +237,12 @@ impl Report {
     }
 }
 
-/// A comparison tolerates disturbances in a fifth of its measurements.
+/// A comparison tolerates noise in up to a fifth of its measurements.
 pub(super) fn are_too_many(disturbed: usize, all: usize) -> bool {
     disturbed * 5 > all
 }
 
-/// Says whether the machine disturbed too many of all measurements.
+/// Describes whether too many of the measurements were noisy.
 pub(super) fn quiet(disturbed: usize, all: usize) -> String {
     if are_too_many(disturbed, all) {
         format!(

@@ -1,4 +1,4 @@
-//! Takes the sides from two stored results, or from one and its repetition.
+//! Builds the sides from two stored results, or from one stored result and a rerun of it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::harness::outcome::Outcome;
 use crate::harness::target::{Origin, Target};
 use crate::harness::{run_once, stem};
 
-/// Two runs at different times differ by more than two sides in turns.
+/// Two runs at different times vary more than two sides that are measured alternately.
 const NOISE: Noise = Noise { typical: 0.2, tail: 0.5 };
 
 pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
@@ -54,13 +54,13 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         "one side is an open loop and the other a closed one: they have no figure in common"
     );
 
-    // With one schedule, a spike or a fault lies in the same intervals of both runs.
+    // With the same schedule, a spike or a fault falls into the same intervals in both runs.
     let is_paired =
         a.scenario.schedule == b.scenario.schedule && blocks[0].len() == blocks[1].len();
     let disturbed_count = outcomes.iter().filter(|outcome| outcome.is_disturbed).count();
     let mut notes = differences(a, b);
     for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
-        // A run may have missed an objective on a figure that is not compared, such as a reader's.
+        // A run may have missed an objective for a metric that is not compared, such as reader latency.
         let failed = outcome.checks.iter().filter(|check| check.status == Status::Failed);
         notes.extend(failed.map(|check| format!("The run of {letter} {}", check.sentence)));
     }
@@ -104,7 +104,8 @@ fn blocks_of(Stored { outcome, samples }: &Stored) -> Vec<Block> {
         .collect()
 }
 
-/// The target must have the same kind of brokers. Those that this program cannot start must be named again.
+/// Checks that the target has the same kind of brokers as the stored run. Brokers that this program cannot start must
+/// be specified again.
 fn check_target(before: &Outcome, target: &Target) -> Result<()> {
     let driver = target.driver.name();
     ensure!(
@@ -142,7 +143,7 @@ fn differences(a: &Outcome, b: &Outcome) -> Vec<String> {
     notes
 }
 
-/// Adds a note for each key of the scenarios that differs at or below `path`.
+/// Adds a note for each key at or below `path` that differs between the scenarios.
 fn add_different_keys(path: &str, a: &Value, b: &Value, notes: &mut Vec<String>) {
     if let (Value::Object(keys_a), Value::Object(keys_b)) = (a, b) {
         let keys: BTreeSet<_> = keys_a.keys().chain(keys_b.keys()).collect();

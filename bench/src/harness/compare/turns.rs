@@ -1,5 +1,5 @@
-//! Measures two brokers, or one broker with two settings. Both run all the time and take turns, so that a slow change of the
-//! machine affects both.
+//! Measures two brokers, or one broker with two configurations. Both run the whole time and are measured alternately,
+//! so that slow drift in the machine affects both.
 
 use std::path::PathBuf;
 
@@ -26,22 +26,22 @@ const NOISE: Noise = Noise { typical: 0.05, tail: 0.25 };
 #[group(id = "turns")]
 #[command(next_help_heading = "Brokers in turns")]
 pub struct Arguments {
-    /// Scenario for sides that are brokers
+    /// Scenario to run if the sides are brokers
     #[arg(long, default_value = "single-durable")]
     scenario: String,
-    /// Pairs of measurements
+    /// Number of measurement pairs
     #[arg(long, default_value_t = 30)]
     rounds: usize,
     /// Length of each measurement
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Environment variable of B's broker
+    /// Environment variable for B's broker
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     b_env: Vec<(String, String)>,
     /// Give B's broker a cluster key, as `broker.secure` does
     #[arg(long)]
     b_secure: bool,
-    /// Layouts of `corelog-tune plan` for the two brokers and their load
+    /// Layouts from `corelog-tune plan` for the two brokers and their load
     #[arg(long, num_args = 2, value_names = ["A", "B"])]
     layouts: Vec<PathBuf>,
     /// Before each measurement print `turn A` or `turn B`, and wait for a line on stdin
@@ -79,7 +79,8 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
         "one side is an open loop and the other a closed one: they have no figure in common"
     );
 
-    // A layout without the pool serves the topics on its ordinary shards. If both lack it, the brokers refuse them.
+    // A layout without the pool serves the topics on its ordinary shards. If both layouts lack the pool, the brokers
+    // reject the topics.
     match (a.has_its_pool(), b.has_its_pool()) {
         (false, true) => a.scenario.topics.pool = None,
         (true, false) => b.scenario.topics.pool = None,
@@ -122,7 +123,7 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
 fn take_turns(mut sides: [&mut Side; 2], arguments: &Arguments) -> Result<()> {
     let mut random = Random::new(corelog_rig::unix_nanos());
     for round in 0..=arguments.rounds {
-        // With a fixed order, a periodic stall could always meet the same side.
+        // With a fixed order, a periodic stall could always hit the same side.
         if random.below(2) == 1 {
             sides.reverse();
         }

@@ -32,19 +32,19 @@ use rdkafka::producer::{
 use rdkafka::util::get_rdkafka_version;
 use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
 
-/// Limit of each request, and of the delivery of a record.
+/// Timeout for each request, and for the delivery of a record.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long new topics may be without leaders.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Topics and partitions of one request that creates topics. Kafka's controller takes 10,000 at most.
+/// Maximum number of topics and partitions in one topic creation request. Kafka's controller accepts at most 10,000.
 const CREATION_SIZE_MAX: usize = 1_000;
 
-/// Most replicas of a topic: as many as a lane of Corelog has by default.
+/// Maximum replication factor of a topic, equal to the default for a Corelog lane.
 const REPLICAS_MAX: usize = 3;
 
-/// Records that one poll passes on.
+/// Maximum number of records that one poll delivers.
 const READ_MAX: usize = 1_000;
 
 /// librdkafka 2.2.0, as a number. Older versions pause their fetches for a second when a consumer's queue is full.
@@ -56,7 +56,7 @@ pub struct Kafka {
     records: Records,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
-    /// Topics whose creation the brokers have not refused.
+    /// Topics that may have been created: the brokers did not reject the request.
     created: Mailbox<String>,
     /// The run's topics, once they exist.
     plan: OnceLock<TopicPlan>,
@@ -72,9 +72,9 @@ impl Kafka {
             .set("bootstrap.servers", &servers)
             .set("client.id", "corelog-bench")
             .set("socket.nagle.disable", "true")
-            // A client that outlives the run must not bring its topics back.
+            // A client that outlives the run must not recreate its topics.
             .set("allow.auto.create.topics", "false")
-            // Connects to all brokers at once, and not at the first record for each.
+            // Connect to all brokers up front, rather than when the first record is sent to each.
             .set("enable.sparse.connections", "false");
         apply_profile(profile, &mut config)?;
         let admin: AdminClient<DefaultClientContext> =
@@ -113,7 +113,7 @@ impl Kafka {
             let results =
                 futures_lite::future::block_on(self.admin.create_topics(&topics, &options));
 
-            // After a timeout or without an answer, the topic may exist.
+            // After a timeout or a missing response, the topic may exist.
             let errors = results.iter().flatten().filter_map(|result| result.as_ref().err());
             let refused: Vec<_> = errors
                 .filter(|(_, code)| *code != RDKafkaErrorCode::RequestTimedOut)
@@ -166,14 +166,14 @@ impl Kafka {
         Ok(consumer)
     }
 
-    /// A client for a producer, which knows the topics and has its producer id.
+    /// Returns a producer client that has already discovered the topics and obtained its producer id.
     fn sender(&self, plan: &TopicPlan) -> Result<ThreadedProducer<Reports>> {
         let mut config = self.config.clone();
         config
             .set("linger.ms", (self.records.linger_us as f64 / 1e3).to_string())
             .set("compression.type", self.records.compression.to_string())
             .set("message.timeout.ms", TIMEOUT.as_millis().to_string())
-            // The partitioner of Kafka's Java client and of Corelog's.
+            // The partitioner that both Kafka's Java client and Corelog's client use.
             .set("partitioner", "murmur2_random");
         match self.records.level.is_quorum() {
             true => config.set("acks", "all").set("enable.idempotence", "true"),
@@ -183,7 +183,7 @@ impl Kafka {
         let producer: ThreadedProducer<Reports> =
             with_settings(config, &self.records)?.create_with_context(Reports::default())?;
         producer.client().fetch_metadata(None, TIMEOUT)?;
-        // The client asks for its producer id in the background. Only a delivery shows that it has one.
+        // The client requests its producer id in the background, and only a successful delivery proves that it has one.
         let topic = warm_up_topic(plan);
         let record = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, 0);
         producer.send(record).map_err(|(error, _)| error)?;
@@ -192,10 +192,10 @@ impl Kafka {
     }
 }
 
-/// Lets the scenario's settings replace the bench's. Each kind of client ignores those of the other kind.
+/// Overrides the bench's settings with the scenario's. Producers ignore consumer settings, and vice versa.
 fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientConfig> {
     for (name, value) in records.client_settings() {
-        // The report describes these, and librdkafka has two names for each.
+        // These must be set through options, because the report describes them. librdkafka has two names for each.
         let option = match name {
             "acks" | "request.required.acks" => Some("--durability"),
             "linger.ms" | "queue.buffering.max.ms" => Some("--linger"),
@@ -223,7 +223,7 @@ fn topic_names(plan: &TopicPlan) -> Vec<String> {
     (0..plan.count).map(|topic| plan.name(topic)).collect()
 }
 
-/// Sets TLS and SCRAM. Kafka's clients verify the host of each broker, not the profile's server name.
+/// Configures TLS and SCRAM. Kafka clients verify each broker's host name, not the profile's server name.
 fn apply_profile(profile: &Profile, config: &mut ClientConfig) -> Result<()> {
     match (&profile.tls, &profile.login) {
         (None, None) => {}
@@ -291,7 +291,7 @@ impl Driver for Kafka {
     }
 
     fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>> {
-        // The client demands a group, although it joins none and commits nothing.
+        // The client requires a group id, although it never joins the group or commits.
         let consumer = self.consumer(&[
             ("group.id", &plan.prefix),
             ("enable.auto.commit", "false"),
@@ -331,7 +331,7 @@ impl Driver for Kafka {
     }
 }
 
-/// Passes the delivery reports of one client on to the run, from the client's polling thread.
+/// Forwards one client's delivery reports to the run, from the client's polling thread.
 #[derive(Default)]
 struct Reports {
     /// Set when the client becomes a producer of the run.
@@ -375,7 +375,7 @@ impl Producer for Sender {
         loop {
             match self.producer.send(record) {
                 Ok(()) => return Ok(()),
-                // Room comes with the next deliveries, or when records time out.
+                // Space frees up as records are delivered or time out.
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), refused)) => {
                     record = refused;
                     std::thread::sleep(Duration::from_micros(200));
@@ -390,9 +390,10 @@ impl Producer for Sender {
 
 struct Receiver {
     consumer: BaseConsumer,
-    /// The partitions, until the first poll. An assigned client fetches at once, which a catch-up reader must not do.
+    /// Holds the partitions until the first poll, because a client starts fetching as soon as it is assigned, which a
+    /// catch-up reader must not do.
     unassigned: Option<TopicPartitionList>,
-    /// Topics by name.
+    /// Maps topic names to topic numbers.
     numbers: BTreeMap<String, u32>,
 }
 
@@ -401,7 +402,7 @@ impl Reader for Receiver {
         if let Some(partitions) = self.unassigned.take() {
             self.consumer.assign(&partitions)?;
         }
-        // The records of one poll get the time of the first call of `take`, so all must have arrived before it.
+        // All records of a poll are timestamped at the first call of `take`, so they must all have arrived by then.
         let mut records = Vec::new();
         while records.len() < READ_MAX {
             let Some(message) = self.consumer.poll(timeout).transpose()? else { break };

@@ -1,4 +1,4 @@
-//! Drivers for other brokers. They are not in the rig, so that their features do not make cargo compile the rig again.
+//! Drivers for other brokers. They are kept out of the rig, so that toggling their features does not recompile it.
 
 #[cfg(feature = "kafka")]
 pub mod kafka;

@@ -1,5 +1,5 @@
-//! NATS JetStream, through the crate `async-nats`. A partition is a stream with one subject. Its sequence numbers are
-//! dense, and serve as offsets. The client is async: a runtime with one thread drives it.
+//! NATS JetStream, through the `async-nats` crate. A partition is a stream with one subject, whose contiguous sequence
+//! numbers serve as offsets. The client is async, and runs on a single-threaded runtime.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::order::Order;
 
 const KEY: &str = "key";
 
-/// Records that the reader's tasks fetch ahead.
+/// Number of records that the reader's tasks prefetch.
 const READY_MAX: usize = 10_000;
 
 pub struct Nats {
@@ -38,7 +38,7 @@ impl Nats {
         Ok(Self { runtime: Arc::new(runtime), client, address })
     }
 
-    /// A new connection.
+    /// Opens a new connection.
     fn context(&self) -> Result<Context> {
         let client = self.runtime.block_on(async_nats::connect(self.address.to_string()));
         let _within = self.runtime.enter();
@@ -188,7 +188,7 @@ impl Reader for Tail {
     }
 }
 
-/// Headers are text.
+/// Hex-encodes bytes, because headers must be text.
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,4 +1,4 @@
-//! The records that the drivers of NATS and Redis pass to their threads.
+//! The records that the NATS and Redis drivers pass to their threads.
 
 use corelog_rig::drivers::{Failure, Outgoing, TopicPlan};
 use corelog_rig::history::RecordId;
@@ -13,7 +13,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// The partition follows from the key, or else from the record's stream, so that its records stay in order.
+    /// The partition is derived from the key, or otherwise from the record's stream, so that a stream's records stay in
+    /// order.
     pub fn new(outgoing: &Outgoing<'_>, plan: &TopicPlan) -> Self {
         let hash = outgoing.key.map_or(outgoing.id.stream, corelog_protocol::checksum::crc32c);
         let partition = hash % plan.partitions;

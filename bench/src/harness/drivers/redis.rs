@@ -1,5 +1,5 @@
-//! Redis Streams, through the crate `redis`. A partition is a stream. Commands are sent in pipelines: the next one has
-//! everything that came in while the last one was answered.
+//! Redis Streams, through the `redis` crate. A partition is a stream. Commands are pipelined: each pipeline contains
+//! everything that arrived while the previous one was in flight.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -17,7 +17,7 @@ use redis::{Client, Connection, RedisResult, Value};
 
 use super::order::Order;
 
-/// Commands of one pipeline.
+/// Maximum number of commands in one pipeline.
 const PIPELINE_MAX: usize = 512;
 const READ_MAX: usize = 1_000;
 
@@ -41,7 +41,7 @@ impl Redis {
     }
 }
 
-/// A setting of the server. Empty if the server has none of this name.
+/// Reads a server setting. Returns an empty string if there is no setting with this name.
 pub fn setting(connection: &mut Connection, name: &str) -> RedisResult<String> {
     let pair: Vec<String> = redis::cmd("CONFIG").arg("GET").arg(name).query(connection)?;
     Ok(pair.into_iter().nth(1).unwrap_or_default())
@@ -158,7 +158,7 @@ struct Tail {
     keys: Vec<String>,
     /// Last id of each stream.
     last: Vec<String>,
-    /// Next offset of each stream: ids are not dense, so entries are counted.
+    /// Next offset of each stream. Ids are not contiguous, so we count entries instead.
     offsets: Vec<u64>,
 }
 

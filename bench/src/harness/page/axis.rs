@@ -26,7 +26,7 @@ impl Axis {
         Self { label, scale: Scale::Linear, low: 0.0, high: count * step, ticks }
     }
 
-    /// Whole powers of ten around the values.
+    /// A logarithmic axis whose ends are the powers of ten that enclose the values.
     pub fn log(label: &'static str, low: f64, high: f64, show: impl Fn(f64) -> String) -> Self {
         let (low, high) = (low.max(1.0), high.max(low * 1.01).max(1.01));
         let first = low.log10().floor() as i32;
@@ -41,7 +41,7 @@ impl Axis {
         }
     }
 
-    /// Quantiles at equal distances: 0, 90 %, 99 %, … A value is the number of nines.
+    /// An axis with evenly spaced quantiles: 0, 90 %, 99 %, … Its values are numbers of nines.
     pub fn quantiles(nines: u32) -> Self {
         let text = |count: u32| match count {
             0 => "0 %".to_owned(),
@@ -74,7 +74,7 @@ pub fn nines(quantile: f64) -> f64 {
     -(1.0 - quantile).max(1e-12).log10()
 }
 
-/// The next round number from this value on: 1, 2 or 5 times a power of ten.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0, 10.0]

@@ -1,5 +1,5 @@
-//! Line charts as SVG, 380 pixels wide: the width of a phone, or a third of a wide window. So the text in a chart has
-//! about the size of the page's text.
+//! SVG line charts. They are 380 pixels wide, the width of a phone or a third of a wide window, so that their text is
+//! about the same size as the page's text.
 
 use std::fmt::Write;
 
@@ -52,7 +52,7 @@ impl Chart {
             let _ = write!(svg, "<path class=\"grid\" d=\"M{LEFT} {at:.1}H{right}\"/>");
             svg += &label(LEFT - 6.0, at + 4.0, "end", text);
         }
-        // Leaves out labels that would overlap.
+        // Skip labels that would overlap.
         let widest = self.x.ticks.iter().map(|(_, text)| text.chars().count()).max().unwrap_or(1);
         let room = ((right - LEFT) / (widest as f64 * 6.5 + 8.0)).max(1.0);
         let every = (self.x.ticks.len() as f64 / room).ceil().max(1.0) as usize;
@@ -89,7 +89,7 @@ impl Chart {
     }
 }
 
-/// A text in a drawing. `anchor`: the part of it that is at `x`.
+/// A text label in a drawing. `anchor` says which part of the text is at `x`.
 pub fn label(x: f64, y: f64, anchor: &str, text: &str) -> String {
     format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}">{}</text>"#, escape(text))
 }

@@ -1,4 +1,4 @@
-//! The report as a page: one file without scripts that loads nothing.
+//! Renders the report as a single self-contained HTML file without scripts.
 
 pub mod axis;
 mod chart;
@@ -21,7 +21,7 @@ use super::text;
 
 const STYLE: &str = include_str!("style.css");
 
-/// The page with this body.
+/// Wraps the body in a complete page.
 pub fn document(title: &str, body: &str) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head><meta charset=\"utf-8\"><meta \
@@ -116,7 +116,7 @@ fn head(outcome: &Outcome) -> String {
     paragraphs(html, &outcome.notes)
 }
 
-/// The figures that a reader looks for first.
+/// The numbers that a reader looks for first.
 fn headline(outcome: &Outcome) -> String {
     let figures = &outcome.figures;
     let (kind, times) = match &figures.response {
@@ -139,7 +139,7 @@ fn headline(outcome: &Outcome) -> String {
 }
 
 fn faults(outcome: &Outcome) -> Vec<Band> {
-    // A point stands at the start of its interval, so the band begins there too.
+    // A point is drawn at the start of its interval, so the band begins there too.
     let interval = |at: f64| {
         outcome.intervals.iter().map(|it| it.at_seconds).rfind(|start| *start <= at).unwrap_or(at)
     };
@@ -199,7 +199,7 @@ fn percentiles(outcome: &Outcome) -> Chart {
     }
 }
 
-/// The percentiles of several brokers in one chart. `count`: records of the longest curve.
+/// Plots the percentiles of several brokers in one chart. `count` is the number of records in the longest curve.
 pub fn percentiles_of_sides<'a>(
     time_name: &str,
     count: u64,
@@ -219,7 +219,7 @@ pub fn percentiles_of_sides<'a>(
     }
 }
 
-/// Nines of the highest percentile that so many records have.
+/// Number of nines in the highest percentile that `count` records can resolve.
 fn nines_max(count: u64) -> u32 {
     (count.max(10) as f64).log10().ceil() as u32
 }

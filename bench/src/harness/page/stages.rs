@@ -1,4 +1,4 @@
-//! The stages of service time as one bar per core. The length of a bar is the mean.
+//! Draws the stages of service time as one bar per core. A bar's length is the mean.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! The sources of a scenario: a file, a workload of OpenMessaging, the shipped ones, and options.
+//! The sources of a scenario: a file, an OpenMessaging workload, the shipped scenarios, and command-line options.
 
 mod open_messaging;
 mod options;

@@ -1,4 +1,4 @@
-//! Reads a workload file of the OpenMessaging Benchmark. `bench/README.md` says what each key becomes.
+//! Reads an OpenMessaging Benchmark workload file. `bench/README.md` explains how each key is translated.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -14,10 +14,10 @@ use saphyr_parser::{Event, Parser};
 
 use super::read::load_payload;
 
-/// The keys of a workload that were not used yet.
+/// The workload keys that have not been consumed yet.
 struct Keys(BTreeMap<String, String>);
 
-/// `folder` has the file. `has_pace`: the caller replaces the schedule.
+/// `folder` contains the file. `has_pace` is true if the caller overrides the schedule.
 pub fn parse(text: &str, folder: &Path, has_pace: bool) -> Result<Scenario> {
     let mut keys = Keys::parse(text)?;
 
@@ -68,7 +68,7 @@ fn read_payload(keys: &mut Keys, scenario: &mut Scenario, folder: &Path) -> Resu
     if keys.optional("useRandomizedPayloads", false..=true)? == Some(true) {
         scenario.records.payload = Some(Payload::Mixed { random_share, variants });
     } else if let Some(file) = file {
-        // Such a path starts at the root of OpenMessaging's repository, one folder above the workloads.
+        // These paths are relative to the root of the OpenMessaging repository, one folder above the workloads.
         let mut paths =
             [Path::new("."), folder, &folder.join("..")].map(|start| start.join(&file)).into_iter();
         let path = paths.find_map(|path| path.canonicalize().ok()).with_context(|| {

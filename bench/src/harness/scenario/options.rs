@@ -1,4 +1,4 @@
-//! The most common keys of a scenario as options, so that a first load test needs no file.
+//! Command-line options for the most common scenario keys, so that a first load test needs no file.
 
 use std::time::Duration;
 
@@ -18,50 +18,53 @@ const PER_SECOND_DEFAULT: f64 = 1_000.0;
 const SECONDS_DEFAULT: f64 = 30.0;
 const WARM_UP_SECONDS_MAX: f64 = 3.0;
 
-// No option has a default in clap, because an absent option leaves the key of a named scenario as it is.
+// No option has a clap default, because an absent option must leave a named scenario's key unchanged.
 #[derive(Args, Default, PartialEq)]
 #[command(next_help_heading = "Load")]
 pub struct LoadOptions {
-    /// Records per second of all producers together, at equal intervals (default: 1000)
+    /// Records per second across all producers, evenly spaced (default: 1000)
     #[arg(long, value_name = "N")]
     rate: Option<f64>,
-    /// In place of a rate, keep so many records unanswered. This measures throughput, but no latency
+    /// Keep this many records in flight instead of sending at a fixed rate. This measures throughput, but not latency
     #[arg(long, value_name = "N", conflicts_with = "rate")]
     in_flight: Option<u32>,
     /// Length of a record's value, such as 200 or 1KiB (default: 100)
     #[arg(long)]
     size: Option<ByteSize>,
-    /// Fill the values from this file, behind 24 bytes that identify them. --size is then its mean line, or all of a binary file
+    /// Fill the values from this file, after a 24-byte id. --size then defaults to the file's mean line length, or to
+    /// the whole size of a binary file
     #[arg(long, value_name = "FILE")]
     payload: Option<String>,
-    /// none, gzip, snappy, lz4 or zstd. Random values do not shrink, so add --payload (default: none)
+    /// none, gzip, snappy, lz4 or zstd. Random values do not compress, so add --payload (default: none)
     #[arg(long, value_name = "CODEC")]
     compression: Option<Compression>,
-    /// A setting of the client library, such as batch_bytes_max=65536, or batch.size=65536 with --driver kafka. May be repeated
+    /// A client library setting, such as batch_bytes_max=65536, or batch.size=65536 with --driver kafka. May be
+    /// repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     client: Vec<(String, String)>,
-    /// Time of sending with the warm-up, such as 10s or 5m (default: 30s)
+    /// How long to send, including the warm-up, such as 10s or 5m (default: 30s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
-    /// First part of that time, which is in no figure (default: a tenth, at most 3s)
+    /// Initial part of the duration that is excluded from the results (default: a tenth, at most 3s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     warm_up: Option<Duration>,
     /// Topics to create (default: 1)
     #[arg(long, value_name = "N")]
     topics: Option<u32>,
-    /// Partitions of each topic (default: 1)
+    /// Partitions per topic (default: 1)
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// Create the topics in this pool of reserved cores, which the brokers or their layout must have
+    /// Create the topics in this pool of reserved cores, which the brokers or their layout must define
     #[arg(long, value_name = "NAME")]
     pool: Option<String>,
     /// Producers, which share up to 4 clients (default: 1)
     #[arg(long, value_name = "N")]
     producers: Option<u32>,
-    /// Threads that send, each with at least one producer. As many consumers divide the partitions (default: 1)
+    /// Sender threads, each with at least one producer. The same number of consumers divide up the partitions (default:
+    /// 1)
     #[arg(long, value_name = "N")]
     threads: Option<u32>,
-    /// Distinct keys of each producer (default: records have no key)
+    /// Distinct keys per producer (default: records have no key)
     #[arg(long, value_name = "N")]
     keys: Option<u64>,
     /// Consumers that each read every record (default: 1)
@@ -73,7 +76,7 @@ pub struct LoadOptions {
     /// quorum_durable, quorum_memory, leader_durable or leader_memory (default: quorum_durable)
     #[arg(long, value_name = "LEVEL")]
     durability: Option<Durability>,
-    /// Time for which a client may wait to fill a batch, such as 5ms (default: 0s)
+    /// How long a client may wait to fill a batch, such as 5ms (default: 0s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     linger: Option<Duration>,
     /// Brokers to start on this machine. For a running Kafka: the replication factor, at most 3 (default: 1)
@@ -82,13 +85,13 @@ pub struct LoadOptions {
 }
 
 impl LoadOptions {
-    /// Returns the named scenario or the default one, with these options in place of its keys. The caller checks it.
+    /// Returns the named or default scenario, with these options overriding its keys. The caller must validate it.
     pub fn scenario(&self, name: Option<&str>) -> Result<Scenario> {
         let has_pace = self.rate.is_some() || self.in_flight.is_some();
         self.applied_to(name.map(|name| read_with_pace(name, has_pace)).transpose()?)
     }
 
-    /// The same for the first trial of a search for a rate. It is checked.
+    /// Builds and validates the scenario for the first trial of a rate search.
     pub fn trial(
         &self,
         name: Option<&str>,
@@ -115,7 +118,7 @@ impl LoadOptions {
         let mut scenario = match (named, seconds) {
             (Some(named), _) if *self == Self::default() => return Ok(named),
             (Some(named), None) => named,
-            // Spikes and faults keep their share of the time.
+            // Spikes and faults are scaled with the duration.
             (Some(named), Some(seconds)) => {
                 let scale = seconds / named.seconds;
                 Scenario { seconds, ..named.scaled(scale) }
@@ -124,7 +127,8 @@ impl LoadOptions {
         };
         self.replace_keys(&mut scenario);
 
-        // A mixed payload depends on the size. The file of a named scenario was read with it.
+        // A mixed payload depends on the size, so regenerate it. A named scenario's payload file was already loaded
+        // with the scenario.
         if self.payload.is_some() || matches!(scenario.records.payload, Some(Payload::Mixed { .. }))
         {
             load_payload(&mut scenario, |file| Ok(std::fs::read(file)?))?;
@@ -139,7 +143,7 @@ impl LoadOptions {
              give a larger --size"
         );
 
-        // The texts of a named scenario describe another load.
+        // A named scenario's title and description no longer match the load.
         scenario.title = title(&scenario, &pace(&scenario.schedule));
         scenario.about.clear();
         Ok(scenario)
@@ -173,7 +177,7 @@ impl LoadOptions {
         replace(&mut topics.count, self.topics);
         replace(&mut topics.partitions, self.partitions);
         replace(&mut topics.pool, self.pool.clone().map(Some));
-        // The consumer that verifies is always there.
+        // The verifying consumer always exists.
         replace(&mut readers.fan_out, self.consumers.map(|consumers| consumers - 1));
         replace(
             &mut readers.work_us,

@@ -1,4 +1,4 @@
-//! The scenarios that come with the bench, by the names of their files.
+//! The scenarios that ship with the bench, named after their files.
 
 use anyhow::Context;
 use corelog_rig::scenario::Scenario;

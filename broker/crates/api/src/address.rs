@@ -1,20 +1,21 @@
-//! Limits by a client's address, for all ports. No limit depends on a user's name, so an attacker cannot lock an account.
+//! Limits based on a client's address, for all ports. No limit depends on a user name, so an attacker cannot lock a
+//! user out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// An address may fail this often before its logins are slowed down.
+/// Number of failed logins from an address before its logins are throttled.
 const FREE_FAILURES: u32 = 10;
 
-/// The failures of an address are forgotten after this time without another.
+/// An address's failures are forgotten after this long without another failure.
 const FAILURES_KEPT_FOR: Nanos = Nanos::from_secs(60);
 
-/// Addresses whose failures are remembered.
+/// Maximum number of addresses whose failures are tracked.
 const FAILING_MAX: usize = 4_096;
 
-/// An IPv4 address, or the first 64 bits of an IPv6 address, since one host can use all addresses behind them.
+/// An IPv4 address, or the first 64 bits of an IPv6 address, because one host can use every address with that prefix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Network(IpAddr);
 
@@ -27,20 +28,20 @@ impl From<IpAddr> for Network {
     }
 }
 
-/// How a port spaces the logins of an address that has failed often.
+/// How a port throttles logins from an address with many failures.
 #[derive(Clone, Copy, Debug)]
 pub struct Slowdown {
     /// Time between two checks of a secret.
     pub interval: Nanos,
-    /// A check that would wait longer is refused.
+    /// A check that would have to wait longer than this is rejected.
     pub delay_max: Nanos,
 }
 
-/// The addresses from which logins have failed lately.
+/// The addresses with recent failed logins.
 #[derive(Debug, Default)]
 pub struct FailedLogins {
     by_network: BTreeMap<Network, Failing>,
-    /// The keys of `by_network`, in the order of their first failure. A full table forgets the first.
+    /// The keys of `by_network`, in order of first failure. When the table is full, the oldest is evicted.
     order: VecDeque<Network>,
 }
 
@@ -48,7 +49,7 @@ pub struct FailedLogins {
 struct Failing {
     count: u32,
     last_failure_at: Monotonic,
-    /// Earliest time of the next check, once the address is slowed.
+    /// Earliest time of the next check, once the address is throttled.
     next_check_at: Monotonic,
 }
 
@@ -59,7 +60,7 @@ impl Failing {
 }
 
 impl FailedLogins {
-    /// Counts a failure. A success does not clear the count: a guesser may have one valid account.
+    /// Counts a failure. A success does not reset the count, because an attacker may have one valid account.
     pub fn add(&mut self, address: IpAddr, now: Monotonic) {
         let network = Network::from(address);
         if !self.by_network.contains_key(&network) {
@@ -75,7 +76,8 @@ impl FailedLogins {
         failing.last_failure_at = now;
     }
 
-    /// Reserves the time at which a secret from this address may be checked. `None` if that is too far away.
+    /// Reserves a time at which a secret from this address may be checked. Returns `None` if that would be too far in
+    /// the future.
     pub fn take_turn(
         &mut self,
         address: IpAddr,

@@ -1,6 +1,6 @@
-//! The events of the audit log. Shards and the admin port report them, and only in a cluster with a key.
+//! Audit log events. Shards and the admin port report them, but only in a cluster with a key.
 //!
-//! No field may hold a secret (I22). Text from a client is bounded here, and escaped by the writer of the log.
+//! No field may hold a secret (I22). Text from a client is truncated here, and escaped by the log's writer.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,51 +13,52 @@ pub use crate::ChangeDescription;
 use crate::change::details_bytes;
 use crate::{ChangeOutcome, Denial};
 
-/// Longer texts are cut.
+/// Longer strings are truncated.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-/// One fact about a client. Equal events are repeats of each other, so an event has no time and no TCP port.
+/// One fact about a client. An event has no timestamp or TCP port, so that repeats compare equal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct AuditEvent {
     pub actor: Actor,
-    /// `login`, `logout`, `session`, an operation of the rules, or the fixed words of a change.
+    /// `login`, `logout`, `session`, an ACL operation, or the fixed name of a change.
     pub operation: String,
-    /// Like `Topic:orders`. Empty if the operation has no resource.
+    /// For example `Topic:orders`. Empty if the operation has no resource.
     pub resource: String,
     /// The arguments of a change, by name.
     pub details: BTreeMap<String, String>,
     pub result: AuditResult,
-    /// The rule or role that has decided. Empty if there is none.
+    /// The ACL rule or role that made the decision. Empty if there is none.
     pub rule: String,
     pub reason: String,
 }
 
-/// The client of an event.
+/// The client that caused an event.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Actor {
-    /// `native`, `kafka` or `admin`. `host` for a change of the broker's files.
+    /// `native`, `kafka` or `admin`, or `host` for a change to the broker's files.
     pub port: &'static str,
     pub address: IpAddr,
-    /// Empty if the client has not named a user that exists. Such a name may be a password in the wrong field.
+    /// Empty unless the client named an existing user, because an unknown name may be a password typed into the wrong
+    /// field.
     pub principal: String,
-    /// How the client has logged in, or has tried to. Empty if it has offered no known mechanism.
+    /// How the client logged in, or tried to. Empty if it offered no known mechanism.
     pub mechanism: &'static str,
 }
 
-/// How an event has ended.
+/// The outcome of an event.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum AuditResult {
     /// A login, a logout, or a session's first access to a topic.
     Allowed,
-    /// A right was missing.
+    /// A permission was missing.
     Denied,
-    /// A login has failed.
+    /// A login failed.
     Failed,
-    /// The broker has closed a session, because its credential or a right has ended.
+    /// The broker closed a session because its credential or a permission is no longer valid.
     Revoked,
     /// A change was made.
     Done,
-    /// A change runs in the background.
+    /// A change is running in the background.
     Begun,
     /// A change was allowed, but not possible.
     Refused,
@@ -79,7 +80,7 @@ impl AuditResult {
         }
     }
 
-    /// Whether the client has achieved nothing. Any client can cause such events at will, so they are dropped first.
+    /// Whether the client's attempt failed. Any client can cause such events at will, so they are dropped first.
     pub fn is_rejection(self) -> bool {
         matches!(self, Self::Denied | Self::Failed | Self::Refused)
     }
@@ -105,7 +106,7 @@ impl AuditEvent {
         }
     }
 
-    /// A session's first use of a right on a topic.
+    /// A session's first use of a permission on a topic.
     pub fn first_access(actor: Actor, metadata: &State, operation: Operation, topic: &str) -> Self {
         Self::decided(actor, metadata, operation, ResourceKind::Topic, topic, AuditResult::Allowed)
     }
@@ -121,7 +122,7 @@ impl AuditEvent {
         }
     }
 
-    /// The event of an administrative change. `None` for a routine outcome.
+    /// The event for an administrative change. Returns `None` for a routine outcome.
     pub fn change(
         actor: Actor,
         change: ChangeDescription,
@@ -135,7 +136,7 @@ impl AuditEvent {
             ChangeOutcome::Routine => return None,
         };
 
-        // A client can cause refusals at will, so they stay small.
+        // A client can cause refusals at will, so keep these events small.
         let ChangeDescription { operation, resource, mut details } = change;
         if result.is_rejection() && details_bytes(&details) > TEXT_BYTES_MAX {
             details.clear();
@@ -143,7 +144,7 @@ impl AuditEvent {
         Some(Self { resource, details, ..Self::new(actor, operation, result, reason) })
     }
 
-    /// A change that the broker has found in its files. Their owner holds the cluster key.
+    /// A change that the broker found in its files. Whoever owns those files holds the cluster key.
     pub fn on_host(change: ChangeDescription) -> Self {
         let address = Ipv4Addr::LOCALHOST.into();
         let actor = Actor { port: "host", address, principal: "superuser".into(), mechanism: "" };
@@ -151,7 +152,7 @@ impl AuditEvent {
         Self { resource, details, ..Self::new(actor, operation, AuditResult::Done, "") }
     }
 
-    /// Estimate of the event's memory.
+    /// Estimates the event's memory use.
     pub fn bytes(&self) -> usize {
         let Self { actor, operation, resource, rule, reason, .. } = self;
         let texts = [&actor.principal, operation, resource, rule, reason];
@@ -171,7 +172,8 @@ impl AuditEvent {
         let decision = Principal::parse(&actor.principal).ok().map(|principal| {
             metadata.access().decide(&principal, actor.address, operation, kind, name)
         });
-        // A request for all names is denied by an exception, which the decision about `*` does not find.
+        // A request for all names can be denied because of a single exception, which the decision for `*` does not
+        // find.
         let agrees = |found: &Decision<'_>| found.is_allowed() == (result == AuditResult::Allowed);
         let rule = match decision.filter(agrees) {
             Some(Decision::Rule(rule)) => rule.to_string(),

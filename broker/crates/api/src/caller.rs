@@ -8,16 +8,16 @@ use corelog_protocol::ids::ShardId;
 
 use crate::{Request, RequestClass};
 
-/// Where the result of a request goes. A handler keeps the caller while it works, and never looks inside.
+/// Where the result of a request goes. A handler holds on to the caller while it works, but treats it as opaque.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Caller {
     /// A client that is connected to this shard.
     Client(ClientCaller),
-    /// Another shard of this broker, which has forwarded the request.
+    /// Another shard of this broker, which forwarded the request.
     Shard { shard: ShardId, token: Token },
     /// A request on this shard that was split by shard. `part` is the index of one of its parts.
     FanOut { conn: Conn, id: JobId, part: u16 },
-    /// The broker itself. It needs no result.
+    /// The broker itself, which needs no result.
     Broker,
 }
 
@@ -26,7 +26,8 @@ pub enum Caller {
 #[repr(Rust, packed(4))]
 pub struct ClientCaller {
     conn: Conn,
-    // The packing and the flat ticket keep a caller at 24 bytes. Every pending batch has one.
+    // Packing the struct and inlining the ticket's fields keep a caller at 24 bytes, which matters because every
+    // pending batch has one.
     number: u64,
     tag: u8,
     class: RequestClass,
@@ -37,7 +38,7 @@ pub struct ClientCaller {
 pub struct Ticket {
     /// Native protocol: the correlation id.
     pub number: u64,
-    /// Native protocol: the kind of the request, which an error reply repeats.
+    /// Native protocol: the request kind, which an error reply echoes.
     pub tag: u8,
 }
 
@@ -49,7 +50,7 @@ pub struct Token {
     pub job: JobId,
 }
 
-/// The callers whose waiting requests must end.
+/// Selects the callers whose waiting requests must be canceled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Callers {
     /// All requests of a client's connection.
@@ -70,7 +71,7 @@ impl Caller {
         Self::Client(ClientCaller { conn, number, tag, class: request.class() })
     }
 
-    /// The connection on this shard that the result is for in the end.
+    /// The connection on this shard that ultimately receives the result.
     pub fn conn(self) -> Option<Conn> {
         match self {
             Self::Client(ClientCaller { conn, .. }) | Self::FanOut { conn, .. } => Some(conn),
@@ -95,7 +96,7 @@ impl ClientCaller {
         Ticket { number: self.number, tag: self.tag }
     }
 
-    /// The count of its connection that the request is in.
+    /// The per-connection limit that the request counts against.
     #[inline]
     pub fn class(self) -> RequestClass {
         self.class
@@ -107,7 +108,7 @@ impl Callers {
         self.range().contains(&caller)
     }
 
-    /// These callers as a range, for a search in a sorted collection.
+    /// These callers as a key range, for searching a sorted collection.
     pub fn range(self) -> RangeInclusive<Caller> {
         match self {
             Self::One(caller) => caller..=caller,

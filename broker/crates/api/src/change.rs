@@ -11,12 +11,12 @@ use crate::audit::cut;
 use crate::kafka_group::{ConsumerReply, KafkaGroupReply};
 use crate::{Refusal, Reply};
 
-/// One change of one resource. Operators search their logs for these words, so they are part of the product.
+/// One change to one resource. Operators search their logs for these strings, so they are a public interface.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeDescription {
-    /// Fixed words, such as `alter topic`.
+    /// A fixed name, such as `alter topic`.
     pub(crate) operation: &'static str,
-    /// Like `Topic:orders`, or `Cluster`.
+    /// For example `Topic:orders` or `Cluster`.
     pub(crate) resource: String,
     pub(crate) details: BTreeMap<String, String>,
 }
@@ -34,12 +34,12 @@ impl ChangeDescription {
         Self::new(operation, format_args!("Topic:{name}"))
     }
 
-    /// A change of a group or a queue.
+    /// A change to a group or a queue.
     pub(crate) fn of_group(operation: &'static str, name: &str) -> Self {
         Self::new(operation, format_args!("Group:{name}"))
     }
 
-    /// A change of a partition's topic.
+    /// A change to a partition's topic.
     pub(crate) fn of_partition(operation: &'static str, view: &View, id: PartitionId) -> Self {
         match view.state().topic_of(id) {
             Some(topic) => {
@@ -49,7 +49,7 @@ impl ChangeDescription {
         }
     }
 
-    /// Adds a detail. The values of a repeated name are joined, so that none hides another.
+    /// Adds a detail. If the name is repeated, the values are joined rather than overwritten.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Display) -> Self {
         let known = self.details.entry(cut(name).into()).or_default();
@@ -60,13 +60,13 @@ impl ChangeDescription {
         self
     }
 
-    /// Adds a detail with any number of values. Without a value it adds nothing.
+    /// Adds a detail with any number of values. Does nothing if there are none.
     #[must_use]
     pub(crate) fn with_some(self, name: &str, values: impl IntoIterator<Item: Display>) -> Self {
         values.into_iter().fold(self, |change, value| change.with(name, value))
     }
 
-    /// Estimate of the memory.
+    /// Estimates the memory use.
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.resource.len() + details_bytes(&self.details)
     }
@@ -76,7 +76,7 @@ pub(crate) fn details_bytes(details: &BTreeMap<String, String>) -> usize {
     details.iter().map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum()
 }
 
-/// Like `alter topic "orders" retention_ms="1000"`. Texts of the client are escaped.
+/// For example `alter topic "orders" retention_ms="1000"`. Strings from the client are escaped.
 impl Display for ChangeDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.operation)?;
@@ -99,7 +99,8 @@ pub enum ChangeOutcome {
     Refused(String),
     /// The change may have taken effect, or may still do so.
     Unknown(&'static str),
-    /// Nothing was changed, and the request is routine: the client will repeat it, or a worker has found its queue.
+    /// Nothing was changed, and this is routine: the client will retry, or a worker found that its queue already
+    /// exists.
     Routine,
 }
 

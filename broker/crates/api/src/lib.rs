@@ -7,8 +7,8 @@
 //! A [`Request`] says what is wanted, and a [`Caller`] where the result goes. Each request gets exactly one result: a
 //! [`Reply`] or a [`Refusal`]. The same types travel between the shards of a broker.
 //!
-//! This crate owns these types, and one declaration for each request in `declarations/`: its rights, its cost in quotas and
-//! its own rules. It knows no frames, no protocol versions and no state of a shard.
+//! This crate owns these types, and one declaration for each request in `declarations/`: its permissions, quota cost
+//! and validation. It knows nothing about frames, protocol versions or shard state.
 
 #![forbid(unsafe_code)]
 

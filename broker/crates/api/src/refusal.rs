@@ -1,4 +1,4 @@
-//! [`Refusal`]: why a request failed. The refusals that several handlers give are here; the rest are with their handler.
+//! [`Refusal`]: why a request failed. Refusals shared by several handlers are defined here, and the rest next to their handler.
 
 use std::fmt;
 
@@ -8,23 +8,23 @@ use corelog_protocol::access::ResourceKind;
 
 use crate::Reply;
 
-/// Why a request failed. The code says whether the request may have taken effect all the same.
+/// Why a request failed. The code says whether the request may have taken effect anyway.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refusal {
     pub code: ErrorCode,
-    /// When the client should try again. 0: no hint.
+    /// When the client should retry, or 0 for no hint.
     pub retry_after_ms: u32,
-    /// The reason, for people. `Display` puts the name from the `detail` before it.
+    /// The human-readable reason. `Display` prefixes it with the name from `detail`.
     pub message: &'static str,
     pub detail: Detail,
 }
 
-/// The subject of a refusal. A client knows which topic or group it has asked about, so a name here is that of a part of
-/// the request: the one config among ten that is wrong.
+/// What a refusal refers to. The client already knows which topic or group it asked about, so a name here identifies a
+/// part of the request, such as the one invalid config out of ten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     None,
-    /// A right on this kind of resource is missing.
+    /// A permission on this kind of resource is missing.
     Denied(ResourceKind),
     Config(ShortName),
     /// A second topic that the request names.
@@ -34,7 +34,7 @@ pub enum Detail {
     Pool(ShortName),
 }
 
-/// The start of a name from a client. It lies inline, so that a refusal never allocates, and stays `Copy`.
+/// The first bytes of a name from a client. It is stored inline, so that a refusal never allocates and stays `Copy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ShortName {
     bytes: [u8; Self::BYTES_MAX],
@@ -43,11 +43,11 @@ pub struct ShortName {
 }
 
 impl ShortName {
-    /// The longest name of a config has 39 bytes.
+    /// The longest config name is 39 bytes.
     const BYTES_MAX: usize = 45;
 }
 
-// Every result of a produce request has room for a refusal. So a refusal must be no larger than a reply.
+// Every produce result has to be large enough for a refusal, so a refusal must be no larger than a reply.
 const _: () = assert!(size_of::<Refusal>() <= size_of::<Reply>());
 
 impl From<&str> for ShortName {
@@ -72,12 +72,12 @@ impl Refusal {
         Self { code, retry_after_ms: 0, message, detail: Detail::None }
     }
 
-    /// A refusal whose cause will probably be gone after a short pause.
+    /// A refusal whose cause will probably be gone after a short backoff.
     pub const fn retry_soon(code: ErrorCode, message: &'static str) -> Self {
         Self { retry_after_ms: RETRY_AFTER_MS, ..Self::new(code, message) }
     }
 
-    /// A right on this kind of resource is missing.
+    /// A refusal for a missing permission on this kind of resource.
     pub const fn denied(kind: ResourceKind, message: &'static str) -> Self {
         Self::new(ErrorCode::AccessDenied, message).about(Detail::Denied(kind))
     }
@@ -87,11 +87,11 @@ impl Refusal {
         Self { detail, ..self }
     }
 
-    /// The kind of resource on which a right is missing, if that is the reason.
+    /// The kind of resource on which a permission is missing, if that is the reason.
     pub fn denied_kind(&self) -> Option<ResourceKind> {
         match self.detail {
             Detail::Denied(kind) => Some(kind),
-            // Another broker's refusal arrives as its code alone.
+            // A refusal from another broker carries only its code.
             _ => (self.code == ErrorCode::AccessDenied).then_some(ResourceKind::Cluster),
         }
     }
@@ -159,7 +159,7 @@ pub const MAJORITY_DOWN: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// Definite: nothing was changed. Another broker leads the partition, or soon will.
+/// A definite failure: nothing was changed. Another broker leads the partition, or soon will.
 pub const NOT_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "this broker does not lead the partition");
 
@@ -200,7 +200,7 @@ pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
     "the cluster's version is too old for this broker: run `corelog cluster upgrade`",
 );
 
-/// Ends a waiting request whose client has gone. Only the shard that forwarded the request sees it.
+/// Cancels a waiting request whose client has disconnected. Only the shard that forwarded the request sees it.
 pub const CANCELED: Refusal =
     Refusal::new(ErrorCode::OutcomeUnknown, "the client's connection is closed");
 

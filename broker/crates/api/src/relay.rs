@@ -1,8 +1,8 @@
-//! Requests that one broker passes to another one for its client.
+//! Requests that one broker relays to another on behalf of a client.
 //!
-//! Clients send a request about a partition to its leader. But Kafka's requests about the offsets of a share group go to
-//! the group's coordinator, and the first fetch of such a group creates its queue in all partitions.
-//! Some clients also keep asking a broker that was the coordinator of their group.
+//! Clients normally send a request about a partition to its leader. However, Kafka's requests about share group offsets
+//! go to the group's coordinator, and the first fetch of such a group creates its queue in all partitions. Some clients
+//! also keep asking a broker that used to be their group's coordinator.
 //!
 //! ```text
 //! crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | token u64 | subject | fields
@@ -23,20 +23,20 @@ const FORMAT: u8 = 1;
 /// A request for the leader of one partition, on whichever broker that is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaderRequest {
-    /// Neither a fetch nor a watch: those belong to the connection of their worker.
+    /// Never a fetch or a watch, because those are tied to their worker's connection.
     Queue(QueueRequest),
     /// Asks for the first offset with this timestamp or a later one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
-    /// For the coordinator of a group: a page of its offsets, or the removal of a member.
+    /// For a group coordinator: a page of the group's offsets, or the removal of a member.
     Group { home: PartitionId, request: GroupRequest },
 }
 
-/// A request on its way between two brokers.
+/// A request in transit between two brokers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Relay {
     /// The correlation id of the reply.
     pub token: u64,
-    /// The receiver checks the rights of this subject again.
+    /// The receiver rechecks this subject's permissions.
     pub subject: Subject,
     pub request: LeaderRequest,
 }
@@ -93,7 +93,7 @@ impl Relay {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes are not valid output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
         let (token, subject) = (reader.u64()?, reader.get()?);

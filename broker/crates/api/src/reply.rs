@@ -20,29 +20,30 @@ pub enum Reply {
     Produced(ProduceAck),
     /// The batch was appended, and the producer wants no acknowledgment. Nothing is sent to a client.
     ProducedWithoutAck,
-    /// The batch of a Kafka client was not appended: the records with these indexes have no key, and the topic is compacted.
+    /// A Kafka client's batch was not appended, because the topic is compacted and the records at these indexes have no
+    /// key.
     KeysMissing(Vec<u32>),
-    /// `payload` has the stored entries of all partitions, in their order.
+    /// `payload` holds the stored entries of all partitions, in partition order.
     Fetched {
         partitions: Vec<FetchedPartition>,
         payload: Payload,
     },
-    /// The watched partitions that are worth a fetch.
+    /// The watched partitions that are worth fetching.
     Changed(Vec<PartitionId>),
     /// In the order of the queries.
     Offsets(Vec<OffsetsAnswer>),
-    /// The committed log start.
+    /// The committed log start offset.
     RecordsDeleted(Offset),
     Group(Box<GroupReply>),
     KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
     Transaction(Box<TransactionReply>),
-    /// The reply to a change is sent when the change is in force on every shard. After a change of users or rules, it
-    /// also waits for the other brokers, for a bounded time.
+    /// The reply to a change is sent once the change has taken effect on every shard. After a change to users or ACL
+    /// rules, it also waits a bounded time for the other brokers.
     Admin(Box<AdminAnswer>),
-    /// A dry run has found no reason for a refusal.
+    /// The dry run succeeded.
     TopicChecked,
-    /// A group's configs are changed, or a dry run has found no reason for a refusal.
+    /// A group's configs were changed, or the dry run succeeded.
     GroupAltered,
     LiveView(LiveView),
     /// In the order of the configuration.
@@ -56,12 +57,12 @@ pub struct DirectoryReport {
     pub volume: Option<Volume>,
     /// Free space of the file system, as last measured.
     pub free_bytes: Option<u64>,
-    /// A write or flush has failed here.
+    /// Whether a write or fsync has failed in this directory.
     pub has_failed: bool,
     pub replicas: Vec<ReplicaSize>,
 }
 
-/// The place of a data directory.
+/// The location of a data directory.
 #[derive(Clone, Debug)]
 pub struct Volume {
     /// Absolute path of the directory.
@@ -73,11 +74,11 @@ pub struct Volume {
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaSize {
     pub partition: PartitionId,
-    /// Stored batches, also those that wait for the cleaner.
+    /// Size of the stored batches, including those that the cleaner has yet to remove.
     pub bytes: u64,
 }
 
-/// A view with every change that was committed before the request, so a topic that it lacks does not exist.
+/// A view that includes every change committed before the request, so a topic that is missing from it does not exist.
 #[derive(Debug)]
 pub struct LiveView {
     pub view: Arc<View>,
@@ -85,7 +86,7 @@ pub struct LiveView {
     pub live_brokers: Vec<BrokerId>,
     /// The other brokers that may have been alive in the last quarter of an hour. Sorted.
     pub recent_brokers: Vec<BrokerId>,
-    /// The followers that are far behind their leaders, by the latest health evaluation.
+    /// The followers that are far behind their leaders, according to the latest health evaluation.
     pub out_of_sync: Arc<BTreeSet<(LaneId, BrokerId)>>,
 }
 
@@ -105,7 +106,7 @@ impl LiveView {
         self.is_live(broker) && (is_leader || !self.out_of_sync.contains(&(lane.id, broker)))
     }
 
-    /// As [`View::leader_node`], but `None` also if the leader's broker is dead.
+    /// Like [`View::leader_node`], but also returns `None` if the leader's broker is dead.
     pub fn live_leader_node(&self, lane: LaneId) -> Option<Node<'_>> {
         self.view.leader_node(lane).filter(|node| self.is_live(node.broker))
     }
@@ -114,9 +115,9 @@ impl LiveView {
 /// The stored entries of a fetch.
 #[derive(Debug)]
 pub enum Payload {
-    /// In the pool of this shard. The reply owns one reference of each piece.
+    /// Stored in this shard's pool. The reply owns one reference to each piece.
     Pooled(Vec<Piece>),
-    /// A copy, on its way between two shards.
+    /// A copy in transit between two shards.
     Copied(Vec<u8>),
 }
 

@@ -1,4 +1,4 @@
-//! Estimates of the memory that replies take while they wait: for a commit, or on their way between two shards.
+//! Estimates the memory that replies use while they wait for a commit or are in transit between two shards.
 
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, AdminAnswer, GroupPartition, GroupReply, QueueFetchReply, QueueRecord,
@@ -8,8 +8,8 @@ use corelog_protocol::message::{
 use crate::{Payload, Reply};
 
 impl Reply {
-    /// Heap bytes that count against a shard's budget while this reply travels to another shard. 0 for the kinds that are
-    /// small, or whose room was reserved with the request.
+    /// Heap bytes that count against a shard's budget while this reply is in transit to another shard. Returns 0 for
+    /// kinds that are small, or whose memory was reserved with the request.
     pub fn transit_bytes(&self) -> usize {
         match self {
             Self::Fetched { payload: Payload::Copied(bytes), .. } => bytes.len(),
@@ -35,7 +35,7 @@ impl Reply {
     }
 }
 
-/// Estimate of a reply's heap bytes.
+/// Estimates a reply's heap bytes.
 pub fn group_reply_bytes(reply: &GroupReply) -> usize {
     const ITEM_BYTES: usize = 1 << 10;
     let partition_bytes = |partition: &GroupPartition| {
@@ -62,7 +62,7 @@ pub fn group_reply_bytes(reply: &GroupReply) -> usize {
     }
 }
 
-/// Estimate of a reply's heap bytes.
+/// Estimates a reply's heap bytes.
 pub fn queue_reply_bytes(reply: &QueueReply) -> usize {
     const STATUS_BYTES: usize = 1 << 10;
     match reply {
@@ -73,7 +73,7 @@ pub fn queue_reply_bytes(reply: &QueueReply) -> usize {
     }
 }
 
-/// Estimate of a reply's heap bytes.
+/// Estimates a reply's heap bytes.
 fn queue_fetch_reply_bytes(reply: &QueueFetchReply) -> usize {
     size_of_val(&reply.refused[..])
         + size_of_val(&reply.causes[..])

@@ -1,4 +1,4 @@
-//! [`Request`]: everything that a broker can be asked.
+//! [`Request`]: every kind of request that a broker handles.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use crate::LeaderRequest;
 use crate::kafka_group::KafkaGroupRequest;
 use crate::transaction::TransactionRequest;
 
-/// A request to a broker. Large and rare kinds are boxed, so that a produce request moves few bytes.
+/// A request to a broker. Large and rare kinds are boxed, so that a produce request is cheap to move.
 #[derive(Debug)]
 pub enum Request {
     Produce(ProduceRequest),
@@ -36,23 +36,26 @@ pub enum Request {
 #[derive(Debug)]
 pub struct ProduceRequest {
     pub header: Produce,
-    /// Only the batch's header has come. The producer asks whether the batch is stored already; nothing is appended.
+    /// Whether the producer sent only the batch header, to ask whether the batch is already stored. Nothing is
+    /// appended.
     pub is_query: bool,
     pub dialect: Dialect,
     pub batch: Batch,
 }
 
-/// The rules for a batch that depend on the client's protocol. Kafka's clients rely on more lenient ones.
+/// The rules for a batch that depend on the client's protocol. Kafka clients rely on more lenient rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
     Native,
     Kafka {
-        /// A compressed batch is decompressed and checked.
+        /// Whether a compressed batch is decompressed and validated.
         check_compressed: bool,
-        /// An earlier batch of this producer and partition, on the same connection, is open or was refused. So this batch
-        /// must not be appended as the first one that the lane knows of its producer.
+        /// Whether an earlier batch for this producer and partition, on the same connection, is pending or was
+        /// rejected. If so, this batch must not be appended as the first batch that the lane has seen from its
+        /// producer.
         follows_unconfirmed: bool,
-        /// A transactional batch may add its lane to the transaction, as in version 2 of Kafka's transactions.
+        /// Whether a transactional batch may add its lane to the transaction, as in version 2 of Kafka's transaction
+        /// protocol.
         may_join: bool,
     },
 }
@@ -62,23 +65,24 @@ pub enum Dialect {
 pub enum FetchDialect {
     /// The reply must fit into one frame.
     Native,
-    /// If a follower in the client's `rack` has caught up, the leader answers `Moved` instead of records.
+    /// If a follower in the client's `rack` has caught up, the leader responds with `Moved` instead of records.
     Kafka { rack: Option<Box<str>>, round: FetchRound },
 }
 
-/// The response to a Kafka client is filled by several fetches of the broker.
+/// The kind of sub-fetch. The broker fills the response to a Kafka client with several sub-fetches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchRound {
     /// May wait for new records, for the disk, and for the bucket.
     First,
-    /// Takes only batches that are in memory.
+    /// Returns only batches that are in memory.
     Further,
-    /// Takes no batches. It has the positions and limits of the client's next request, for which the logs read ahead.
+    /// Returns no batches. It carries the positions and limits of the client's next request, so that the logs can read
+    /// ahead.
     Ahead,
 }
 
 impl FetchDialect {
-    /// A native fetch has only a first round.
+    /// A native fetch has only the first sub-fetch.
     pub fn round(&self) -> FetchRound {
         match self {
             Self::Native => FetchRound::First,
@@ -86,8 +90,8 @@ impl FetchDialect {
         }
     }
 
-    /// Upper bound of the whole reply, but for its first batch. A native client may bound its frames
-    /// as the broker does, unless it has asked for more.
+    /// Upper bound on the size of the reply, which only its first batch may exceed. A native client may enforce the
+    /// same frame limit as the broker, unless it has asked for more.
     pub fn reply_bytes_max(&self, fetch: &Fetch, frame_bytes_max: usize) -> usize {
         match self {
             Self::Native => frame_bytes_max.max(fetch.bytes_max.min(FETCH_BYTES_MAX) as usize),
@@ -99,24 +103,24 @@ impl FetchDialect {
 /// The bytes of a produce request.
 #[derive(Debug)]
 pub enum Batch {
-    /// Unchecked, in the receive buffer of a connection. Valid only until `dispatch` returns.
+    /// Not yet validated, and still in a connection's receive buffer. Valid only until `dispatch` returns.
     Received { piece: Piece, first_byte_at: Monotonic, last_byte_at: Monotonic },
-    /// A copy from another shard, which has checked it.
+    /// A copy from another shard, which has already validated it.
     Forwarded(Vec<u8>),
 }
 
 /// A request about topics, the cluster or this broker.
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
-    /// A row of the protocol's table. The other variants have no native frame.
+    /// A call from the protocol's table of admin requests. The other variants have no native frame.
     Call(AdminCall),
     /// Never deletes a newer topic of the same name.
     TopicDeleteById(TopicId),
-    /// A dry run: it is refused as the change itself would be now, and changes nothing.
+    /// A dry run, which changes nothing and fails exactly when the change itself would fail now.
     TopicCheck(TopicEdit),
     TopicInLanes(TopicInLanes),
     GroupAlter(GroupAlter),
-    /// Passes a request to the other broker that leads its partition.
+    /// Relays a request to the broker that leads its partition.
     Relay(LeaderRequest),
     /// Asks for the current view, and for the brokers that are alive.
     LiveView,
@@ -134,14 +138,14 @@ pub struct GroupAlter {
     pub check_only: bool,
 }
 
-/// Creates or alters a topic, and puts its new partitions into these lanes, one for each.
+/// Creates or alters a topic, and puts its new partitions into these lanes, one lane per partition.
 #[derive(Clone, Debug)]
 pub struct TopicInLanes {
     pub edit: TopicEdit,
     pub lanes: Vec<LaneId>,
 }
 
-/// The creation or an alteration of a topic.
+/// A topic creation or alteration.
 #[derive(Clone, Debug)]
 pub enum TopicEdit {
     Create(TopicCreate),
@@ -151,24 +155,26 @@ pub enum TopicEdit {
 /// All shards report on the same page of topics, although their views may differ.
 #[derive(Clone, Debug)]
 pub struct SpacePage {
-    /// Pauses or resumes the cleaner first. `None`: no change.
+    /// Pauses or resumes the cleaner first. `None` leaves it unchanged.
     pub pause_cleaner: Option<bool>,
     pub topics: Range<TopicId>,
-    /// Counts the bytes in the bucket, in place of those on the disks.
+    /// Counts the bytes in the bucket instead of those on disk.
     pub in_bucket: bool,
 }
 
-/// A connection counts its open requests by class, and each class has its own limit. So a client that waits in one way
-/// can still make progress in another: its watches never keep out the request that accepts a job.
+/// A connection counts its pending requests by class, and each class has its own limit. A client that has filled one
+/// class can therefore still make progress in another. For example, its watches never block the request that accepts a
+/// job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RequestClass {
     /// Produce requests.
     Batch,
     /// Watches of queues. A worker keeps one open for each partition.
     Watch,
-    /// Other requests of groups, queues and transactions. They wait for one commit at most, except in a classic rebalance.
+    /// Other group, queue and transaction requests. They wait for at most one commit, except during a classic
+    /// rebalance.
     Coordination,
-    /// Fetches and all other requests. Each may hold much memory.
+    /// Fetches and all other requests. Each may hold a lot of memory.
     General,
 }
 
@@ -190,12 +196,12 @@ impl Request {
         }
     }
 
-    /// Whether the request is still carried out if its client disconnects before it has run. That holds for changes,
-    /// except those that would make the absent client a member of a group or a worker of a queue.
+    /// Whether the request still runs if its client disconnects first. This is true for changes, except those that
+    /// would make the disconnected client a group member or a queue worker.
     pub fn outlives_connection(&self) -> bool {
         match self {
             Self::Fetch(..) | Self::Watch(_) | Self::Offsets(_) => false,
-            // Admin requests include the changes of the metadata, and their reads are cheap.
+            // Admin requests include the metadata changes, and the read-only ones are cheap.
             Self::Produce(_) | Self::DeleteRecords(_) | Self::Admin(_) => true,
             Self::Group(request) => {
                 !request.is_read_only() && !matches!(**request, GroupRequest::Heartbeat(_))

@@ -1,4 +1,4 @@
-//! Requests about transactions, in no protocol's terms, and the messages between a coordinator and the lanes.
+//! Protocol-independent transaction requests, and the messages between a coordinator and the lanes.
 
 use corelog_base::account::Account;
 use corelog_base::codec::{self, DecodeError, variants};
@@ -19,13 +19,13 @@ const FORMAT: u8 = 1;
 
 #[derive(Debug)]
 pub enum TransactionRequest {
-    /// A change of a transactional id. Its coordinator answers.
+    /// A change to a transactional id, handled by its coordinator.
     Coordinate(Coordination),
-    /// A list of the transactional ids in one home. The coordinator of that home answers.
+    /// Lists the transactional ids in one coordinator partition. Handled by that partition's coordinator.
     List(TransactionList),
-    /// Records, offsets and acceptances within one lane. The leader of that lane answers.
+    /// Records, offsets and acceptances within one lane, handled by the lane's leader.
     Write(Write),
-    /// A list of the producers of a partition. The leader of that partition answers.
+    /// Lists a partition's producers. Handled by the partition's leader.
     Producers(TransactionProducers),
 }
 
@@ -34,35 +34,36 @@ pub enum TransactionRequest {
 pub struct Coordination {
     pub id: String,
     pub action: Action,
-    /// When the broker accepted the connection of a Kafka client. It orders the connections of a producer.
+    /// When the broker accepted a Kafka client's connection. Used to order a producer's connections.
     pub connected_at: Option<Monotonic>,
 }
 
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// `current`: the sender already has the id, and must not take it from a successor.
+    /// `current` is set if the sender already holds the id, in which case it must not take the id back from a
+    /// successor.
     Init { timeout_ms: u32, current: Option<ProducerEpoch> },
     /// Version 1 of Kafka's protocol: adds the lanes of these partitions to the transaction.
     Add { producer: ProducerEpoch, partitions: Vec<PartitionId> },
     /// `raises_epoch` is false in version 1 of Kafka's protocol.
     End { producer: ProducerEpoch, outcome: TransactionOutcome, raises_epoch: bool },
-    /// An operator ends the open transaction, as its timeout would.
+    /// An operator aborts the open transaction, as its timeout would.
     Abort,
 }
 
-/// Parts of a transaction that lie in one lane.
+/// The parts of a transaction that belong to one lane.
 #[derive(Debug)]
 pub struct Write {
     pub producer: ProducerEpoch,
     pub admission: Admission,
-    /// An earlier copy of this request may have arrived.
+    /// Whether an earlier attempt of this request may have arrived.
     pub sent_before: bool,
     pub batches: Vec<TransactionBatch>,
     pub acceptances: Vec<TransactionAcceptance>,
     pub offsets: Option<StagedOffsets>,
 }
 
-/// How a lane comes to take part in the transaction of a write.
+/// How a lane becomes a participant in a write's transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
     /// The lane joins at the coordinator, which opens the transaction if necessary.
@@ -73,21 +74,21 @@ pub enum Admission {
     Atomic(u64),
 }
 
-/// Offsets that a group commits if the transaction does.
+/// Offsets that are committed for a group if the transaction commits.
 #[derive(Clone, Debug)]
 pub struct StagedOffsets {
     pub group: String,
     pub member: MemberClaim,
-    /// The rules of Kafka's commits apply: the member need not own the partitions, and offsets may go back.
+    /// Whether Kafka's commit rules apply: the member need not own the partitions, and offsets may move backward.
     pub is_kafka: bool,
     pub offsets: Vec<CommittedOffset>,
 }
 
-/// A message between a coordinator and a lane. It may be lost, and its sender repeats it.
+/// A message between a coordinator and a lane. It may be lost, so its sender retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitMessage {
-    /// A lane asks to join, because `subject` writes to `partition`. A refusal repeats `token`. `decided_end` is the
-    /// journal offset behind the latest decision that the lane has seen from this home.
+    /// A lane asks to join, because `subject` is writing to `partition`. A refusal echoes `token`. `decided_end` is the
+    /// journal offset after the latest decision that the lane has seen from this coordinator partition.
     Join {
         producer: ProducerEpoch,
         lane: LaneId,
@@ -97,7 +98,8 @@ pub enum CommitMessage {
         token: u64,
         decided_end: Offset,
     },
-    /// The transaction with this number has the lane, and was open when the journal was committed up to `journal_end`.
+    /// The transaction with this number includes the lane, and was open when the journal was committed up to
+    /// `journal_end`.
     Joined {
         producer: ProducerEpoch,
         lane: LaneId,
@@ -113,7 +115,7 @@ pub enum CommitMessage {
         token: u64,
         code: ErrorCode,
     },
-    /// The journal is committed up to `decided_end`, and has this outcome.
+    /// The journal is committed up to `decided_end`, and contains this outcome.
     Decide {
         producer: ProducerId,
         lane: LaneId,
@@ -127,7 +129,7 @@ pub enum CommitMessage {
         lane: LaneId,
         number: Offset,
     },
-    /// From a lane: an operator wants its open transaction aborted.
+    /// Sent by a lane when an operator wants its open transaction aborted.
     Abort {
         producer: ProducerId,
         lane: LaneId,
@@ -138,7 +140,7 @@ pub enum CommitMessage {
 /// The receiver of a [`CommitMessage`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Addressee {
-    /// The coordinator that has issued this producer id.
+    /// The coordinator that issued this producer id.
     Coordinator(ProducerId),
     Lane(LaneId),
 }
@@ -161,7 +163,7 @@ impl CommitMessage {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes are not valid output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(FORMAT, bytes).map(|((), message)| message)
     }
@@ -177,7 +179,7 @@ variants!(CommitMessage {
 });
 
 impl TransactionRequest {
-    /// Estimate of the heap bytes of the request's lists.
+    /// Estimates the heap bytes of the request's lists.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::Coordinate(Coordination {
@@ -192,13 +194,14 @@ impl TransactionRequest {
 }
 
 impl Write {
-    /// The partitions of its batches and acceptances. Offsets lie in the home of their group instead.
+    /// The partitions of its batches and acceptances. Offsets are not included, because they are stored in their
+    /// group's coordinator partition.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         let written = self.batches.iter().map(|batch| batch.partition);
         written.chain(self.acceptances.iter().map(|acceptance| acceptance.partition))
     }
 
-    /// Length of all its batches.
+    /// Total length of its batches.
     pub fn batch_bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes.as_ref().map_or(0, Vec::len)).sum()
     }

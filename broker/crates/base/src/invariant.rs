@@ -1,11 +1,12 @@
-//! Assertions about the broker's own state, which cost nothing in a release.
+//! Assertions about the broker's own state, which cost nothing in a release build.
 
-/// Like `debug_assert!`, but off while any bug is planted.
+/// Like `debug_assert!`, but disabled while any bug is planted.
 ///
-/// A planted bug proves that a checker notices its consequences. If an assertion stopped the run first, the checker
-/// would stay unproven.
+/// A planted bug proves that a checker detects its consequences. If an assertion stopped the run first, the checker
+/// would go untested.
 ///
-/// The condition must be cheap and free of effects. No client, peer or byte from a disk may be able to make it false.
+/// The condition must be cheap and free of side effects. No input from a client, a peer or a disk may be able to make
+/// it false.
 #[macro_export]
 macro_rules! invariant {
     ($($assertion:tt)+) => {

@@ -1,6 +1,7 @@
-//! The vocabulary of all crates of the broker: disk orders, memory, encodings, limits and planted bugs.
+//! The types shared by all broker crates: I/O requests, memory, encodings, limits and planted bugs.
 //!
-//! This crate decides nothing and does no I/O. It knows only the protocol. An edit here rebuilds the whole broker.
+//! This crate makes no decisions and does no I/O, and it builds only on the protocol. An edit here rebuilds the whole
+//! broker.
 
 #![forbid(unsafe_code)]
 
@@ -17,7 +18,8 @@ pub mod planted;
 pub mod producer;
 pub mod removed_jobs;
 
-/// Whether this build checks [`invariant!`], and lets tests plant bugs and slow down disks. False in every release.
+/// Whether this build checks [`invariant!`], and lets tests plant bugs and slow down disks. False in every release
+/// build.
 ///
-/// Other crates must ask this constant, since the dev profile turns their own debug assertions off.
+/// Other crates must check this constant, since the dev profile turns their own debug assertions off.
 pub const IS_TEST_BUILD: bool = cfg!(debug_assertions);

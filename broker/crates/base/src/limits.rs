@@ -1,35 +1,36 @@
 //! Every limit of the broker, with its reason. The relations between limits are checked by the compiler.
 
-/// Alignment of commits and slots, and the largest unit that a device is assumed to write atomically on power loss.
+/// Alignment of write groups and slots, and the largest unit that a device is assumed to write atomically on power
+/// loss.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The smallest buffer of the pool.
+/// The smallest buffer in the pool.
 pub const SLOT_BYTES_MIN: usize = BLOCK_BYTES;
 
 /// Size of the receive buffer that all connections of a shard share. It bounds the bytes that one step has to process.
 pub const RECEIVE_BYTES: usize = 64 << 10;
 
-/// A commit stops growing at this size, so that it cannot delay later commits for long: 1 MiB takes about 0.7 ms on a
-/// device with 1.5 GB/s. A single larger entry gets its own commit.
+/// A write group stops growing at this size, so that it cannot delay later ones for long: 1 MiB takes about 0.7 ms on a
+/// 1.5 GB/s device. A single larger entry gets its own write group.
 pub const COMMIT_BYTES_TARGET: usize = 1 << 20;
 
-/// With n commits in flight, the next one starts only when n times this many bytes are collected.
+/// With n write groups in flight, the next one is submitted only once it has accumulated n times this many bytes.
 pub const GATHER_BYTES_DEFAULT: usize = 128 << 10;
 
-/// Linger of a commit that no durable batch and no consumer at the log's end waits for. It starts when it holds
-/// `COMMIT_LINGER_BYTES`, or after `COMMIT_LINGER_NS`.
+/// A write group lingers if neither a durable batch nor a tailing consumer is waiting for it. It is submitted once it
+/// holds `COMMIT_LINGER_BYTES`, or after `COMMIT_LINGER_NS`.
 ///
-/// A durable batch that joins such a commit is delayed by writing these bytes, 0.2 to 0.5 ms. The time bounds how many
-/// records that were acknowledged in memory a crash can lose.
+/// A durable batch that joins such a write group is delayed by the time to write these bytes, 0.2 to 0.5 ms. The time
+/// limit bounds how many records acknowledged in memory can be lost in a crash.
 pub const COMMIT_LINGER_BYTES: usize = 256 << 10;
 pub const COMMIT_LINGER_NS: u64 = 4_000_000;
 
-/// Commits in flight, that is started and not yet durable. Two hide the flush behind the next write; more than 4 only
-/// add latency.
+/// Maximum number of write groups in flight, that is, submitted but not yet durable. Two are enough to overlap an fsync
+/// with the next write, and more than 4 only add latency.
 pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
 
-/// Largest frame (control table and payload together): before the hello and the login, which must fit a token with many
-/// claims; the lowest setting; the default; and the hard limit.
+/// Frame size limits, counting control table and payload together. In order: the limit before the hello and the login,
+/// which must fit a token with many claims; the lowest setting; the default; and the hard limit.
 pub const FRAME_BYTES_PRE_HELLO: usize = 16 << 10;
 pub const FRAME_BYTES_MIN: usize = 4 << 10;
 pub const FRAME_BYTES_DEFAULT: usize = 1 << 20;
@@ -46,15 +47,15 @@ pub const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
 /// Time over which the scrub spreads one pass.
 pub const SCRUB_INTERVAL_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 
-/// Interval at which retention, compaction and the cleaner look for work. Only tests change it.
+/// Interval at which retention, compaction and the cleaner check for work. Only tests change it.
 pub const RETENTION_EVERY_MS: u64 = 1_000;
 
-/// First segment of a lane. Each further segment doubles in size until the configured size is reached.
+/// Size of a lane's first segment. Each later segment is twice as large, up to the configured size.
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 
-/// Segment size of the metadata lane. An image of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
-/// partitions, each added by its own change, takes 10.8 MiB, and `CONFIG_BYTES_MAX` more with configs. Users and
-/// rules add `ACCESS_BYTES_MAX`.
+/// Segment size of the metadata lane. A snapshot of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
+/// partitions, each added by its own change, takes 10.8 MiB. Configs add up to `CONFIG_BYTES_MAX`, and users and ACL
+/// rules add up to `ACCESS_BYTES_MAX`.
 pub const METADATA_SEGMENT_BYTES: usize = 16 << 20;
 pub const METADATA_BODY_BYTES_MAX: usize = (15 << 20) + (768 << 10);
 
@@ -62,59 +63,61 @@ pub const METADATA_BODY_BYTES_MAX: usize = (15 << 20) + (768 << 10);
 /// Two thirds are for entries that free space, such as the deletion of a topic.
 pub const RESERVE_BYTES_MAX: usize = 96 << 20;
 
-/// The largest batch: with its entry header it must travel in one fetch reply.
+/// The largest batch. Together with its entry header, it must fit in one fetch reply.
 pub const BODY_BYTES_HARD: usize = FRAME_BYTES_HARD - (128 << 10);
 
-/// Shards of one broker. A shard number has 16 bits, and its largest value means "any shard".
+/// Maximum number of shards per broker. A shard number has 16 bits, and its largest value means "any shard".
 pub const SHARDS_MAX: u16 = 1024;
 
 /// Lanes led per shard.
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
-/// Lanes are added for many partitions until a shard leads so many. Each lane flushes for itself, and eight would cost
-/// up to a third of the highest rate of small records.
+/// As partitions are created, lanes are added until each shard leads this many. Each lane fsyncs separately, and eight
+/// lanes would cost up to a third of the peak throughput for small records.
 pub const LANES_PER_SHARD_GROWN_DEFAULT: u16 = 4;
 pub const LANES_PER_SHARD_MAX: u16 = 64;
 
-/// Memory budget of a shard, unless the driver has chosen one by the memory of the host.
+/// Memory budget of a shard, unless the driver chooses one based on the host's memory.
 pub const SHARD_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 pub const SHARD_MEMORY_BYTES_MIN: usize = 8 << 20;
 
-/// Connections of one shard: in total, and from one address.
+/// Connection limits per shard: in total, and per address.
 pub const CONNECTIONS_DEFAULT: u32 = 10_000;
 pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = CONNECTIONS_DEFAULT;
 
 /// Port for clients and other brokers.
 pub const PORT_DEFAULT: u16 = 7420;
 
-/// Replicas of a lane: default and maximum. An odd number is best: one more replica than an odd number tolerates no
-/// further failure.
+/// Replication factor of a lane: default and maximum. An odd number is best, because the next even number tolerates no
+/// additional failure.
 pub const REPLICAS_DEFAULT: u8 = 3;
 pub const REPLICAS_MAX: u8 = 7;
 
 pub use corelog_protocol::message::BROKERS_MAX;
 
-/// The highest cluster version that this program supports. It grows with each release that writes a new format on disk
-/// or between brokers. Such a format is used only once the metadata has reached its version.
+/// The highest cluster version that this program supports. It increases with each release that introduces a new on-disk
+/// or inter-broker format. A new format is used only once the metadata has reached its version.
 pub const CLUSTER_VERSION: u16 = 5;
 /// The cluster version that allows the formats of release 0.5.0.
 pub const CLUSTER_VERSION_0_5: u16 = 4;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
 pub const CLUSTER_VERSION_MIN: u16 = 3;
 
-/// Unfinished transactions, their partitions, and aborted ranges that one lane keeps, in all. 2 MiB in a checkpoint.
+/// Maximum total number of unfinished transactions, their partitions, and aborted ranges that one lane keeps. They take
+/// 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;
 
 /// Speed at which a replica is copied to another broker or disk: default and minimum.
 pub const COPY_BYTES_PER_SECOND_DEFAULT: u64 = 100 << 20;
 pub use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 
-/// A broker without contact for this long counts as failed.
+/// A broker that is unreachable for this long counts as failed.
 pub const DETECT_MS_DEFAULT: u64 = 500;
-/// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. A reboot is shorter.
+/// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. A reboot takes less time than
+/// this.
 pub const REPLACE_AFTER_MS_DEFAULT: u64 = 15 * 60_000;
 
-/// Bytes that may be queued on one connection to another broker. Further messages are rejected, because the other
-/// broker does not keep up.
+/// Bytes that may be queued on one connection to another broker. Beyond this, messages are rejected, because the other
+/// broker is not keeping up.
 pub const PEER_SEND_BYTES_MAX: usize = 8 << 20;
 
 /// Backoff between connection attempts to a broker: doubles from the minimum to the maximum. Half of each wait is
@@ -122,37 +125,39 @@ pub const PEER_SEND_BYTES_MAX: usize = 8 << 20;
 pub const REDIAL_MS_MIN: u64 = 20;
 pub const REDIAL_MS_MAX: u64 = 1_000;
 
-/// Connections accepted above the client limits from the hosts of known brokers. Clients on these hosts can then not
-/// keep a broker from connecting.
+/// Extra connections, beyond the client limits, that are accepted from the hosts of known brokers. This keeps clients
+/// on those hosts from locking a broker out.
 pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 
 /// Brokers whose identity a shard remembers from their last greeting.
 pub const KNOWN_PEERS_MAX: usize = 1024;
 
-/// Work after which the next account has its turn. A unit of work is about a nanosecond.
+/// Amount of work after which the next account is scheduled. A unit of work is about a nanosecond.
 pub const SLICE_WORK: u64 = 250_000;
 
-/// Work on subscriptions and assignments after which the groups of a shard wait for the next turn.
+/// Amount of subscription and assignment work after which a shard's groups wait for the next turn.
 pub const GROUP_SLICE_WORK: u64 = 4 * SLICE_WORK;
 
-/// Work up to which a batch is opened within a step. That admits 1 MB of records of 100 B, the default batch of librdkafka.
+/// Maximum work for opening a batch within a step. This covers 1 MB of 100 B records, the default batch size of
+/// librdkafka.
 pub const BATCH_WORK_MAX: u64 = 1_500_000;
 
-/// Work of one step (I25). Only a single large message, pattern, assignment or queue snapshot takes more.
+/// Maximum work in one step (I25). Only a single large message, pattern, assignment or queue snapshot can take more.
 pub const STEP_WORK_MAX: u64 = 5_000_000;
 
-/// A shard reads no further requests from a connection with more unsent reply bytes than this.
+/// A shard stops reading requests from a connection that has more unsent reply bytes than this.
 pub const SEND_BYTES_MAX: usize = 4 << 20;
 
-/// Replaces `SEND_BYTES_MAX` while the connection has no room in the memory budget.
+/// Replaces `SEND_BYTES_MAX` while the memory budget has no space for the connection.
 pub const SEND_BYTES_MAX_LOW_MEMORY: usize = 4 * SLOT_BYTES_MIN;
 
-/// Open requests of one connection that may hold much memory: fetches, and requests about topics and the cluster.
+/// Per-connection limit on pending requests that may hold a lot of memory: fetches, and requests about topics and the
+/// cluster.
 pub const REQUESTS_PER_SESSION_MAX: usize = 256;
 
-/// Open requests of one connection, in each of the classes that hold little: batches, watches of queues, and the other
-/// requests of groups and queues. A client has up to a few for each partition, so the limit grows with the shard's
-/// budget. At 128 bytes a request, one class of one connection takes at most a sixteenth of it.
+/// Per-connection limit on pending requests in each of the lightweight classes: batches, queue watches, and other group
+/// and queue requests. A client may have a few per partition, so the limit grows with the shard's budget. At 128 bytes
+/// per request, one class on one connection takes at most a sixteenth of the budget.
 pub const fn small_requests_per_session_max(memory_bytes: usize) -> usize {
     memory_bytes / (16 * 128)
 }
@@ -160,30 +165,30 @@ pub const fn small_requests_per_session_max(memory_bytes: usize) -> usize {
 /// Pending fetches of one shard: long polls and reads.
 pub const FETCHES_MAX: usize = 20_000;
 
-/// Requests that one shard has forwarded to other shards and that are not yet answered. Long polls have as many
-/// places again.
+/// Maximum number of outstanding requests that one shard has forwarded to other shards. Long polls have a separate
+/// limit of the same size.
 pub const FORWARDS_MAX: usize = 10_000;
 
-/// Open metadata changes of the clients of one broker.
+/// Maximum number of pending metadata changes from one broker's clients.
 pub const CHANGES_QUEUED_MAX: usize = 1_000;
 
 /// Partitions in one fetch or offsets request.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 1024;
 
-/// Partitions in one fetch of a Kafka client, which cannot be told to split it.
+/// Maximum number of partitions in a fetch from a Kafka client, which cannot be asked to split its request.
 pub const KAFKA_FETCH_PARTITIONS_MAX: usize = 32_768;
 
-/// Largest request of a Kafka client: a Produce, which is read one batch at a time, and any other. The first is Kafka's
-/// default.
+/// Size limits for Kafka requests: one for Produce, which is read one batch at a time, and one for all others. The
+/// Produce limit is Kafka's default.
 pub const KAFKA_PRODUCE_BYTES_MAX: usize = 100 << 20;
 pub const KAFKA_REQUEST_BYTES_MAX: usize = 16 << 20;
 
-/// Batches of one Kafka connection without a result. With more, the connection is not read.
+/// Maximum number of pending batches on one Kafka connection. Beyond this, the shard stops reading from the connection.
 pub const KAFKA_OPEN_BATCHES_MAX: usize = 2_048;
 const _: () =
     assert!(KAFKA_OPEN_BATCHES_MAX < small_requests_per_session_max(SHARD_MEMORY_BYTES_MIN));
 
-/// Longest wait of a fetch, and the approximate upper limit of its reply.
+/// Maximum wait time of a fetch, and the approximate size limit of its reply.
 pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 pub const FETCH_BYTES_MAX: u32 = 4 << 20;
 
@@ -198,13 +203,14 @@ pub const LOGIN_TICKS_MAX: u32 = 30;
 pub const DIAL_TICKS_MAX: u32 = 5;
 /// Timeout for a peer that leaves a frame incomplete, or its replies unread. Progress restarts it.
 pub const STALL_TICKS_MAX: u32 = 30;
-/// Replaces it for a connection that holds much while its account is short of memory.
+/// Replaces `STALL_TICKS_MAX` for a connection that holds a lot of memory while its account is running short.
 pub const LARGE_HOLDER_TICKS_MAX: u32 = 10;
 
 /// A frame that arrives at this rate or faster does not time out, even while its account is short of memory.
 pub const FRAME_BYTES_PER_TICK_MIN: usize = 64 << 10;
 
-/// A connection is closed after this many frames: of unknown kind before the hello, and malformed ones after it.
+/// A connection is closed after this many bad frames: unknown frame kinds before the hello, and malformed frames after
+/// it.
 pub const FRAMES_UNSUPPORTED_MAX: u32 = 3;
 pub const FRAMES_MALFORMED_MAX: u32 = 10;
 
@@ -218,8 +224,8 @@ pub const GROUP_TICK_MS: u64 = 50;
 /// A stopping shard waits this long for pending work before it drops it.
 pub const STOP_GRACE_MS: u64 = 5_000;
 
-/// A stopping broker of a cluster keeps sending messages of the metadata group for this long. Its log takes no new
-/// entries any more. While a leader sends heartbeats, the other members do not elect a new one.
+/// A stopping broker in a cluster keeps sending metadata group messages for this long. Its log no longer accepts
+/// entries, and as long as a leader sends heartbeats, the other members do not elect a new one.
 pub const STOP_METADATA_GROUP_MS: u64 = 500;
 
 /// A stopping broker waits this long for other brokers to take over leadership of its lanes.
@@ -227,36 +233,38 @@ pub const STOP_DRAIN_MS: u64 = 3_000;
 
 pub use corelog_protocol::message::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 
-/// Existing topics and partitions of the cluster. A metadata image of 64 MiB could hold far more, but each shard keeps
-/// the whole list in memory.
+/// Maximum number of topics and partitions in the cluster. A 64 MiB metadata snapshot could hold far more, but each
+/// shard keeps the whole list in memory.
 pub const TOPICS_MAX: usize = 20_000;
 pub const PARTITIONS_MAX: u32 = 200_000;
-/// Configs of all topics and groups together, each counted as its value and 3 bytes. That is 157 bytes for each of `TOPICS_MAX`
-/// topics, whose retention and compaction take at most 127.
+/// Total size of all topic and group configs, where each config counts as its value plus 3 bytes. This allows 157 bytes
+/// for each of `TOPICS_MAX` topics, of which the retention and compaction configs take at most 127.
 pub const CONFIG_BYTES_MAX: usize = 3 << 20;
-/// Users, members of roles and rules together, as stored. That is all the room which the largest image leaves in a frame.
-/// A user takes about 300 bytes and a rule about 40, so 2,000 users can have 10 rules each.
+/// Total stored size of users, role memberships and ACL rules. This is all the space that the largest snapshot leaves
+/// in a frame. A user takes about 300 bytes and a rule about 40, so 2,000 users can have 10 rules each.
 pub const ACCESS_BYTES_MAX: usize = 3 << 19;
-/// Roles of one principal. A decision looks at the rules of each.
+/// Maximum number of roles per principal. An access decision checks the ACL rules of each one.
 pub const ROLES_PER_MEMBER_MAX: usize = 32;
 
-/// Pairs of producer and partition that a lane remembers for deduplication. Fewer on small segments, since they may fill an
-/// eighth of a segment, and on small memory budgets.
+/// Maximum number of producer entries (one per producer and partition) that a lane keeps for deduplication. The limit
+/// is lower with a small memory budget, and with small segments, because the entries may fill only an eighth of a
+/// segment.
 pub const PRODUCERS_MAX: usize = 100_000;
-/// Approximate memory of a remembered pair.
+/// Approximate memory use of a producer entry.
 pub const PRODUCER_BYTES: usize = 244;
-/// Upper bound of a pair's size in a checkpoint. The usual size is 30 bytes with one batch, and 90 with five.
+/// Upper bound on the size of a producer entry in a checkpoint. The typical size is 30 bytes with one batch, and 90
+/// with five.
 pub const PRODUCER_IMAGE_BYTES: usize = 208;
-/// Bytes of all pairs in a checkpoint, which must fit into a frame to another broker.
+/// Total size of the producer entries in a checkpoint, which must fit in a frame to another broker.
 pub const PRODUCERS_IMAGE_BYTES_MAX: usize = FRAME_BYTES_HARD / 2;
 /// A producer without batches for this long is forgotten: one day, far above any delivery deadline.
 pub const PRODUCER_IDLE_MS_MAX: i64 = 24 * 3_600 * 1_000;
 
-/// Batches of a lane that may wait for a quorum. With one follower down and the disk of the other stalled, a leader
-/// could otherwise append without end at the levels below a quorum. This is 20 s at 10,000 batches per second, 2 s at
-/// 100,000. Fewer on small memory budgets.
+/// Maximum number of batches in a lane that may wait for a quorum. Without a limit, a leader with one follower down and
+/// the other's disk stalled could append indefinitely at the non-quorum levels. This is 20 s at 10,000 batches per
+/// second, or 2 s at 100,000. The limit is lower with a small memory budget.
 pub const UNCOMMITTED_MAX: usize = 200_000;
-/// Approximate memory of one such batch besides its payload: 32 MB per lane at most.
+/// Approximate memory use of one uncommitted batch, excluding its payload. This adds up to at most 32 MB per lane.
 pub const UNCOMMITTED_BYTES: usize = 160;
 
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
@@ -287,10 +295,10 @@ const _: () = assert!(SEGMENT_BYTES_DEFAULT <= SEGMENT_BYTES_MAX);
 /// Bytes that a leader has in flight to one follower of a lane: sent, and not yet acknowledged as received.
 pub const REPLICATION_WINDOW_BYTES: usize = 4 << 20;
 
-/// A leader without contact to a quorum for this long stops serving until the quorum is back.
+/// A leader that cannot reach a quorum for this long stops serving until the quorum is back.
 pub const QUORUM_LOST_AFTER_NS: u64 = 1_000_000_000;
 
-/// Leadership is transferred to a preferred leader only after it has been caught up for this long, 5 s.
+/// Leadership is transferred to a preferred leader only after it has been caught up for this long (5 s).
 pub const TRANSFER_CAUGHT_UP_NS: u64 = 5_000_000_000;
 
 /// During a reassignment the leader pauses appends until the new replicas have the last entry, at most for this long (2
@@ -298,7 +306,7 @@ pub const TRANSFER_CAUGHT_UP_NS: u64 = 5_000_000_000;
 pub const APPENDS_PAUSED_NS_MAX: u64 = 2_000_000_000;
 pub const APPENDS_PAUSE_RETRY_NS: u64 = 30_000_000_000;
 
-/// Interval at which a leader reports the progress of its followers to the controller, 1 s. A change of the caught-up
+/// Interval at which a leader reports its followers' progress to the controller (1 s). A change in the set of caught-up
 /// followers is reported immediately.
 pub const PROGRESS_REPORT_NS: u64 = 1_000_000_000;
 
@@ -307,29 +315,30 @@ pub const LOAD_SMOOTHING_NS: u64 = 30_000_000_000;
 pub const LOAD_WARMUP_NS: u64 = 3_000_000_000;
 const _: () = assert!(LOAD_WARMUP_NS >= 2 * PROGRESS_REPORT_NS);
 
-/// Interval at which the controller considers a better distribution of the leaders, 60 s. Twice the smoothing time, so
-/// that a measurement hardly depends on the time before the previous check.
+/// Interval at which the controller considers rebalancing leaders (60 s). It is twice the smoothing time, so that a
+/// measurement barely depends on the load before the previous check.
 pub const BALANCE_INTERVAL_NS: u64 = 60_000_000_000;
 const _: () = assert!(BALANCE_INTERVAL_NS >= 2 * LOAD_SMOOTHING_NS);
 
-/// Differences of load below this are noise: 64 KiB per second, or 16 requests per second.
+/// Load differences below this are treated as noise: 64 KiB per second, or 16 requests per second.
 pub const LOAD_NOISE: u64 = 64 << 10;
 
-/// A leader repeats the committed LSN to its followers at this interval when nothing is new, 500 ms.
+/// Interval at which an idle leader resends the commit index to its followers (500 ms).
 pub const COMMITTED_REPEAT_NS: u64 = 500_000_000;
 
-/// A `RepairMiss` of another replica is valid for this long, 1 s: the replica may receive the entry meanwhile.
+/// How long a `RepairMiss` from another replica stays valid (1 s). It expires because that replica may receive the
+/// entry later.
 pub const REPAIR_MISS_VALID_NS: u64 = 1_000_000_000;
 
-/// While a corrupt entry is being repaired from other replicas, its readers are told to retry for at most this long, 2
-/// s.
+/// While a corrupt entry is being repaired from other replicas, its readers are asked to retry for at most this long
+/// (2 s).
 pub const REPAIR_RETRY_NS_MAX: u64 = 2_000_000_000;
 
-/// A follower serves readers only if its leader confirmed the committed LSN within this time, 2 s.
+/// A follower serves readers only if its leader confirmed the commit index within this time (2 s).
 pub const FOLLOWER_READ_AGE_NS_MAX: u64 = 2_000_000_000;
 const _: () = assert!(FOLLOWER_READ_AGE_NS_MAX > 2 * COMMITTED_REPEAT_NS);
 
-/// A leader repeats its `LeaderAnnounce` to a follower that has not answered for this long.
+/// A leader resends its `LeaderAnnounce` to a follower that has not responded for this long.
 pub const LEADER_ANNOUNCE_RETRY_NS: u64 = 200_000_000;
 
 /// Interval at which a leader asks a follower that reported a full disk whether it has space again.
@@ -338,14 +347,14 @@ pub const FULL_FOLLOWER_RETRY_NS: u64 = 2_000_000_000;
 /// Entries in flight to a follower are sent again if the leader hears nothing about them for this long.
 pub const REPLICATION_STALL_NS: u64 = 5_000_000_000;
 
-/// A leader's disk counts as stalled when it has made nothing durable for this many ticks in a row while a follower's
-/// disk has: 2 s for the leader of a lane, 1 s for that of the metadata group. The leader then steps down. Ticks are counted, so that a pause of the process does not look
-/// like a stalled disk.
+/// A leader's disk counts as stalled if it has made nothing durable for this many consecutive ticks while a follower's
+/// disk has. That is 2 s for a lane leader and 1 s for the metadata group's leader, which then steps down. Counting
+/// ticks keeps a process pause from looking like a stalled disk.
 pub const DISK_STALL_TICKS: u32 = 20;
 
-/// Most bytes of entries in one frame to a follower.
+/// Maximum bytes of entries in one frame to a follower.
 pub const REPLICATION_FRAME_BYTES: usize = 1 << 20;
 
-/// Interval at which replicas repeat messages that may have been lost, and at which shards that share lanes send
+/// Interval at which replicas resend messages that may have been lost, and at which shards that share lanes send
 /// heartbeats.
 pub const REPLICA_TICK_MS: u64 = 100;

@@ -1,11 +1,11 @@
-//! [`LogLimit`]: keeps clients and lasting faults from flooding the broker's log with one kind of line.
+//! [`LogLimit`]: keeps clients and persistent faults from flooding the broker's log with one kind of line.
 
 use crate::io::time::{Monotonic, Nanos};
 
 pub type OncePerSecond = LogLimit<1>;
 pub type OncePerMinute = LogLimit<60>;
 
-/// Lets one line pass in each interval, and counts the others.
+/// Allows one line per interval, and counts the suppressed ones.
 #[derive(Debug, Default)]
 pub struct LogLimit<const INTERVAL_SECS: u64> {
     not_before: Monotonic,
@@ -13,7 +13,7 @@ pub struct LogLimit<const INTERVAL_SECS: u64> {
 }
 
 impl<const INTERVAL_SECS: u64> LogLimit<INTERVAL_SECS> {
-    /// If a line may be written now, returns the number of lines that were left out since the last one.
+    /// If a line may be written now, returns the number of lines suppressed since the last one.
     pub fn pass(&mut self, now: Monotonic) -> Option<u64> {
         if now < self.not_before {
             self.left_out += 1;
@@ -23,7 +23,7 @@ impl<const INTERVAL_SECS: u64> LogLimit<INTERVAL_SECS> {
         Some(std::mem::take(&mut self.left_out))
     }
 
-    /// Like [`Self::pass`], for a line that does not give the number.
+    /// Like [`Self::pass`], for a line that does not report the suppressed count.
     pub fn is_due(&mut self, now: Monotonic) -> bool {
         self.pass(now).is_some()
     }

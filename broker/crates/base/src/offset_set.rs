@@ -8,12 +8,12 @@ use corelog_protocol::ids::Offset;
 /// Offsets per word.
 pub const WORD: u64 = u64::BITS as u64;
 
-/// Index and bit of the word that stands for an offset.
+/// The word index and bit that represent an offset.
 pub fn word_of(offset: Offset) -> (u64, u64) {
     (offset.0 / WORD, 1 << (offset.0 % WORD))
 }
 
-/// The offsets for which a word has bits, ascending.
+/// The offsets whose bits are set in a word, in ascending order.
 pub fn offsets_in(index: u64, mut bits: u64) -> impl Iterator<Item = Offset> {
     std::iter::from_fn(move || {
         let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
@@ -24,7 +24,7 @@ pub fn offsets_in(index: u64, mut bits: u64) -> impl Iterator<Item = Offset> {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffsetSet {
-    /// Runs of full words: the index of the first one, and the index behind the last. Runs never touch.
+    /// Runs of full words, mapping the index of the first word to the index after the last. Runs are never adjacent.
     runs: BTreeMap<u64, u64>,
     /// The bits of words that are neither empty nor full, by index.
     words: BTreeMap<u64, u64>,
@@ -78,7 +78,7 @@ impl OffsetSet {
         self.runs.range(..=index).next_back().map(|(_, end)| *end).filter(|end| *end > index)
     }
 
-    /// The first offset from `from` on that is not in the set.
+    /// The first offset at or after `from` that is not in the set.
     pub fn next_missing(&self, from: Offset) -> Offset {
         let mut next = from.0;
         loop {
@@ -123,12 +123,12 @@ impl OffsetSet {
         self.count
     }
 
-    /// Estimate of heap bytes.
+    /// Estimates the heap bytes.
     pub fn bytes(&self) -> usize {
         32 * (self.runs.len() + self.words.len())
     }
 
-    /// All offsets as ascending ranges that do not touch.
+    /// All offsets as ascending, non-adjacent ranges.
     pub fn ranges(&self) -> Vec<Range<Offset>> {
         let scattered = self.words().flat_map(|(index, bits)| offsets_in(index, bits));
         let mut ranges: Vec<_> = self.runs().chain(scattered.map(|at| at..at.next())).collect();

@@ -1,275 +1,262 @@
-//! Deliberate bugs, one for each rule that a checker of the simulator or of a random test enforces. They exist only
+//! Deliberate bugs, one for each rule enforced by a checker in the simulator or in a randomized test. They exist only
 //! in builds with debug assertions. In a release build every check is a constant `false` and costs nothing.
 
 use std::cell::Cell;
 
-/// The bugs that can be planted. Each says what goes wrong, and which rule of a checker it breaks.
+/// The bugs that can be planted. Each variant says what goes wrong, and which checker rule that violates.
 ///
-/// Every bug is a false branch that readers of the broker must skip. So a rule gets one bug, and
-/// further ways to break that rule get ordinary tests.
+/// Every bug adds a dead branch that readers of the broker's code must skip, so each rule gets only one bug. Other ways
+/// to break the rule are covered by ordinary tests.
 ///
-/// Paths start in `broker/testing/sim/src/`, unless they name a crate. `ARCHITECTURE.md` defines the
-/// invariants, such as I1 and T1.
+/// Paths are relative to `broker/testing/sim/src/`, unless they name a crate. `ARCHITECTURE.md` defines the invariants,
+/// such as I1 and T1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u32)]
 pub enum Bug {
     None = 0,
 
     // The log and its recovery.
-    /// A new segment is used before its directory entry is durable.
-    /// Rule of `check/history.rs` (I1): an acknowledged record is still there after a power cut.
+    /// A new segment is used before its directory entry is durable. Checked by `check/history.rs` (I1): an acknowledged
+    /// record is still there after a power cut.
     DirectoryNotSynced,
-    /// Recovery treats corruption below the durable LSN as a torn tail, and truncates.
-    /// Rule of `check/history.rs` (I1): a damaged record gives a typed error, and does not vanish.
+    /// Recovery treats corruption below the durable LSN as a torn tail, and truncates. Checked by `check/history.rs`
+    /// (I1): a damaged record produces a typed error instead of vanishing.
     CorruptionTruncated,
-    /// Retention deletes a segment that is still needed.
-    /// Rule of `check/history.rs` (I1): the log start passes only records that have expired.
+    /// Retention deletes a segment that is still needed. Checked by `check/history.rs` (I1): the log start offset moves
+    /// past expired records only.
     RetentionTooEager,
-    /// A broker expires records by a clock that is ahead of the other brokers'.
-    /// Rule of `check/history.rs` (I33), with `--wrong-clocks`: no record expires before its time.
+    /// A broker expires records using a clock that is ahead of the other brokers'. Checked by `check/history.rs` (I33),
+    /// with `--wrong-clocks`: no record expires before its time.
     OwnClockTrusted,
-    /// A produce is acknowledged as durable when it is written, before the flush.
-    /// Rule of `check/mod.rs` (I2): the disks have a batch before its acknowledgment leaves.
+    /// A produce is acknowledged as durable when it is written, before the fsync. Checked by `check/mod.rs` (I2): a
+    /// batch is on disk before its acknowledgment is sent.
     AckBeforeFlush,
-    /// Fetches serve records that are not yet committed.
-    /// Rule of `check/mod.rs` (I3): consumers get only committed entries.
+    /// Fetches serve records that are not yet committed. Checked by `check/mod.rs` (I3): consumers get only committed
+    /// entries.
     UncommittedServed,
-    /// Compaction keeps the first record of a key instead of the latest.
-    /// Rule of `check/expired.rs` (I3): the last value of each key stays. Tested by a named
-    /// scenario, not by seeds.
+    /// Compaction keeps the first record of a key instead of the latest. Checked by `check/expired.rs` (I3): the last
+    /// value of each key is kept. Tested by a named scenario, not by seeds.
     LatestValueCompacted,
-    /// After a crash the next offset is one too low.
-    /// Rule of `sweep/expected.rs` (I4): the next offset follows the last recovered record.
+    /// After a crash the next offset is one too low. Checked by `sweep/expected.rs` (I4): the next offset follows the
+    /// last recovered record.
     OffsetReusedAfterCrash,
-    /// Recovery ignores the `supersedes` field and replays truncated entries.
-    /// Rule of `sweep/expected.rs` (I5): a truncated entry never returns.
+    /// Recovery ignores the `supersedes` field and replays truncated entries. Checked by `sweep/expected.rs` (I5): a
+    /// truncated entry never reappears.
     SupersededResurrected,
-    /// A repeated batch is appended again.
-    /// Rule of `check/commits.rs` (I6): a producer's sequence is stored once.
+    /// A retried batch is appended again. Checked by `check/commits.rs` (I6): a producer's sequence is stored once.
     DuplicateAppended,
-    /// Recovery keeps a torn commit, and reports its missing part as corrupt.
-    /// Rule of `sweep/expected.rs` (I9): a crash is never taken for corruption.
+    /// Recovery keeps a torn write group, and reports its missing part as corrupt. Checked by `sweep/expected.rs` (I9):
+    /// a crash is never mistaken for corruption.
     TornTailKept,
-    /// Bodies whose checksum is wrong are accepted and served.
-    /// Rule of `check/disks.rs` and `sweep/flips.rs` (I10): damaged bytes are neither written nor
-    /// served.
+    /// Bodies whose checksum is wrong are accepted and served. Checked by `check/disks.rs` and `sweep/flips.rs` (I10):
+    /// damaged bytes are neither written nor served.
     BodyChecksumNotChecked,
-    /// Recovery takes any block for a commit if the expected entry seems to begin there.
-    /// Rule of `check/forgeries.rs` (I34): the contents of a record never become an entry.
+    /// Recovery treats any block as a write group if the expected entry seems to begin there. Checked by
+    /// `check/forgeries.rs` (I34): the contents of a record never become an entry.
     ValueTakenForCommit,
-    /// The padding of a commit keeps the previous contents of the buffer.
-    /// Rule of `check/disks.rs`: old contents of memory never reach a disk.
+    /// A write group's padding keeps the previous contents of the buffer. Checked by `check/disks.rs`: old contents of
+    /// memory never reach a disk.
     PaddingNotZeroed,
-    /// An erasure skips the files that were reused, and so keep old bytes behind their commits.
-    /// Rule of `check/placement.rs` (I16): after an erasure, no file has a record of the deleted
-    /// topic.
+    /// An erasure skips reused files, which still have old bytes after their write groups. Checked by
+    /// `check/placement.rs` (I16): after an erasure, no file has a record of the deleted topic.
     ErasureSkipsReusedFiles,
-    /// An index point ends with its first batch, although more belong to it.
-    /// Rule of `world/damage.rs` (I23): no read walks through a segment with an intact index.
+    /// An index entry covers only its first batch, although more batches belong to it. Checked by `world/damage.rs`
+    /// (I23): no read scans a segment with an intact index.
     PointTooShort,
-    /// A lookup by timestamp compares append times.
-    /// Rule of `check/history.rs`: a search by timestamp skips no matching record.
+    /// A lookup by timestamp compares append times. Checked by `check/history.rs`: a search by timestamp skips no
+    /// matching record.
     LookupByAppendTime,
 
     // Memory, disk space and work.
-    /// The error reply of an overloaded shard is not sent.
-    /// Rule of `check/answers.rs` (I12): each request gets an answer, or its connection closes.
+    /// The error reply of an overloaded shard is not sent. Checked by `check/answers.rs` (I12): each request gets a
+    /// reply, or its connection closes.
     RefusalDropped,
-    /// Requests are admitted without regard to the memory budget.
-    /// Rule of `check/memory.rs` (I12): a shard stays within its budget.
+    /// Requests are admitted without regard to the memory budget. Checked by `check/memory.rs` (I12): a shard stays
+    /// within its budget.
     BudgetIgnored,
-    /// The buffer of an incomplete frame is not released when its connection closes.
-    /// Rule of `check/memory.rs` (I12): a stopped shard holds no buffer.
+    /// The buffer of an incomplete frame is not released when its connection closes. Checked by `check/memory.rs`
+    /// (I12): a stopped shard holds no buffer.
     SlotLeaked,
-    /// A log that stops leaves one of its files open.
-    /// Rule of `check/memory.rs` (I12): a stopped shard has no open file.
+    /// A log that stops leaves one of its files open. Checked by `check/memory.rs` (I12): a stopped shard has no open
+    /// file.
     StoppedLogKeepsFile,
-    /// A full disk refuses the state of groups and queues, although the reserve has room.
-    /// Rule of `check/reserve.rs` (I13): groups and queues go on while the reserve has room.
+    /// A full disk rejects group and queue state, although the disk reserve has space. Checked by `check/reserve.rs`
+    /// (I13): groups and queues keep working while the disk reserve has space.
     StateRefusedOnFullDisk,
-    /// After a disk was full, the broker never tries again to allocate a segment.
-    /// Rule of `world/ending.rs` (I14): every lane takes writes after the faults have ended.
+    /// After a disk was full, the broker never tries again to allocate a segment. Checked by `world/ending.rs` (I14):
+    /// every lane accepts writes after the faults have ended.
     FullDiskNeverRetried,
-    /// All accounts run out of memory together, whichever of them holds it.
-    /// Rule of `check/neighbours.rs` (I24): an account that holds little is not refused.
+    /// All accounts run out of memory together, regardless of which one holds it. Checked by `check/neighbours.rs`
+    /// (I24): an account that holds little is not rejected.
     AccountsShareOneBound,
-    /// A step goes on until no work is left, however long that takes.
-    /// Rule of `check/work.rs` (I25): a step does at most `STEP_WORK_MAX` of work.
+    /// A step keeps running until no work is left, however long that takes. Checked by `check/work.rs` (I25): a step
+    /// does at most `STEP_WORK_MAX` of work.
     SliceNeverEnds,
 
     // Replication and elections.
-    /// A new leader starts although it cannot read all entries up to the position for which it was elected.
-    /// Rule of `replica/src/tests/world.rs` (I1): a leader has every committed entry.
+    /// A new leader starts although it cannot read all entries up to the position for which it was elected. Checked by
+    /// `replica/src/tests/world.rs` (I1): a leader has every committed entry.
     LeaderWithMissingEntries,
-    /// A leader is elected without a quorum of the replica set before the last reassignment.
-    /// Rule of `controller/src/fence/tests.rs` (I1): an elected replica has all that any quorum may
-    /// have committed.
+    /// A leader is elected without a quorum of the replica set from before the last reassignment. Checked by
+    /// `controller/src/fence/tests.rs` (I1): an elected replica has everything that any quorum may have committed.
     PreviousReplicasNotAsked,
-    /// A leader commits entries that are durable only on itself.
-    /// Rule of `check/commits.rs` (I2): a committed entry is on a quorum of disks.
+    /// A leader commits entries that are durable only on itself. Checked by `check/commits.rs` (I2): a committed entry
+    /// is on a quorum of disks.
     MinorityCommits,
     /// A replica serves readers although it has no leader in the current epoch, or had no contact with it for too long.
-    /// Rule of `check/readers.rs` (I3): a replica serves only in the epoch that it has promised.
-    /// Tested by a named scenario, not by seeds.
-    FollowerServesStaleEpoch,
-    /// A restarted leader continues to lead in its old epoch.
-    /// Rule of `check/epochs.rs` (I7): an epoch is led once.
-    LeaderResumes,
-    /// A follower acknowledges entries before it has compared its log with the leader's.
-    /// Rule of `check/epochs.rs` (I7): a follower acknowledges only entries that equal its
-    /// leader's.
-    AckBeforeLogComparison,
-    /// A follower truncates entries that it has acknowledged in the leader's current epoch.
-    /// Rule of `replica/src/tests/world.rs` (I8): no committed entry is truncated.
-    AckedEntriesTruncated,
-    /// An empty disk under an old number counts in the elections of lanes before it has copied their entries.
-    /// Rule of `world/swapped_disks.rs` (I18): a replica that has lost its disk does not pass for
-    /// complete.
-    EmptyDiskVotes,
-    /// A leader says where a partition ends without asking a quorum whether it still leads.
-    /// Rule of `workload/sampling.rs` (I19): a final answer is never out of date. Tested by a named
+    /// Checked by `check/readers.rs` (I3): a replica serves only in the epoch that it has promised. Tested by a named
     /// scenario, not by seeds.
+    FollowerServesStaleEpoch,
+    /// A restarted leader continues to lead in its old epoch. Checked by `check/epochs.rs` (I7): each epoch is led only
+    /// once.
+    LeaderResumes,
+    /// A follower acknowledges entries before it has compared its log with the leader's. Checked by `check/epochs.rs`
+    /// (I7): a follower acknowledges only entries that equal its leader's.
+    AckBeforeLogComparison,
+    /// A follower truncates entries that it has acknowledged in the leader's current epoch. Checked by
+    /// `replica/src/tests/world.rs` (I8): no committed entry is truncated.
+    AckedEntriesTruncated,
+    /// An empty disk under an existing broker id counts in lane elections before it has copied their entries. Checked
+    /// by `world/swapped_disks.rs` (I18): a replica that has lost its disk is not treated as complete.
+    EmptyDiskVotes,
+    /// A leader reports a partition's end offset without confirming its leadership with a quorum. Checked by
+    /// `workload/sampling.rs` (I19): a final response is never stale. Tested by a named scenario, not by seeds.
     LeadershipNotConfirmed,
 
     // The metadata group and healing.
-    /// A member of the metadata group sends its vote before it is durable.
-    /// Rule of `controller/src/raft/tests/rig.rs`: a term has one leader.
+    /// A member of the metadata group sends its vote before it is durable. Checked by
+    /// `controller/src/raft/tests/rig.rs`: a term has one leader.
     VoteBeforeDurable,
-    /// A checkpoint of the metadata group's log drops entries that its image does not contain.
-    /// Rule of `controller/src/raft/tests/rig.rs`: a member's disk has all entries of its log.
+    /// A checkpoint of the metadata group's log drops entries that its snapshot does not contain. Checked by
+    /// `controller/src/raft/tests/rig.rs`: a member's disk has all entries of its log.
     CheckpointForgetsTail,
-    /// Healing removes a lost replica without a successor.
-    /// Rule of `check/healing.rs` (I26): no lane loses a copy.
+    /// Healing removes a lost replica without a replacement. Checked by `check/healing.rs` (I26): no lane loses a
+    /// replica.
     HealingDropsCopyFirst,
-    /// Healing replaces a broker as soon as it is absent.
-    /// Rule of `check/healing.rs` (I26): a broker that is soon back keeps its replicas.
+    /// Healing replaces a broker as soon as it is absent. Checked by `check/healing.rs` (I26): a broker that returns
+    /// soon keeps its replicas.
     HealsWithoutWaiting,
-    /// Healing never rebuilds the replicas of one lane.
-    /// Rule of `check/healing.rs` (I26): in the end, no lane depends on a dead broker.
+    /// Healing never rebuilds the replicas of one lane. Checked by `check/healing.rs` (I26): in the end, no lane
+    /// depends on a dead broker.
     HealingForgetsLane,
-    /// Topics without a pool are also placed in the lanes of pools.
-    /// Rule of `check/pools.rs`: a lane that was made for a pool has only that pool's topics.
+    /// Topics without a pool are also placed in pool lanes. Checked by `check/pools.rs`: a lane that was created for a
+    /// pool has only that pool's topics.
     PlacementIgnoresPools,
 
     // Consumer groups.
-    /// A member of a group gains a partition that another member still owns.
-    /// Rule of `check/groups.rs`: a partition has one owner.
+    /// A member of a group gains a partition that another member still owns. Checked by `check/groups.rs`: a partition
+    /// has one owner.
     OwnedPartitionGranted,
-    /// A closed connection removes its members without a grace.
-    /// Rule of `check/groups.rs`: a member stays in its group until its lease ends.
+    /// A closed connection removes its members without a grace period. Checked by `check/groups.rs`: a member stays in
+    /// its group until its lease expires.
     NoReconnectGrace,
-    /// A commit with an earlier epoch of the member is accepted.
-    /// Rule of `check/groups.rs` (I11): a stale member commits nothing.
+    /// A commit with an earlier epoch of the member is accepted. Checked by `check/groups.rs` (I11): a stale member
+    /// commits nothing.
     StaleEpochCommits,
-    /// A new coordinator forgets committed offsets.
-    /// Rule of `check/groups.rs` (I11): a committed offset never goes back.
+    /// A new coordinator forgets committed offsets. Checked by `check/groups.rs` (I11): a committed offset never moves
+    /// backward.
     OffsetsNotReplayed,
-    /// A commit stores the offset after the requested one.
-    /// Rule of `check/groups.rs`: a group skips no record.
+    /// A commit stores the offset after the requested one. Checked by `check/groups.rs`: a group skips no record.
     CommitOneTooHigh,
-    /// The removal of a member starts no rebalance.
-    /// Rule of `workload/groups.rs`: no group is stuck after the faults.
+    /// The removal of a member starts no rebalance. Checked by `workload/groups.rs`: no group is stuck after the
+    /// faults.
     OrphansNotReassigned,
 
     // Work queues.
-    /// A new leader forgets acceptances.
-    /// Rule of `check/queues.rs` (I17): an accepted record is never delivered again.
+    /// A new leader forgets acceptances. Checked by `check/queues.rs` (I17): an accepted record is never delivered
+    /// again.
     AcceptanceNotReplayed,
-    /// A lease lasts half its time.
-    /// Rule of `check/queues.rs` (I17): a record has one holder for the whole time of its lease.
+    /// A lease lasts half as long as it should. Checked by `check/queues.rs` (I17): a record has one holder for the
+    /// whole duration of its lease.
     LeaseEndsEarly,
-    /// A rejected record is finished without its copy.
-    /// Rule of `check/queues.rs` (I17): a finished record was accepted, or has a dead letter.
+    /// A rejected record is finished without being copied to the dead-letter topic. Checked by `check/queues.rs` (I17):
+    /// a finished record was accepted, or has a dead letter.
     DeadLetterDropped,
-    /// The log start of a topic with the policy `queue` passes the first unfinished job.
-    /// Rule of `check/queues.rs` (I17): a job stays in the log until it is finished.
+    /// The log start offset of a topic with the `queue` policy moves past the first unfinished job. Checked by
+    /// `check/queues.rs` (I17): a job stays in the log until it is finished.
     UnfinishedJobRemoved,
-    /// A record is delivered beyond the limit of its queue.
-    /// Rule of `check/queues.rs`: delivery counts keep their limit.
+    /// A record is delivered more often than its queue's limit allows. Checked by `check/queues.rs`: delivery counts
+    /// stay within their limit.
     DeliveryLimitIgnored,
-    /// A delayed record is delivered at once.
-    /// Rule of `check/queues.rs`: no record comes before it is due.
+    /// A delayed record is delivered immediately. Checked by `check/queues.rs`: no record is delivered before it is
+    /// due.
     DelayIgnored,
-    /// A released record is delivered again at once.
-    /// Rule of `check/queues.rs`: a released record waits for its backoff.
+    /// A released record is redelivered immediately. Checked by `check/queues.rs`: a released record waits for its
+    /// backoff.
     BackoffIgnored,
-    /// A record does not wait for earlier records of its key.
-    /// Rule of `check/queues.rs`: the records of a key come in order, and one at a time.
+    /// A record does not wait for earlier records with the same key. Checked by `check/queues.rs`: records with the
+    /// same key are delivered in order, and one at a time.
     KeyOrderIgnored,
-    /// A dead worker keeps its records.
-    /// Rule of `workload/queues.rs` (I17): every record is finished after the faults.
+    /// A dead worker keeps its records. Checked by `workload/queues.rs` (I17): every record is finished after the
+    /// faults.
     LeaseNeverExpires,
 
     // Kafka's clients.
-    /// The responses to two Produce requests of a Kafka client change places.
-    /// Rule of `workload/kafka/client.rs`: responses come in the order of their requests.
+    /// The responses to two Produce requests from a Kafka client are swapped. Checked by `workload/kafka/client.rs`:
+    /// responses come in the order of their requests.
     KafkaAnswersOutOfOrder,
-    /// A Kafka client's commit of a lower offset is confirmed, and changes nothing.
-    /// Rule of `check/kafka_groups.rs` (I11): the last commit wins.
+    /// A Kafka client's commit of a lower offset is confirmed, and changes nothing. Checked by `check/kafka_groups.rs`
+    /// (I11): the last commit wins.
     LowerKafkaCommitIgnored,
-    /// An answer that names no lease ends the lease of any worker.
-    /// Rule of `check/share_groups.rs` (I17): a lease has one holder.
+    /// An acknowledgment that names no lease ends any worker's lease. Checked by `check/share_groups.rs` (I17): a lease
+    /// has one holder.
     OtherWorkersAnswerAccepted,
 
     // Access control.
-    /// A rule that denies has no effect.
-    /// Rule of `check/access.rs` (I20): no request is served without its right.
+    /// A Deny rule has no effect. Checked by `check/access.rs` (I20): no request is served without the required
+    /// permission.
     DenyingRuleIgnored,
-    /// The list of topics has names that the client may not describe.
-    /// Rule of `check/access.rs` (I20): no answer reveals a forbidden name.
+    /// The topic list includes names that the client may not describe. Checked by `check/access.rs` (I20): no response
+    /// reveals a forbidden name.
     TopicListNotFiltered,
-    /// A request goes on waiting after its session has lost the right to read.
-    /// Rule of `check/access.rs` (I21): a revocation ends waiting requests.
+    /// A request keeps waiting after its session has lost permission to read. Checked by `check/access.rs` (I21): a
+    /// revocation cancels waiting requests.
     WaitingReadNotEnded,
-    /// A connection stays open after its password was changed or deleted.
-    /// Rule of `check/access.rs` (I21): a revocation ends open connections.
+    /// A connection stays open after its password was changed or deleted. Checked by `check/access.rs` (I21): a
+    /// revocation closes open connections.
     RevokedLoginKept,
 
     // Transactions.
-    /// The client reports a commit as aborted if its last attempt has failed for certain, although an earlier answer was lost.
-    /// Rule of `check/transactions.rs` (T1): a transaction has the outcome that its client reports.
+    /// The client reports a commit as aborted if its last attempt definitely failed, although the response to an
+    /// earlier attempt was lost. Checked by `check/transactions.rs` (T1): a transaction has the outcome that its client
+    /// reports.
     RetryForgetsLostAnswer,
-    /// The client sends a batch together with the records that have expired in it.
-    /// Rule of `check/deadlines.rs`: a record that has not left by its deadline never leaves.
+    /// The client sends a batch without removing its expired records. Checked by `check/deadlines.rs`: a record that
+    /// has not been sent by its deadline is never sent.
     ExpiredRecordSent,
-    /// The last stable offset lies behind the first record of an open transaction.
-    /// Rule of `check/transactions.rs` (T2): a reader gets no record of an open or aborted
-    /// transaction.
+    /// The last stable offset is past the first record of an open transaction. Checked by `check/transactions.rs` (T2):
+    /// a reader gets no record of an open or aborted transaction.
     StableOffsetTooHigh,
-    /// An aborted record supersedes a committed one with its key.
-    /// Rule of `check/transactions.rs` (T2): the last committed value of each key stays.
+    /// An aborted record supersedes a committed one with the same key. Checked by `check/transactions.rs` (T2): the
+    /// last committed value of each key is kept.
     AbortedRecordSupersedes,
-    /// The coordinator takes an end from a connection that the producer has replaced.
-    /// Rule of `check/transactions.rs` (T3): no message of one transaction ends another.
+    /// The coordinator accepts a request to end a transaction from a connection that the producer has replaced. Checked
+    /// by `check/transactions.rs` (T3): no message of one transaction ends another.
     NoConnectionFence,
-    /// A member gets a partition whose offset a transaction is about to commit.
-    /// Rule of `check/transactions.rs` (T4): only one committed transaction consumes an input.
-    /// Tested by a named scenario, not by seeds.
+    /// A member gets a partition whose offset a transaction is about to commit. Checked by `check/transactions.rs`
+    /// (T4): only one committed transaction consumes an input. Tested by a named scenario, not by seeds.
     GrantDespiteStagedOffset,
-    /// A lane appends a transactional batch without asking the coordinator.
-    /// Rule of `workload/transactions/auditor.rs` (T5): no transaction stays open in a lane.
+    /// A lane appends a transactional batch without asking the coordinator. Checked by
+    /// `workload/transactions/auditor.rs` (T5): no transaction stays open in a lane.
     AppendBeforeJoin,
 
     // The bucket and restores.
-    /// A leader uploads entries that no quorum has.
-    /// Rule of `check/bucket.rs` (I27): a pack has only committed batches. Tested by a named
-    /// scenario, not by seeds.
+    /// A leader uploads entries that no quorum has. Checked by `check/bucket.rs` (I27): a pack has only committed
+    /// batches. Tested by a named scenario, not by seeds.
     UploadsUncommitted,
-    /// Objects that are newer than the oldest restore point are deleted as unused.
-    /// Rule of `check/bucket.rs` (I28): no object is deleted while a lane needs it. Tested by a
-    /// named scenario, not by seeds.
+    /// Objects that are newer than the oldest restore point are deleted as unused. Checked by `check/bucket.rs` (I28):
+    /// no object is deleted while a lane needs it. Tested by a named scenario, not by seeds.
     SweepsUnfinishedUpload,
-    /// A repair lists the packs of a cluster that a restore has superseded.
-    /// Rule (I27): eviction changes no answer. Tested by a named scenario, not by seeds.
-    RepairListsForeignPack,
-    /// A transactional producer from before a restore can go on with its transaction.
-    /// Rule of `check/transactions.rs` (I30): a transaction is whole or absent after a restore.
+    /// A repair lists the packs of a cluster that a restore has superseded. Violates I27: eviction changes no response.
     /// Tested by a named scenario, not by seeds.
+    RepairListsForeignPack,
+    /// A transactional producer from before a restore can continue its transaction. Checked by `check/transactions.rs`
+    /// (I30): a transaction is either complete or absent after a restore. Tested by a named scenario, not by seeds.
     RestoreKeepsProducer,
 }
 
 impl Bug {
-    /// Bugs of the bucket and of restores. A named scenario catches each.
+    /// Tiered storage and restore bugs. Each is caught by a named scenario.
     pub const BUCKET: &[Bug] = &[
         Bug::UploadsUncommitted,
         Bug::SweepsUnfinishedUpload,
@@ -277,7 +264,7 @@ impl Bug {
         Bug::RestoreKeepsProducer,
     ];
 
-    /// Bugs of consumer groups, caught by the simulator with `--groups`.
+    /// Consumer group bugs, caught by the simulator with `--groups`.
     pub const GROUPS: &[Bug] = &[
         Bug::OwnedPartitionGranted,
         Bug::StaleEpochCommits,
@@ -287,7 +274,7 @@ impl Bug {
         Bug::NoReconnectGrace,
     ];
 
-    /// Bugs of work queues, caught by the simulator with `--queues`.
+    /// Work queue bugs, caught by the simulator with `--queues`.
     pub const QUEUES: &[Bug] = &[
         Bug::AcceptanceNotReplayed,
         Bug::LeaseEndsEarly,
@@ -301,10 +288,10 @@ impl Bug {
         Bug::StateRefusedOnFullDisk,
     ];
 
-    /// Bugs of share groups, caught by the simulator with `--queues --kafka`.
+    /// Share group bugs, caught by the simulator with `--queues --kafka`.
     pub const SHARE_GROUPS: &[Bug] = &[Bug::OtherWorkersAnswerAccepted];
 
-    /// Bugs of access control (I20, I21), caught by the simulator with `--secure`.
+    /// Access control bugs (I20, I21), caught by the simulator with `--secure`.
     pub const ACCESS: &[Bug] = &[
         Bug::DenyingRuleIgnored,
         Bug::WaitingReadNotEnded,
@@ -312,11 +299,11 @@ impl Bug {
         Bug::TopicListNotFiltered,
     ];
 
-    /// Bugs of the metadata group. Its own random test must catch them, since the simulator of one broker has no
+    /// Metadata group bugs. The group's own randomized test must catch them, because the single-broker simulator has no
     /// elections.
     pub const CONSENSUS: &[Bug] = &[Bug::VoteBeforeDurable, Bug::CheckpointForgetsTail];
 
-    /// Bugs of lane replication, caught by the random test in `replica/tests`.
+    /// Lane replication bugs, caught by the randomized test in `replica/tests`.
     pub const REPLICA: &[Bug] = &[
         Bug::MinorityCommits,
         Bug::AckedEntriesTruncated,
@@ -325,17 +312,17 @@ impl Bug {
         Bug::AckBeforeLogComparison,
     ];
 
-    /// Bugs of pools, caught by `simulate --pools`.
+    /// Pool bugs, caught by `simulate --pools`.
     pub const POOLS: &[Bug] = &[Bug::PlacementIgnoresPools];
 
-    /// Bugs of erasure, caught by `simulate --growth`.
+    /// Erasure bugs, caught by `simulate --growth`.
     pub const GROWTH: &[Bug] = &[Bug::ErasureSkipsReusedFiles];
 
-    /// Bugs of healing, caught by `simulate --healing`.
+    /// Self-healing bugs, caught by `simulate --healing`.
     pub const HEALING: &[Bug] =
         &[Bug::HealsWithoutWaiting, Bug::HealingForgetsLane, Bug::HealingDropsCopyFirst];
 
-    /// Bugs of transactions. Each is caught by a named scenario in `scenarios/tests/it/shard/transactions/`.
+    /// Transaction bugs. Each is caught by a named scenario in `scenarios/tests/it/shard/transactions/`.
     pub const TRANSACTIONS: &[Bug] = &[
         Bug::NoConnectionFence,
         Bug::AppendBeforeJoin,
@@ -347,7 +334,7 @@ impl Bug {
     /// Bugs in the client, caught by the simulator with `--transactions` or `--deadlines`.
     pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer, Bug::ExpiredRecordSent];
 
-    /// Bugs that the simulator of one broker must catch.
+    /// Bugs that the single-broker simulator must catch.
     pub const ONE_BROKER: &[Bug] = &[
         Bug::AckBeforeFlush,
         Bug::BodyChecksumNotChecked,
@@ -369,7 +356,7 @@ impl Bug {
         Bug::DuplicateAppended,
     ];
 
-    /// The remaining bugs. Each has a test of its own.
+    /// The remaining bugs. Each has its own test.
     pub const OTHERS: &[Bug] = &[
         Bug::LatestValueCompacted,
         Bug::SliceNeverEnds,
@@ -387,7 +374,7 @@ thread_local! {
     static PLANTED: Cell<Bug> = const { Cell::new(Bug::None) };
 }
 
-/// Removes the bug at the end of its scope, also during a panic.
+/// Removes the bug at the end of its scope, even during a panic.
 struct Planted;
 
 impl Drop for Planted {
@@ -407,7 +394,7 @@ pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Whether the code under test must show this bug now.
+/// Whether the code under test must exhibit this bug now.
 #[inline]
 pub fn is_planted(bug: Bug) -> bool {
     crate::IS_TEST_BUILD && PLANTED.get() == bug

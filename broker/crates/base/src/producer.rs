@@ -15,15 +15,16 @@ pub struct ProducerEpoch {
 
 fields!(ProducerEpoch { id, epoch } if |producer| producer.epoch <= PRODUCER_EPOCH_MAX);
 
-/// Whether a login has proved this account. Any other may change between a batch and its retry, for example with an address.
+/// Whether this account was established by a login. Any other account may change between a batch and its retry, for
+/// example if the client's address changes.
 #[inline]
 pub fn is_proved(account: &Account) -> bool {
     matches!(account, Account::User(_) | Account::Reserve)
 }
 
-/// Whether the state of a producer id belongs to another principal than the sender of a request.
+/// Whether a producer id's state belongs to a different principal than the sender of a request.
 ///
-/// State from before cluster version 3, or from before the cluster had a key, is foreign to no sender.
+/// Always false for state from before cluster version 3, or from before the cluster had a key.
 #[inline]
 pub fn is_foreign(owner: &Account, sender: &Account) -> bool {
     is_proved(owner) && is_proved(sender) && owner != sender
@@ -36,7 +37,7 @@ pub fn write_owner(writer: &mut Writer, owner: &Account) {
     }
 }
 
-/// Reads the field that [`write_owner`] has written.
+/// Reads the field written by [`write_owner`].
 pub fn read_owner(reader: &mut Reader<'_>) -> Result<Account, DecodeError> {
     if reader.is_at_end() {
         return Ok(Account::Unknown);

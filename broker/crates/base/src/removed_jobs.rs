@@ -1,6 +1,7 @@
-//! The record by which a partition's leader lets the cleaners of all replicas remove finished jobs.
+//! The record with which a partition's leader tells the cleaners of all replicas that they may remove finished jobs.
 //!
-//! It lies in the partition's state partition, between the records of the queues. It is the only one that the log reads.
+//! It is stored in the partition's state partition, among the queues' records, and is the only record there that the
+//! log reads.
 
 use std::ops::Range;
 
@@ -9,15 +10,15 @@ use corelog_protocol::ids::Offset;
 use crate::codec::{OFFSET_MAX, Reader, fields};
 use crate::offset_set::{OffsetSet, WORD};
 
-/// The record's key, which no queue can have as its name.
+/// The record's key, which is not a valid queue name.
 pub const KEY: &str = "#removed";
 /// The format of all records of a state partition, and the tag of this one.
 pub const FORMAT: u8 = 1;
 pub const TAG: u8 = 16;
-/// Runs, or words, in one record. It stays below 8 KiB.
+/// Maximum number of runs or words in one record, which keeps the record below 8 KiB.
 const ITEMS_MAX: usize = 500;
 
-/// Offsets that every queue of their partition has finished. Later queues count them as finished too.
+/// Offsets that every queue on their partition has finished. Queues created later also treat them as finished.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RemovedJobs {
     runs: Vec<Range<Offset>>,
@@ -41,7 +42,7 @@ impl RemovedJobs {
         of_runs.chain(of_words).collect()
     }
 
-    /// Reads a record of a state partition. `None`: it is another record.
+    /// Parses a record from a state partition. Returns `None` for any other kind of record.
     pub fn from_record(key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Self> {
         let value = value.filter(|_| key == Some(KEY.as_bytes()))?;
         let (TAG, mut reader) = Reader::new(value, FORMAT).ok()? else { return None };

@@ -1,4 +1,4 @@
-//! The care that a directory needs beyond `object_store`'s. All functions block.
+//! The extra handling that a bucket in a local directory needs on top of `object_store`. All functions block.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 /// The folder of the first object in every bucket, see `history/src/probe.rs`.
 const FIRST_FOLDER: &str = "probes";
-/// The objects have records and the verifiers of passwords.
+/// Restricts access, because the objects contain records and password verifiers.
 const FOLDER_MODE: u32 = 0o700;
-/// Age from which an unfinished file belongs to no running order, also if the clocks of the hosts differ.
+/// An unfinished file of this age cannot belong to a running request, even if the hosts' clocks differ.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Refuses a directory that may be the bare mount point of the real one. Objects that were written there would vanish
-/// with the next mount, and those that are missing there are not lost.
+/// Rejects a directory that may be just the mount point of the real one. Objects written there would vanish at the next
+/// mount, and objects missing from it are not really lost.
 pub fn check_mounted(root: &Path) -> io::Result<()> {
     match fs::read_dir(root).map(|mut entries| entries.next()) {
         Ok(Some(_)) => Ok(()),
@@ -25,7 +25,7 @@ pub fn check_mounted(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Durably makes the outermost folder of a new object, for this user only.
+/// Durably creates the outermost folder of a new object, accessible only to this user.
 pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
     let Some((outermost, _)) = name.split_once('/') else { return check_mounted(root) };
     let folder = root.join(outermost);
@@ -41,8 +41,8 @@ pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
     folder.ancestors().take(missing_count + 1).try_for_each(|path| File::open(path)?.sync_all())
 }
 
-/// Makes the deletions in a folder durable. Also removes the files that killed brokers have left unfinished, such as
-/// `name#1`. No listing shows those, so they would keep erased records for ever.
+/// Makes the deletions in a folder durable. Also removes unfinished files that killed brokers left behind, such as
+/// `name#1`. Listings do not show those files, so they would keep erased records forever.
 pub fn finish_deletions(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());
@@ -56,7 +56,7 @@ pub fn finish_deletions(folder: &Path) -> io::Result<()> {
             continue;
         }
 
-        // The file's writer, or another broker, may take it away at any time.
+        // The file's writer, or another broker, may remove it at any time.
         let age =
             entry.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
         if age.is_some_and(|age| age > ABANDONED_AFTER) {

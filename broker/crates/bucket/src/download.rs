@@ -12,8 +12,8 @@ use rustls::ClientConfig;
 const PROXY_VARIABLES: [&str; 6] =
     ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
 
-/// Blocks until the body at `url` has arrived. Follows no redirect, and trusts only the authorities of `tls`.
-/// An error gives only the cause: the caller names the address and the next step.
+/// Blocks until the body at `url` has arrived. Does not follow redirects, and trusts only the CAs in `tls`. An error
+/// gives only the cause, so the caller must add the address and the next step.
 pub fn download(
     url: &str,
     tls: ClientConfig,
@@ -23,12 +23,12 @@ pub fn download(
     let run = move || -> io::Result<Vec<u8>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let body = runtime.block_on(get(url, tls, time_max, bytes_max));
-        // Dropping the runtime would wait for a name lookup that hangs.
+        // Dropping the runtime would wait for a hung DNS lookup.
         runtime.shutdown_background();
         body
     };
 
-    // A program may start its embedded broker within a runtime of its own, where `block_on` panics.
+    // A program may start its embedded broker inside its own runtime, where `block_on` panics.
     thread::scope(|scope| {
         let running =
             thread::Builder::new().name("corelog-https".into()).spawn_scoped(scope, run)?;
@@ -82,7 +82,8 @@ fn proxy_of_environment() -> Option<Proxy> {
     None
 }
 
-/// The client's own text is only "error sending request". Its causes tell a timeout from a wrong certificate.
+/// Appends the error's causes, because the client's own message is only "error sending request". The causes distinguish
+/// a timeout from a bad certificate.
 fn with_causes(error: reqwest::Error) -> io::Error {
     let error = error.without_url();
     let mut texts = vec![error.to_string()];

@@ -1,7 +1,8 @@
-//! Turns the errors of `object_store` into those of an order.
+//! Converts `object_store` errors into bucket request errors.
 //!
-//! Their own texts must not reach a log: S3 answers a wrong signature with the access key and all signed headers, the
-//! session token among them. So a cause has only the status and the code of a response, or the innermost error.
+//! The original messages must not reach a log, because S3 responds to a bad signature with the access key and all
+//! signed headers, including the session token. A cause therefore contains only a response's status and code, or the
+//! innermost error.
 
 use std::error::Error;
 use std::iter::successors;
@@ -50,7 +51,7 @@ pub fn too_short(name: &str) -> BucketError {
     BucketError::new(BucketErrorKind::Damaged, name, "it is too short")
 }
 
-/// The code in a response, such as `AccessDenied`.
+/// Extracts the error code from a response, such as `AccessDenied`.
 fn code_in(body: &str) -> Option<&str> {
     let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
     let is_word =
@@ -58,7 +59,7 @@ fn code_in(body: &str) -> Option<&str> {
     is_word.then_some(code)
 }
 
-/// One bounded line. A URL may have the password of a proxy, or a signature.
+/// Reduces a message to one bounded line without URLs, because a URL may contain a proxy password or a signature.
 fn without_urls(text: &str) -> String {
     let words = text.split_whitespace().map(|word| if word.contains("://") { "URL" } else { word });
     let line = words.collect::<Vec<_>>().join(" ");
@@ -75,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    /// The error of a read from a server that gives this response.
+    /// The error from reading from a server that sends this response.
     fn error_after(status: &'static str, body: &'static str) -> BucketError {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -86,7 +87,7 @@ mod tests {
                 .unwrap();
         });
 
-        // By default the client demands the host's certificate authorities, even without TLS.
+        // By default the client requires the host's CA certificates, even without TLS.
         let options = ClientOptions::new().with_allow_http(true).with_no_system_certificates(true);
         let store = AmazonS3Builder::new()
             .with_endpoint(endpoint)

@@ -1,12 +1,14 @@
-//! Executes the orders of [`corelog_base::io::bucket`] on a real store: S3 and its kin, Google's, Azure's, or a directory.
+//! Executes the requests defined in [`corelog_base::io::bucket`] against a real store: S3 and compatible services,
+//! Google Cloud Storage, Azure, or a directory.
 //!
-//! A [`Worker`] has one thread with a tokio runtime, which no shard ever waits for. It knows nothing of the objects'
-//! contents: those belong to the crate `history`.
+//! A [`Worker`] has one thread with a tokio runtime, which no shard ever waits for. It knows nothing about the objects'
+//! contents, which belong to the `history` crate.
 //!
-//! Credentials, endpoints and encryption come only from the environment of the process. A URL is stored in the metadata
-//! and shown to operators, so it has none of these, and `failure.rs` keeps them out of errors (I22).
+//! Credentials, endpoints and encryption settings come only from the process environment. The URL contains none of
+//! these, because it is stored in the metadata and shown to operators, and `failure.rs` keeps them out of errors (I22).
 //!
-//! This crate has the broker's only HTTP client, so it also offers [`download()`] for the keys of an identity provider.
+//! This crate has the broker's only HTTP client, so it also provides [`download()`] for fetching an identity provider's
+//! keys.
 
 #![forbid(unsafe_code)]
 

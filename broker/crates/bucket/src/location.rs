@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use object_store::path::Path as Prefix;
 use url::Url;
 
-/// The place of a bucket's objects.
+/// Where a bucket's objects are stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Location {
     pub(crate) service: Service,
@@ -13,7 +13,7 @@ pub struct Location {
     pub(crate) prefix: Prefix,
 }
 
-/// A cloud's variants have the name of the bucket or container.
+/// The cloud variants hold the name of the bucket or container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Service {
     S3(String),
@@ -22,7 +22,7 @@ pub(crate) enum Service {
     Directory(PathBuf),
 }
 
-/// No text repeats the URL, which may have a secret.
+/// No error message repeats the URL, because it may contain a secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LocationError {
     #[error(
@@ -39,12 +39,12 @@ pub enum LocationError {
 }
 
 impl Location {
-    /// Checks the text of a URL. Uses neither files nor the network.
+    /// Parses and validates a URL, without accessing files or the network.
     ///
     /// # Errors
-    /// The text is not the URL of a bucket, or has more than its place.
+    /// If the text is not a bucket URL, or contains anything besides the location.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
-        // The parser would take `file:archive` for `/archive`, and a secret with a slash for a path.
+        // The parser would read `file:archive` as `/archive`, and a secret that contains a slash as a path.
         let is_directory = text.starts_with("file:///");
         if text.contains(['?', '#']) || !is_directory && text.contains('@') {
             return Err(LocationError::HasSettings);
@@ -74,7 +74,8 @@ impl Location {
     /// Follows symbolic links, so it may block.
     ///
     /// # Errors
-    /// The bucket is a directory within or above one of these. Each would delete the files of the other.
+    /// If the bucket is a directory that contains, or is inside, one of these directories. Each would delete the
+    /// other's files.
     pub fn check_apart_from(&self, data_directories: &[PathBuf]) -> Result<(), LocationError> {
         let Service::Directory(root) = &self.service else { return Ok(()) };
         let root = resolve(root);
@@ -89,7 +90,7 @@ impl Location {
     }
 }
 
-/// The real path of a directory, whose last parts need not exist yet.
+/// The canonical path of a directory, whose last components need not exist yet.
 fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let through = |ancestor: &Path| {

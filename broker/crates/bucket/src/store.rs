@@ -1,4 +1,4 @@
-//! [`Store`]: the requests for one order.
+//! [`Store`]: executes one bucket request as calls to the object store.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +26,7 @@ use crate::directory;
 use crate::failure::{too_short, translate};
 use crate::location::{Location, Service};
 
-/// The retries end before a read's time is up, so that its error has the store's cause.
+/// The retries end before a read times out, so that the error reports the store's cause.
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(50),
@@ -37,7 +37,7 @@ const RETRIES: RetryConfig = RetryConfig {
     retry_timeout: Duration::from_secs(READ_SECONDS_MAX / 3),
 };
 
-/// The library would keep an idle connection, and its buffers, for 90 s. S3 closes it after about 20 s anyway.
+/// By default the library keeps an idle connection and its buffers for 90 s, but S3 closes it after about 20 s anyway.
 const IDLE_TIMEOUT: &str = "15s";
 
 /// The bucket at one URL.
@@ -48,8 +48,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Reads the environment and the system's certificates, so it blocks. Sends no request.
-    /// The error is a text for the `cause` of a [`BucketError`].
+    /// Blocks, because it reads the environment and the system's certificates, but sends no request. The error is a
+    /// message for the `cause` of a [`BucketError`].
     pub fn open(url: &str, data_directories: &[PathBuf]) -> Result<Self, Box<str>> {
         let location = Location::parse(url).map_err(|error| error.to_string())?;
         location.check_apart_from(data_directories).map_err(|error| error.to_string())?;
@@ -115,7 +115,8 @@ impl Store {
         }
     }
 
-    /// A directory has no status codes. So only a second look tells an unmounted one, or a range behind a file's end.
+    /// A directory has no status codes, so it takes an extra check to detect that it is unmounted, or that a range
+    /// extends past the end of a file.
     async fn explain_failed_read(
         &self,
         key: &Key,
@@ -170,14 +171,14 @@ impl Store {
         self.in_directory(first, finish).await
     }
 
-    /// Refuses a name that could lead out of the bucket.
+    /// Rejects a name that could escape the bucket.
     fn key(&self, name: &str) -> Result<Key, BucketError> {
         let relative = Key::parse(name).ok().filter(|key| key.as_ref() == name);
         let relative = relative.ok_or_else(|| unavailable(name, "the name is not valid"))?;
         Ok(self.location.prefix.parts().chain(relative.parts()).collect())
     }
 
-    /// Runs blocking work with the bucket's directory, if it is one.
+    /// Runs blocking work on the bucket's directory, if the bucket is a directory.
     async fn in_directory(
         &self,
         name: &str,
@@ -234,7 +235,8 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
     })
 }
 
-/// The error of an order that needs no existing object. If something is missing, it is the bucket.
+/// Converts the error of a request that needs no existing object. If something is missing, it must be the bucket
+/// itself.
 fn about_bucket(name: &str, error: &object_store::Error) -> BucketError {
     match translate(name, error) {
         BucketError { kind: BucketErrorKind::Missing, .. } => {

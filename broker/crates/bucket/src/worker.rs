@@ -1,4 +1,4 @@
-//! [`Worker`]: the thread that executes the orders of a whole broker, side by side and within their time limits.
+//! [`Worker`]: the thread that executes all of a broker's bucket requests, concurrently and with timeouts.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -11,20 +11,21 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::store::{Store, unavailable};
 
-/// Orders in flight, by kind. Each has its own limit, so that no read waits for an upload or a sweep.
+/// Limits on requests in flight. Each kind has its own limit, so that a read never waits for an upload or a sweep.
 const READS_MAX: usize = 64;
 const WRITES_MAX: usize = 8;
 const OTHERS_MAX: usize = 4;
-/// Threads for the files of a directory and for name lookups. The reads get some also while all other orders block.
+/// Threads for file I/O in a directory and for DNS lookups. There are enough for reads to get some even while all other
+/// requests are blocked.
 const BLOCKING_THREADS_MAX: usize = 32;
 
 const THREAD_NAME: &str = "corelog-bucket";
 
-/// Starts its thread with the first order, and lets it end when it is dropped. Orders in flight then get no result.
+/// Starts its thread on the first request, and stops it on drop. Requests still in flight then get no result.
 pub struct Worker {
     data_directories: Arc<[PathBuf]>,
     on_start: Arc<dyn Fn() + Send + Sync>,
-    /// `None` until the thread starts. Unbounded, since the callers limit the number and the size of their orders.
+    /// `None` until the thread starts. Unbounded, because callers limit the number and size of their requests.
     queue: Mutex<Option<UnboundedSender<Submitted>>>,
 }
 
@@ -37,7 +38,7 @@ struct Submitted {
 /// The state of the thread.
 struct Shared {
     data_directories: Arc<[PathBuf]>,
-    /// The stores of the latest URLs, the newest last.
+    /// The stores for the most recent URLs, newest last.
     stores: tokio::sync::Mutex<Vec<(Arc<str>, Arc<Store>)>>,
     reads: Semaphore,
     writes: Semaphore,
@@ -45,7 +46,8 @@ struct Shared {
 }
 
 impl Worker {
-    /// Orders for a directory that overlaps one of `data_directories` fail. `on_start` runs first on the new thread.
+    /// Requests fail if the bucket is a directory that overlaps one of `data_directories`. `on_start` runs first on the
+    /// new thread.
     pub fn new(
         data_directories: Vec<PathBuf>,
         on_start: impl Fn() + Send + Sync + 'static,
@@ -80,7 +82,7 @@ impl Worker {
         }
     }
 
-    /// Executes orders side by side, and blocks until it has their results, in the same sequence.
+    /// Executes requests concurrently, blocks until all have completed, and returns the results in request order.
     pub fn execute_all(
         &self,
         orders: impl IntoIterator<Item = (Arc<str>, BucketOrder)>,
@@ -121,7 +123,7 @@ impl Worker {
         std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
             on_start();
             runtime.block_on(Arc::new(shared).serve(receiver));
-            // A file system that hangs would block an ordinary shutdown for ever.
+            // A hung file system would block a normal shutdown forever.
             runtime.shutdown_background();
         })?;
         Ok(sender)
@@ -145,7 +147,7 @@ impl Shared {
         }
     }
 
-    /// The time limit includes the wait for a turn.
+    /// The timeout includes the time spent waiting for a free slot.
     async fn execute(&self, url: Arc<str>, order: BucketOrder) -> BucketResult {
         let (turns, seconds) = match order {
             BucketOrder::Get { .. } => (&self.reads, READ_SECONDS_MAX),

@@ -1,4 +1,4 @@
-//! The orders on a directory. The system tests try them on S3.
+//! Tests bucket requests against a local directory. The system tests run them against S3.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;

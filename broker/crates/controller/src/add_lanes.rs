@@ -1,7 +1,7 @@
-//! The lanes that are added to a cluster: for new cores, and for many partitions.
+//! Adds lanes to a cluster, either for new cores or for a large number of partitions.
 //!
-//! As for the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
-//! They go to racks without a replica first, then to brokers with the fewest replicas per core.
+//! As with the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
+//! They go first to racks without a replica, and then to the brokers with the fewest replicas per core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,31 +18,32 @@ use super::operation::Observed;
 use super::state::{Outcome, State};
 use super::usage::Usage;
 
-/// Lanes are added when each one has so many partitions.
+/// Lanes are added once every lane has this many partitions.
 const FULL_LANE_PARTITIONS: u32 = 256;
-/// Lanes are added for partitions only up to this number. Each one costs flushes.
+/// Lanes are added for partitions only up to this total, because each lane costs extra fsyncs.
 const LANES_FOR_PARTITIONS_MAX: usize = 48;
-/// While some shards lead no lane, the lanes are doubled at this mean number of partitions.
+/// While some shards lead no lane, the number of lanes doubles when they reach this many partitions on average.
 const SPREAD_AT_PARTITIONS: usize = 64;
-/// Lanes that [`spread`] adds with one command. Each one costs a pass over all lanes.
+/// Maximum number of lanes that [`spread`] adds in one command. Each one costs a scan of all lanes.
 const SPREAD_LANES_MAX: usize = 64;
-/// Free space that [`spread`] needs for a replica, unless its segments are smaller: enough for the first ones.
+/// Free space that [`spread`] requires per replica, unless its segments are smaller. This is enough for the first
+/// segments.
 const SPREAD_BYTES_PER_REPLICA: u64 = 32 << 20;
 
-/// Replicas of a new lane: the wanted number, but no more than the largest replica set has now.
+/// Replication factor of a new lane: the configured number, capped at the size of the largest current replica set.
 pub(crate) fn replication_factor(state: &State) -> usize {
     let most = usize::from(state.new_topic_replicas());
     let wanted = state.settings().replicas.map_or(most, usize::from);
-    // Rounds down to an odd number, because a lane with one copy has two replicas while it moves to another broker.
+    // Round down to an odd number, because a single-replica lane has two replicas while it moves to another broker.
     crate::replicas_possible(wanted, most)
 }
 
-/// The operation that gives each shard of the broker a lane to lead, if the broker has got more shards.
-/// Only [`FIRST_LANES_MAX`] ordinary shards of each broker count. Further ones are left to [`for_topic`].
+/// Returns the operation that gives each of the broker's shards a lane to lead, if the broker has gained shards. Only
+/// the first [`FIRST_LANES_MAX`] ordinary shards of each broker count, and the rest are left to [`for_topic`].
 ///
-/// Nothing is added once there are as many lanes as shards, and they reach all counted shards of this broker.
-/// The spread of the leaders does not matter then.
-/// A broker without replicas is new or about to be removed, and is left to the operator.
+/// Nothing is added once there are as many lanes as shards and they cover all of this broker's counted shards,
+/// regardless of how the leaders are spread. A broker without replicas is either new or about to be removed, and is
+/// left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
@@ -71,10 +72,11 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
     Some(Operation::AddLanes { broker: broker.id, up_to })
 }
 
-/// The command that gives lanes to further shards, before an ordinary topic gets so many partitions in all.
+/// Returns the command that gives lanes to more shards, before an ordinary topic grows to the given total number of
+/// partitions.
 ///
-/// A large host begins with few lanes, which share their flushes. But a partition never leaves its
-/// lane, so a topic reaches all cores only if their lanes exist first.
+/// A large host starts with few lanes, so that its partitions share fsyncs. But a partition never changes its lane, so
+/// a topic can use all cores only if their lanes exist first.
 pub fn for_topic(
     state: &State,
     observed: Observed<'_>,
@@ -94,8 +96,8 @@ pub fn for_topic(
     spread(state, observed.usage, limits, &brokers, None, useful.min(shard_total(&brokers, None)))
 }
 
-/// The command that brings the lanes for a pool, or the ordinary ones, nearer to the `wanted` number.
-/// `None` if there are enough, or if brokers or disk space are lacking.
+/// Returns the command that brings the number of lanes in a pool, or of ordinary lanes, closer to `wanted`. Returns
+/// `None` if there are enough lanes, or too few brokers or too little disk space.
 pub(crate) fn spread(
     state: &State,
     usage: &Usage,
@@ -123,7 +125,7 @@ pub(crate) fn spread(
             brokers.iter().copied().filter(|other| other.id != leader.id).collect();
         let sets = new_replica_sets(&grown, usage, pool, leader, &others, id)?;
         lanes.extend(sets.iter().cloned());
-        // A command that must fail would be proposed again and again.
+        // A command that is bound to fail would be proposed over and over.
         if grown.apply(&command(id, sets)) != Outcome::Applied {
             return None;
         }
@@ -133,7 +135,8 @@ pub(crate) fn spread(
     have_room(state, usage, pool, brokers, &lanes, bytes).then(|| command(first, lanes))
 }
 
-/// The broker on which the new lane's shard leads the fewest lanes, and then the one that leads the fewest per core.
+/// Picks the broker on which the new lane's shard leads the fewest lanes. Ties go to the broker that leads the fewest
+/// lanes per core.
 fn next_leader<'a>(
     state: &State,
     brokers: &[&'a BrokerRecord],
@@ -160,10 +163,11 @@ fn has_replicas(state: &State, broker: BrokerId) -> bool {
     state.lanes().iter().any(|lane| lane.replica(broker).is_some())
 }
 
-/// The brokers that get the lanes of a pool or of [`for_topic`]. Unlike [`settled_brokers`], this never waits.
+/// The brokers that get the lanes of a pool or of [`for_topic`]. Unlike [`settled_brokers`], this never waits for an
+/// absent broker.
 ///
-/// A single absent broker counts too, since the lanes have quorums without it. Otherwise a topic
-/// that is created during a rolling restart would miss that broker's cores and its rack for good.
+/// A single absent broker is included too, because the lanes have a quorum without it. Otherwise a topic that is
+/// created during a rolling restart would permanently miss that broker's cores and rack.
 pub(crate) fn brokers_for_new_lanes<'a>(
     state: &'a State,
     observed: Observed<'a>,
@@ -183,14 +187,14 @@ pub(crate) fn brokers_for_new_lanes<'a>(
     brokers
 }
 
-/// The brokers that get lanes for partitions. `None` while one of them is away.
+/// The brokers that get the lanes added for partitions. Returns `None` while one of them is absent.
 fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&'a BrokerRecord>> {
     let has_replicas = |broker: &&BrokerRecord| has_replicas(state, broker.id);
     let brokers: Vec<&BrokerRecord> = match observed.cluster {
         Some(_) => observed.candidates(state).filter(has_replicas).collect(),
         None => vec![observed.own],
     };
-    // A broker that is restarting would miss its lanes, and its rack their replicas.
+    // A restarting broker would miss out on its lanes, and its rack on their replicas.
     (brokers.len() >= state.brokers().filter(has_replicas).count()).then_some(brokers)
 }
 
@@ -211,7 +215,7 @@ fn have_room(
     })
 }
 
-/// Bounds of the lanes that are added for partitions. They are never removed, so they must fit for good.
+/// Limits on the lanes that are added for partitions. Lanes are never removed, so they must fit permanently.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneLimits {
     /// Mean number of lanes that a shard leads.
@@ -224,8 +228,8 @@ pub struct LaneLimits {
 
 /// The command that gives every shard one more lane to lead, if all lanes are full of partitions.
 ///
-/// A partition never leaves its lane. So only lanes that exist while partitions are created can carry them to the cores
-/// and brokers that come later.
+/// A partition never changes its lane, so partitions can spread to cores and brokers that are added later only if
+/// enough lanes exist when the partitions are created.
 pub fn for_many_partitions(
     state: &State,
     observed: Observed<'_>,
@@ -264,8 +268,8 @@ pub fn for_many_partitions(
         .then_some(Command::LanesAdd { first, lanes })
 }
 
-/// Chooses replicas for all missing lanes through `up_to`, the leader first. `None` if there are too few other
-/// brokers.
+/// Chooses replicas, leader first, for all missing lanes up to and including `up_to`. Returns `None` if there are too
+/// few other brokers.
 pub(crate) fn new_replica_sets(
     state: &State,
     usage: &Usage,
@@ -324,7 +328,7 @@ mod tests {
     use super::*;
     use crate::boot::boot_command;
 
-    /// Brokers with these racks (`-`: none). The first `first` brokers began the cluster, with one lane each.
+    /// Brokers with these racks (`-` for none). The first `first` brokers founded the cluster, with one lane each.
     fn state(racks: &str, first: usize) -> State {
         let mut state = State::default();
         for (id, rack) in (1..).zip(racks.chars()) {

@@ -1,14 +1,14 @@
-//! When empty data directories may take the place of a broker's former ones. Pure.
+//! Decides when empty data directories may replace a broker's previous ones. This is pure logic without I/O.
 //!
-//! A broker is a number, and each set of its data directories is one *incarnation* of that number. To *admit* a new
-//! incarnation *retires* the former one for good. So the former one must be silent, and no quorum may need it.
+//! Admitting a new incarnation of a broker id permanently retires the previous one, so the previous one must be
+//! unreachable, and no quorum may depend on it.
 //!
 //! ```text
 //! hello with a claim ─► admitted ─► registered ─► gets a snapshot with that registration, and votes on the metadata
 //!                                             └─► copies each lane, and then counts in that lane's elections
 //! ```
-//! Admission and registration are two commands. The entry of the second one tells each voter, durably, that the first
-//! one is committed. So a quorum rejects the former incarnation before the new one votes.
+//! Admission and registration are separate commands. The registration's entry durably tells each voter that the
+//! admission is committed, so a quorum rejects the previous incarnation before the new one votes.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::REDIAL_MS_MAX;
@@ -21,16 +21,17 @@ use super::operation::LiveCluster;
 use super::state::{Outcome, State};
 use super::supervision::PROGRESS_VALID_FOR;
 
-/// How long the former incarnation must have been unreachable. No valid progress report is then from its time.
+/// How long the previous incarnation must have been unreachable. After this long, no valid progress report dates from
+/// when it was running.
 const SILENCE_MIN: Nanos = Nanos::from_secs(5);
 
-/// How long empty brokers wait before they found a cluster. A running member of an older one dials them within this time:
-/// a failed attempt takes a second, and a pause follows.
+/// How long empty brokers wait before founding a cluster. A running member of an existing cluster dials them within
+/// this time: a failed attempt takes a second, and is followed by a backoff.
 pub const FOUNDING_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX + 1_500);
 
 const _: () = assert!(SILENCE_MIN.0 > PROGRESS_VALID_FOR.0);
 
-/// Why empty directories are not admitted yet, as far as any broker can tell.
+/// Why empty directories have not been admitted yet, as far as any broker can tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdmissionWait {
     NoClusterVersion,
@@ -40,12 +41,13 @@ pub enum AdmissionWait {
     /// A lane has no quorum, and the bucket may have records that its other replicas lack.
     /// `--accept-lost-files` has no effect then.
     BucketMayHaveMore,
-    /// Only the controller leader knows whether anything is in the way.
+    /// Only the controller leader knows whether anything is blocking the admission.
     Pending,
 }
 
 impl AdmissionWait {
-    /// `is_linked`: this broker has a link to the former incarnation. `has_leader`: it reaches a controller leader.
+    /// `is_linked` is whether this broker has a link to the previous incarnation, and `has_leader` whether it can reach
+    /// a controller leader.
     pub fn of(state: &State, id: BrokerId, is_linked: bool, has_leader: bool) -> Self {
         if is_linked {
             Self::FormerRuns
@@ -60,7 +62,7 @@ impl AdmissionWait {
         }
     }
 
-    /// Continues the words "the empty data directory waits".
+    /// Completes the sentence "the empty data directory waits".
     pub const fn reason(self) -> &'static str {
         match self {
             Self::NoClusterVersion => {
@@ -105,19 +107,20 @@ fn has_restore_point(state: &State) -> bool {
     state.bucket().is_some_and(|record| record.has_own_point())
 }
 
-/// True if the lane is on this broker, and is not served without it.
+/// Whether the lane has a replica on this broker, and cannot be served without it.
 fn waits_for(lane: &LaneRecord, id: BrokerId) -> bool {
     let is_there = voting_replicas(lane).any(|replica| replica.broker == id);
     is_there && (!lane.is_replicated() || lane.leader.is_none())
 }
 
-/// The replicas that count in a quorum of the lane.
+/// The replicas that count toward the lane's quorum.
 fn voting_replicas(lane: &LaneRecord) -> impl Iterator<Item = &LaneReplica> {
     lane.replicas.iter().chain(lane.previous_replicas.as_deref().unwrap_or_default())
 }
 
-/// True if no lane that waits for this broker has a replica on a silent one. Such a replica may have the records that an
-/// operator would give up. `answers`: the broker runs, with its data or with an empty disk.
+/// Whether none of the lanes waiting for this broker has a replica on another unreachable broker. Such a replica may
+/// still have the records that an operator would give up. `answers` returns whether a broker is running, either with
+/// its data or with an empty disk.
 pub fn is_every_copy_at_hand(
     state: &State,
     id: BrokerId,
@@ -127,8 +130,9 @@ pub fn is_every_copy_at_hand(
     waiting.flat_map(voting_replicas).all(|replica| replica.broker == id || answers(replica.broker))
 }
 
-/// Returns the command that admits this incarnation, if the controller leader finds that possible now.
-/// `accepts_loss`: the operator gives up the records that only the former one had, in the lanes that wait for it.
+/// Returns the command that admits this incarnation, if the controller leader determines that this is possible now.
+/// `accepts_loss` means that the operator accepts losing the records that only the previous incarnation had, in the
+/// lanes that are waiting for it.
 pub(super) fn command(
     state: &State,
     id: BrokerId,
@@ -136,12 +140,12 @@ pub(super) fn command(
     accepts_loss: bool,
     cluster: LiveCluster<'_>,
 ) -> Result<Command, Outcome> {
-    // The broker repeats its claim until its hello is accepted.
+    // The broker resends its claim until its hello is accepted.
     if state.incarnation_of(id) == Some(incarnation) {
         return Err(Outcome::Applied);
     }
 
-    // The metadata has a quorum without the former incarnation if this command is committed while that one is silent.
+    // If this command commits while the previous incarnation is unreachable, the metadata has a quorum without it.
     let is_possible = if state.is_removed(id) {
         !cluster.members.all().contains(&member_id(id))
     } else {
@@ -159,7 +163,7 @@ pub(super) fn command(
     }
 }
 
-/// True if the broker counts in no quorum of the lane, or if a quorum of the other replicas has caught up.
+/// Whether the broker counts toward no quorum of the lane, or a quorum of the other replicas has caught up.
 fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>) -> bool {
     let LiveCluster { failover, now, .. } = cluster;
     let previous = lane.previous_replicas.as_deref().unwrap_or_default();
@@ -167,7 +171,8 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
         return true;
     }
     let Some(progress) = failover.progress(lane, now) else { return false };
-    // The former incarnation was silent at the leader's previous report, so it has acknowledged nothing above `needed`.
+    // The previous incarnation was already unreachable at the leader's previous report, so it has acknowledged nothing
+    // above `needed`.
     let Some(needed) = failover.earlier_end(lane.id) else { return false };
 
     let has_caught_up = |replica: &&LaneReplica| {

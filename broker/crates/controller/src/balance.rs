@@ -1,7 +1,8 @@
-//! Automatic balancing of lane leaders by load. At each check, the controller leader transfers at most one lane from
-//! an overloaded core to another broker. Pure: facts in, at most one command out.
+//! Automatic balancing of lane leaders by load. At each check, the controller leader transfers at most one lane from an
+//! overloaded core to another broker. This is pure logic that takes facts and returns at most one command.
 //!
-//! It compares cores, not brokers. A lane's number decides its shard, so two busy lanes can share one while the next idles.
+//! It compares cores, not brokers. A lane's number determines its shard, so two busy lanes can share one core while the
+//! next is idle.
 //!
 //! ```text
 //! core A: 60 + 40    core B: 10    core C: 10    mean 40. A has 90 more than C: above a quarter of the mean
@@ -9,10 +10,10 @@
 //! core A: 60         core B: 50    core C: 10    no transfer lowers the higher load of two cores by a tenth,
 //!                                                so nothing changes
 //! ```
-//! Balancing is slow on purpose. It pauses while any lane is in transfer or any load is unknown. An imbalance has to
-//! persist for two checks, also after each transfer. A transfer works as if an operator had ordered it: nothing is
-//! lost, and its target becomes the preferred leader. The same figures can never undo it, because the higher load of
-//! the two cores has decreased.
+//! Balancing is slow on purpose. It pauses while any lane is being transferred or any load is unknown. An imbalance has
+//! to persist for two checks, and again after each transfer. A transfer works as if an operator had requested it:
+//! nothing is lost, and its target becomes the preferred leader. The same loads can never cause it to be undone,
+//! because the higher load of the two cores has decreased.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,7 @@ use super::state::State;
 pub struct BalanceConfig {
     /// Time between checks.
     pub every: Nanos,
-    /// Smaller differences of load per core are ignored, in bytes per second.
+    /// Smaller differences in load per core are ignored. In bytes per second.
     pub noise: u64,
 }
 
@@ -42,12 +43,12 @@ impl Default for BalanceConfig {
     }
 }
 
-/// Balances lane leaders, see the top of this file. Used only while this broker is the controller leader.
+/// Balances lane leaders as described in the module docs. Used only while this broker is the controller leader.
 #[derive(Clone, Debug)]
 pub struct Balancer {
     config: BalanceConfig,
     next_check: Monotonic,
-    /// The overloaded cores of the last check.
+    /// The cores that were overloaded at the last check.
     overloaded: Vec<Core>,
 }
 
@@ -56,7 +57,7 @@ impl Balancer {
         Self { config, next_check: Monotonic(0) + config.every, overloaded: Vec::new() }
     }
 
-    /// Forgets earlier checks, when this broker becomes the controller leader.
+    /// Forgets earlier checks. Called when this broker becomes the controller leader.
     pub fn reset(&mut self, now: Monotonic) {
         self.next_check = now + self.config.every;
         self.overloaded.clear();
@@ -72,7 +73,7 @@ impl Balancer {
         self.next_check = now + self.config.every;
         let before = std::mem::take(&mut self.overloaded);
         let spread = LoadDistribution::of(state, failover, now)?;
-        // Each pool is leveled apart. Otherwise a busy pool would hide an imbalance of the ordinary cores.
+        // Each pool is balanced separately. Otherwise a busy pool would hide an imbalance among the ordinary cores.
         let pools: BTreeSet<_> = spread.cores.keys().map(|core| pool_of(state, *core)).collect();
         let overloaded: Vec<Core> =
             pools.into_iter().flat_map(|pool| spread.overloaded(pool, self.config.noise)).collect();
@@ -106,7 +107,8 @@ struct LaneCost<'a> {
 }
 
 impl<'a> LoadDistribution<'a> {
-    /// Collects all loads. `None` while a lane is in transfer or about to be, or while a load is unknown.
+    /// Collects all loads. Returns `None` while a lane is being transferred or is about to be, or while a load is
+    /// unknown.
     fn of(state: &'a State, failover: &Failover, now: Monotonic) -> Option<Self> {
         if state.brokers().any(|broker| failover.brokers.should_not_lead(broker.id, now, state)) {
             return None;
@@ -141,8 +143,9 @@ impl<'a> LoadDistribution<'a> {
         Some(Self { state, cores, lanes })
     }
 
-    /// The cores within a tenth of the highest load that exceed the lowest by more than a quarter of the mean, the busiest first.
-    /// None if the whole cluster is nearly idle: then an operator may have distributed the lanes by number.
+    /// Returns the cores whose load is within a tenth of the highest and exceeds the lowest by more than a quarter of
+    /// the mean, busiest first. Returns no cores if the whole cluster is nearly idle, because an operator may then have
+    /// distributed the lanes by count.
     fn overloaded(&self, pool: Option<PoolName>, noise: u64) -> Vec<Core> {
         let mut loads = self.cores.clone();
         loads.retain(|core, _| pool_of(self.state, *core) == pool);
@@ -167,8 +170,8 @@ impl<'a> LoadDistribution<'a> {
         cores.into_iter().map(|(core, _)| *core).collect()
     }
 
-    /// The transfer from this core that leaves the lowest load on the more loaded of the two cores. `None` if that is
-    /// not at least a tenth below the current load of this core.
+    /// Finds the transfer from this core that minimizes the higher load of the two cores involved. Returns `None`
+    /// unless that load is at least a tenth below this core's current load.
     fn best_transfer(&self, from: Core, noise: u64) -> Option<(LaneId, BrokerId)> {
         let most = *self.cores.get(&from)?;
         let is_led_there = |lane: &LaneRecord| {

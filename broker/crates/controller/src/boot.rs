@@ -6,9 +6,9 @@
 //!       123 132 123 132│ 231 213 231 213│ 312 321 312 321
 //! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     on each broker
 //! ```
-//! Each broker leads one block of consecutive lanes. Its shards lead the same number, but on a large host some
-//! lead none at first. The other replicas go to the brokers that follow this leader least so far. So the
-//! lanes of a broker that fails get leaders on as many brokers as possible.
+//! Each broker leads one block of consecutive lanes. Its shards each lead the same number of lanes, except that on a
+//! large host some lead none at first. The other replicas go to the brokers that so far follow this leader in the
+//! fewest lanes, so that when a broker fails, its lanes fail over to as many brokers as possible.
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ pub fn boot_command(brokers: &[&BrokerRecord], lanes_per_shard: u16, replicas: u
     Command::Boot { lanes }
 }
 
-/// Number of lanes that a broker leads at first. With `lanes_per_shard` 0, a large host begins like a small one.
+/// Number of lanes that a broker leads initially. If `lanes_per_shard` is 0, a large host starts with as few lanes as a
+/// small one.
 fn first_lane_count(shards: u16, lanes_per_shard: u16) -> u32 {
     if lanes_per_shard > 0 {
         return u32::from(lanes_per_shard) * u32::from(shards);
@@ -51,11 +52,11 @@ fn first_lane_count(shards: u16, lanes_per_shard: u16) -> u32 {
     u32::from(used_shards * LANES_PER_SHARD_DEFAULT.min(FIRST_LANES_MAX / used_shards))
 }
 
-/// A broker, and its share in the lanes of one leader.
+/// A broker, and its share of one leader's lanes.
 struct Follower<'a> {
     broker: &'a BrokerRecord,
     replicas: u32,
-    /// Lanes in which it is the second replica, which leads next if the logs are equal.
+    /// Number of lanes in which it is the second replica, which leads next if the logs are equal.
     seconds: u32,
 }
 
@@ -86,8 +87,8 @@ fn choose<'a>(
     set
 }
 
-/// Directory of a first replica, by the number of its lane from 0. Lanes of one shard are `shards` apart; this formula
-/// spreads them over the directories.
+/// The directory for an initial replica, given its zero-based lane number. The lanes of one shard are `shards` apart,
+/// and this formula spreads them over the directories.
 fn directory_for(broker: &BrokerRecord, lane: u32) -> DirectoryId {
     let shards = u32::from(broker.shards);
     let turn = lane / shards + lane % shards;

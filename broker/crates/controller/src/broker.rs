@@ -8,7 +8,7 @@ use corelog_base::io::disk::DirectoryId;
 pub use corelog_base::limits::BROKERS_MAX;
 use corelog_base::limits::{CLUSTER_VERSION, SHARDS_MAX};
 use corelog_protocol::ids::{BrokerId, Incarnation};
-/// Upper limit of a rack name.
+/// Maximum length of a rack name.
 pub use corelog_protocol::message::RACK_BYTES_MAX;
 use corelog_protocol::message::{DISKS_MAX, FailedPrecondition};
 use corelog_protocol::pool::{Pool, ShardLayout};
@@ -17,9 +17,9 @@ use crate::access::CertificateNaming;
 use crate::listeners::Listeners;
 use crate::nodes::KafkaEndpoint;
 
-/// Added to the encoded cluster version of a record that goes on with its options.
+/// Flag in the encoded cluster version, set if the record's options follow.
 const WITH_OPTIONS: u16 = 1 << 15;
-/// Added to it as well if the options end with pools.
+/// Flag in the encoded cluster version, also set if the options end with pools.
 const WITH_POOLS: u16 = 1 << 14;
 
 /// The address of a broker that has not registered yet, see [`BrokerRecord::awaited`].
@@ -32,20 +32,21 @@ pub struct BrokerRecord {
     pub id: BrokerId,
     /// Identity of its disks. Changes only after an admission, see `admission.rs`.
     pub incarnation: Incarnation,
-    /// Random number drawn at each start of the process.
+    /// Random number generated each time the process starts.
     pub life: u64,
     /// Address for clients and other brokers.
     pub address: SocketAddr,
-    /// Failure domain, up to `RACK_BYTES_MAX` bytes. Empty: not configured.
+    /// Failure domain, up to `RACK_BYTES_MAX` bytes. Empty if not configured.
     pub rack: Box<str>,
-    /// Where Kafka's clients reach it. `None`: it does not listen for them.
+    /// Where Kafka clients reach the broker. `None` if it has no Kafka listener.
     pub kafka: Option<KafkaEndpoint>,
     /// 1 to `SHARDS_MAX`. Can change when the process restarts.
     pub shards: u16,
-    /// The broker's data directories, sorted. 1 to `DISKS_MAX`. Replicas may be in one that it has lost.
+    /// The broker's data directories, sorted. 1 to `DISKS_MAX`. A replica may still be assigned to a directory that the
+    /// broker has lost.
     pub directories: Arc<[DirectoryId]>,
-    /// Generation of its disks, to detect a disk restored from an old copy. The broker increases it by one from time
-    /// to time, only after the metadata has the previous value.
+    /// Generation of its disks, used to detect a disk restored from an old copy. The broker increments it periodically,
+    /// but only once the metadata has the previous value.
     pub age: u32,
     /// The highest cluster version that its program supports.
     pub cluster_version: u16,
@@ -53,16 +54,16 @@ pub struct BrokerRecord {
     pub options: BrokerOptions,
 }
 
-/// The settings of a broker that the other brokers must know, and that a broker may lack.
+/// Optional broker settings that the other brokers need to know.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BrokerOptions {
-    /// The `host:port` from which the broker has resolved its address. The other brokers resolve it again, so they find a
-    /// broker that has moved while it could not register. `None`: the address is literal.
+    /// The `host:port` from which the broker resolved its address. The other brokers re-resolve it, so that they can
+    /// find a broker that moved while it was unable to register. `None` if the address is a literal.
     pub name: Option<Box<str>>,
-    /// The broker's `tls.principal`. `None`: the broker has no `tls.client_ca`.
+    /// The broker's `tls.principal`, or `None` if the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
     pub listeners: Listeners,
-    /// The pools take the broker's last shards. Registered from cluster version 4 on.
+    /// The pools occupy the broker's last shards. Registered since cluster version 4.
     pub pools: Vec<Pool>,
 }
 
@@ -112,8 +113,8 @@ impl BrokerRecord {
         ShardLayout::new(self.shards, &self.options.pools)
     }
 
-    /// True if a broker that reports these values runs on an old copy of its disks: promises that it made since are
-    /// missing there.
+    /// Whether a broker that reports these values is running on an old copy of its disks, which lacks the promises that
+    /// it has made since.
     pub fn is_disk_rollback(&self, life: u64, age: u32) -> bool {
         life != self.life && age < self.age
     }

@@ -1,4 +1,5 @@
-//! The cluster's bucket in the metadata: where it is, whether this cluster may write to it, and its newest restore point.
+//! The cluster's bucket in the metadata: where it is, whether this cluster may write to it, and its newest restore
+//! point.
 //!
 //! ```text
 //!            attach                    all brokers have probed it, and the claim is stored
@@ -6,7 +7,7 @@
 //!             ▲   │ failed                                                       │ detached, taken over, or recovered
 //!             └── ReadOnly ◀─────────────────────────────────────────────────────┘
 //! ```
-//! The record has no credentials. `shard/src/cluster/bucket/` does the work that it calls for.
+//! The record has no credentials. `shard/src/cluster/bucket/` does the work that the record calls for.
 
 use corelog_base::codec::{
     DecodeError, Reader, Variants, Writer, fields, read_optional, variants, write_optional,
@@ -15,9 +16,9 @@ use corelog_base::io::time::Wall;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_protocol::ids::{ClusterId, LaneId};
 
-/// Longest URL, and longest text of a reason or a finding, in bytes.
+/// Maximum length of the URL, and of a reason or problem description, in bytes.
 pub const BUCKET_TEXT_BYTES_MAX: usize = 1_000;
-/// Lost objects that an operator can accept.
+/// Maximum number of objects whose loss an operator can accept.
 const ACCEPTED_MAX: usize = 16_384;
 const TAKEN_OVER: &str = "another cluster has taken it over";
 const FOREIGN_POINTS: &str = "it has restore points that this cluster has not made";
@@ -25,17 +26,18 @@ const DETACHED: &str = "an operator has detached it";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BucketRecord {
-    /// The place of the cluster's objects. Empty until a claim was stored there.
+    /// The location of the cluster's objects. Empty until a claim has been stored there.
     pub url: Box<str>,
     pub settings: BucketSettings,
     pub role: BucketRole,
-    /// The generation that this cluster, or the one that it was made from, has claimed last. 0: none.
+    /// The generation most recently claimed by this cluster, or by the cluster that it was created from. 0 if there is
+    /// none.
     pub generation: u64,
-    /// Random id from the bucket's first claim, and not the id of a cluster. Only a bucket with this founder has the
-    /// objects that the lanes name.
+    /// A random id from the bucket's first claim, which is not a cluster id. Only a bucket with this founder has the
+    /// objects that the lanes refer to.
     pub founder: ClusterId,
     pub points: Points,
-    /// No restore point expires and no object is deleted.
+    /// While set, no restore point expires and no object is deleted.
     pub is_held: bool,
     pub inspections: Inspections,
 }
@@ -43,7 +45,7 @@ pub struct BucketRecord {
 /// All times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BucketSettings {
-    /// How long records stay on the disks, unless their topic says otherwise.
+    /// How long records stay on local disks, unless their topic overrides it.
     pub local_retention_ms: u64,
     pub point_interval_ms: u64,
     pub points_kept_ms: u64,
@@ -51,33 +53,34 @@ pub struct BucketSettings {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketRole {
-    /// The brokers probe this URL. `attempt` is the version of the metadata at which that began.
-    /// `settings` hold from the claim on. Before cluster version 4, the record has them already.
+    /// The brokers are probing this URL. `attempt` is the metadata version at which probing began. `settings` take
+    /// effect once the claim is stored. Before cluster version 4, they are already in the record.
     Attaching { url: Box<str>, attempt: u64, consent: Consent, settings: Option<BucketSettings> },
     /// The cluster uploads, evicts and deletes.
     Owner,
-    /// The cluster only reads the records that it has evicted before.
+    /// The cluster only reads the records that it evicted earlier.
     ReadOnly { reason: Box<str> },
 }
 
-/// The loss that an operator has agreed to for an attachment.
+/// The loss that an operator has agreed to when attaching a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consent {
     None,
-    /// A copy of this cluster, or one that was restored from it, loses the bucket. And the bucket may lack objects.
+    /// A copy of this cluster, or a cluster restored from it, loses the bucket. The bucket may also be missing objects.
     TakeOver,
-    /// Occurs only in the metadata of release 0.4.0, and allows nothing.
+    /// Occurs only in metadata from release 0.4.0, and allows nothing.
     StartEmpty,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Points {
-    /// The last number that was given to a point, and the attempt that got it. Its object may not exist.
+    /// The last number assigned to a restore point, and the attempt that got it. The restore point's object may not
+    /// exist.
     pub number: u64,
     pub attempt: u64,
-    /// `None` until this generation has a point.
+    /// `None` until this generation has a restore point.
     pub newest: Option<StoredPoint>,
-    /// Version of the metadata at which an operator has last asked for a point.
+    /// Metadata version at which an operator last requested a restore point.
     pub wanted_at: u64,
 }
 
@@ -85,7 +88,7 @@ pub struct Points {
 pub struct StoredPoint {
     pub number: u64,
     pub time: Wall,
-    /// Version of the metadata before the cut began. The point answers all requests up to that version.
+    /// Metadata version before the cut began. The restore point satisfies all requests up to that version.
     pub version: u64,
 }
 
@@ -94,43 +97,44 @@ pub struct Inspections {
     pub condition: BucketCondition,
     /// End of the last inspection, or the time of the claim.
     pub ended_at: Wall,
-    /// Versions of the metadata at which an operator has last asked for a verification, and at which the last complete one began.
+    /// Metadata versions at which an operator last requested a verification, and at which the last complete
+    /// verification began.
     pub verify_wanted_at: u64,
     pub verified_at: u64,
     /// The nonces of the objects whose loss an operator has accepted.
     pub accepted: Vec<u64>,
-    /// Each lane with the number of its last erasure that has left no object in the bucket.
+    /// For each lane, the number of its last erasure that has left no object in the bucket.
     pub erased: Vec<(LaneId, u64)>,
 }
 
-/// Records leave the disks only while the bucket is intact.
+/// Records are evicted from disk only while the bucket is intact.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BucketCondition {
-    /// Another cluster may have deleted objects that this one names.
+    /// Another cluster may have deleted objects that this one refers to.
     #[default]
     Unchecked,
     Intact,
-    /// The claim is missing if `objects` is empty. Otherwise it has the nonces of the objects with a
-    /// defect, which wait for cluster version 4.
+    /// If `objects` is empty, the claim is missing. Otherwise it holds the nonces of the defective objects, whose
+    /// repair has to wait for cluster version 4.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
     },
-    /// Occurs only from cluster version 4 on.
+    /// Requires cluster version 4 or later.
     Defective(Defects),
 }
 
-/// Missing or damaged objects. In each *round*, their lanes repair their roots, the cluster takes a
-/// restore point, and an inspection judges the result.
+/// Missing or damaged objects. In each repair attempt, their lanes repair their roots, the cluster takes a restore
+/// point, and an inspection checks the result.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Defects {
     pub stage: DefectStage,
-    /// Tells the operator the lost records, or the cause of the repair.
+    /// Tells the operator which records are lost, or why a repair is needed.
     pub finding: Box<str>,
     /// The nonces of the objects. Repairs and inspections read these again.
     pub objects: Vec<u64>,
     pub lanes: Vec<LaneId>,
-    /// Version of the metadata at which the present round began. 0 between rounds.
+    /// Metadata version at which the current repair attempt began, or 0 between attempts.
     pub round: u64,
 }
 
@@ -141,16 +145,17 @@ pub enum DefectStage {
     Repairing,
     /// The objects are packs with records that exist nowhere else. An operator has to decide.
     Lost,
-    /// The loss may have changed, so it cannot be accepted before the end of the next round.
+    /// The extent of the loss may have changed, so it cannot be accepted until the next repair attempt has finished.
     Rechecking,
-    /// Only restore points before the newest one need the objects. The bucket counts as intact.
+    /// Only restore points older than the newest one need the objects. The bucket counts as intact.
     InEarlierPoints,
 }
 
-/// A change of the record. An operator asks for `Attach` to `GiveUpLost`. The controller proposes the remaining ones.
+/// A change to the record. The variants from `Attach` to `GiveUpLost` are requested by an operator, and the rest are
+/// proposed by the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketChange {
-    /// Begins an attachment. If the cluster already owns the bucket at this URL, only the settings change.
+    /// Starts attaching a bucket. If the cluster already owns the bucket at this URL, only the settings change.
     Attach {
         url: Box<str>,
         settings: BucketSettings,
@@ -162,11 +167,11 @@ pub enum BucketChange {
     },
     WantPoint,
     WantVerification,
-    /// Occurs only in the metadata of release 0.4.0.
+    /// Occurs only in metadata from release 0.4.0.
     AcceptLoss,
     /// Searches for lost records again.
     Recheck,
-    /// Goes on without the lost records.
+    /// Continues without the lost records.
     GiveUpLost,
     BeginRound {
         generation: u64,
@@ -181,12 +186,13 @@ pub enum BucketChange {
         attempt: u64,
         reason: Box<str>,
     },
-    /// The bucket has a later claim, or a point that this cluster has not numbered.
+    /// The bucket has a later claim, or a restore point whose number this cluster did not assign.
     Superseded {
         generation: u64,
         by: Successor,
     },
-    /// Refused unless the number is the next one. So the points of two controllers are in the order of their cuts.
+    /// Rejected unless the number is the next one, so that restore points from two controllers are numbered in the
+    /// order of their cuts.
     NumberPoint {
         generation: u64,
         number: u64,
@@ -208,11 +214,12 @@ pub enum Successor {
     Claim {
         generation: u64,
     },
-    /// The newest point in a listing. It is foreign only if the cluster has not given out its number.
+    /// The newest restore point in a listing. It belongs to another cluster only if this cluster did not assign its
+    /// number.
     ListedPoint {
         number: u64,
     },
-    /// A point of another writer had the number that this cluster has given to its own.
+    /// Another writer's restore point had the number that this cluster assigned to its own.
     ConflictingPoint,
 }
 
@@ -220,7 +227,7 @@ pub enum Successor {
 pub struct InspectionResult {
     pub condition: BucketCondition,
     pub ended_at: Wall,
-    /// Version of the metadata at which a verification began. 0 for an ordinary inspection.
+    /// Metadata version at which a verification began, or 0 for an ordinary inspection.
     pub verified_at: u64,
     pub erased: Vec<(LaneId, u64)>,
 }
@@ -233,16 +240,17 @@ impl Default for BucketSettings {
 }
 
 impl BucketSettings {
-    /// Points that are kept, at most. Each inspection lists them all.
+    /// Maximum number of restore points kept. Each inspection lists all of them.
     pub const POINTS_MAX: u64 = 20_000;
 
-    /// Points are from a second to a day apart, and at most [`Self::POINTS_MAX`] are kept.
+    /// The restore point interval must be between a second and a day, and at most [`Self::POINTS_MAX`] restore points
+    /// may be kept.
     pub fn is_valid(&self) -> bool {
         (1_000..=24 * 3_600_000).contains(&self.point_interval_ms)
             && self.point_count() <= Self::POINTS_MAX
     }
 
-    /// Successors that a point needs before it expires.
+    /// Number of newer restore points that must exist before a restore point expires.
     pub fn point_count(&self) -> u64 {
         self.points_kept_ms.div_ceil(self.point_interval_ms.max(1)).max(1)
     }
@@ -258,7 +266,7 @@ impl BucketRecord {
         !matches!(self.role, BucketRole::ReadOnly { .. })
     }
 
-    /// Whether the cluster's claim is missing, and the cluster may not write it again by itself.
+    /// Whether the cluster's claim is missing, and the cluster is not allowed to rewrite it automatically.
     pub fn is_emptied(&self) -> bool {
         self.inspections.condition.is_emptied()
     }
@@ -272,7 +280,7 @@ impl BucketRecord {
         self.is_in_use() && self.points.number > 0
     }
 
-    /// Whether the cluster has found that another one writes to its bucket.
+    /// Whether the cluster has detected that another cluster writes to its bucket.
     pub fn is_superseded(&self) -> bool {
         let BucketRole::ReadOnly { reason } = &self.role else { return false };
         reason.starts_with(TAKEN_OVER) || reason.starts_with(FOREIGN_POINTS)
@@ -282,7 +290,7 @@ impl BucketRecord {
         self.is_owner() && self.inspections.condition.is_intact()
     }
 
-    /// Whether the bucket may still have bytes that this erasure of a lane removes. A read-only bucket keeps them.
+    /// Whether the bucket may still contain bytes that this lane erasure must remove. A read-only bucket keeps them.
     pub fn awaits_erasure(&self, lane: LaneId, number: u64) -> bool {
         let mut erased = self.inspections.erased.iter();
         self.generation > 0
@@ -290,7 +298,8 @@ impl BucketRecord {
             && !erased.any(|(of, last)| *of == lane && *last >= number)
     }
 
-    /// Returns the record after a change, or `None` if the change does not fit. `version`: that of the metadata with it.
+    /// Returns the record after a change, or `None` if the change does not apply. `version` is the metadata version
+    /// that includes the change.
     pub(crate) fn changed(
         old: Option<&Self>,
         change: &BucketChange,
@@ -326,7 +335,7 @@ impl BucketRecord {
             BucketRole::Attaching { url: url.into(), attempt: version, consent, settings: None };
         match old {
             _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
-            // An owner may change its URL only when it is detached, so that the objects can be copied completely.
+            // An owner must detach before changing its URL, so that the objects can be copied completely.
             Some(old) if old.is_owner() => {
                 (*old.url == *url).then(|| Self { settings, ..old.clone() })
             }
@@ -344,7 +353,8 @@ impl BucketRecord {
         }
     }
 
-    /// As [`Self::attach`], but a failure leaves the settings alone. And an owner without its claim claims anew.
+    /// Like [`Self::attach`], except that a failure leaves the settings unchanged, and an owner whose claim is missing
+    /// makes a new claim.
     fn attach_again(
         &self,
         url: &str,
@@ -365,7 +375,7 @@ impl BucketRecord {
         Some(record)
     }
 
-    /// Returns whether the change fits the record.
+    /// Returns whether the change applies to the record.
     fn apply(&mut self, change: &BucketChange, version: u64) -> bool {
         let (is_owner, own_generation) = (self.is_owner(), self.generation);
         let is_own = |generation: &u64| is_owner && *generation == own_generation;
@@ -444,7 +454,7 @@ impl BucketRecord {
 
     /// The objects may have been copied, so `url` can differ from the one in the restore point.
     pub(crate) fn on_restored(&mut self, url: &str, generation: Option<u64>, now: Wall) {
-        // A verification downloads the whole bucket, and the operator has asked only the former cluster for it.
+        // A verification downloads the whole bucket, and the operator requested it only for the original cluster.
         self.inspections.verify_wanted_at = 0;
         match generation {
             Some(generation) => self.on_claimed(url.into(), generation, self.founder, now),
@@ -459,7 +469,7 @@ impl BucketRecord {
         let is_new = self.generation == 0 || self.founder != founder;
         match &mut self.inspections.condition {
             condition if is_new => *condition = BucketCondition::Intact,
-            // A loss stays visible, and only a verification would find corrupt bytes again.
+            // Keep a loss visible, because only a verification would find the corrupt bytes again.
             BucketCondition::Defective(defects)
                 if defects.stage != DefectStage::InEarlierPoints =>
             {
@@ -506,7 +516,7 @@ impl BucketCondition {
         )
     }
 
-    /// The defects that call for rounds of repairs.
+    /// The defects that need repair.
     pub fn defects(&self) -> Option<&Defects> {
         match self {
             Self::Defective(defects) if !self.is_intact() => Some(defects),
@@ -540,7 +550,7 @@ impl Inspections {
         }
     }
 
-    /// One more round follows. So a pack that is back by now is listed before any sweep.
+    /// One more repair attempt follows, so that a pack that has reappeared is listed before any sweep.
     fn give_up_lost(&mut self) -> bool {
         let BucketCondition::Defective(defects @ Defects { stage: DefectStage::Lost, .. }) =
             &mut self.condition

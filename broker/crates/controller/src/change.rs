@@ -1,4 +1,4 @@
-//! A change of the metadata as it travels from any broker to the controller leader, and the reply.
+//! A metadata change request from any broker to the controller leader, and its reply.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | token u64 | fields
@@ -63,9 +63,10 @@ pub enum Change {
         name: Box<str>,
         partitions: u32,
         configs: TopicConfigs,
-        /// The principal whose quota the partitions count against. `None`: a broker, or a client without a principal.
+        /// The principal whose quota the partitions count against. `None` for a broker, or for a client without a
+        /// principal.
         creator: Option<Principal>,
-        /// The partitions go into the lanes of this topic's partitions.
+        /// If set, the new partitions go into the same lanes as this topic's partitions.
         beside: Option<TopicId>,
     },
     TopicDelete {
@@ -108,7 +109,7 @@ pub enum Change {
         account: Account,
         change: Box<Change>,
     },
-    /// Creates or alters a topic, and puts its new partitions into these lanes, one for each.
+    /// Creates or alters a topic, and puts its new partitions into these lanes, one lane per partition.
     InLanes {
         lanes: Vec<LaneId>,
         change: Box<Change>,
@@ -117,11 +118,11 @@ pub enum Change {
     BrokerRegister {
         record: BrokerRecord,
     },
-    /// A broker with empty data directories asks for the place of its former ones: see `admission.rs`.
+    /// A broker with empty data directories asks to replace its previous ones: see `admission.rs`.
     BrokerAdmit {
         id: BrokerId,
         incarnation: Incarnation,
-        /// The operator gives up the records that only the former directories had.
+        /// Whether the operator accepts losing the records that only the previous directories had.
         accepts_loss: bool,
     },
     /// An operator's command, or with `check_only` its dry run: see `operation.rs`.
@@ -129,7 +130,7 @@ pub enum Change {
         operation: Operation,
         check_only: bool,
     },
-    /// Changes users, roles and rules, as [`Command::Access`] describes.
+    /// Changes users, roles and ACL rules, as [`Command::Access`] describes.
     Access {
         now: Wall,
         edits: Vec<AccessEdit>,
@@ -143,7 +144,7 @@ pub enum Change {
 /// A change sent to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeRequest {
-    /// Chosen by the sender to match the reply. 0: no reply wanted.
+    /// Chosen by the sender to match the reply, or 0 if no reply is wanted.
     pub token: u64,
     pub change: Change,
 }
@@ -157,9 +158,9 @@ pub struct ChangeReply {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeResult {
-    /// The result, and the version of the state in which it is in force.
+    /// The result, and the version of the state in which it takes effect.
     Decided { outcome: Outcome, version: u64 },
-    /// Not proposed, or with an unknown outcome: `code` tells which.
+    /// The change was not proposed, or its outcome is unknown. `code` says which.
     Refused { code: ErrorCode, retry_after_ms: u32 },
 }
 
@@ -175,7 +176,7 @@ impl Change {
     /// Builds the command for this change. Only an operator's command and an admission need `observed`.
     ///
     /// # Errors
-    /// The result, if it is certain without proposing a command.
+    /// The outcome, if it is already known without proposing a command.
     pub fn command(
         &self,
         state: &State,
@@ -195,7 +196,8 @@ impl Change {
                 Some(_) => Ok(Command::TopicDelete { name: name.clone() }),
                 None => Err(Outcome::UnknownTopic),
             },
-            // The name cannot get another topic before this command: a creation is proposed only while the name is free.
+            // No other topic can take the name before this command applies, because a creation is proposed only while
+            // the name is free.
             Self::TopicDeleteById { topic } => match state.topic_with_id(*topic) {
                 Some(topic) => Ok(Command::TopicDelete { name: topic.name.clone() }),
                 None => Err(Outcome::UnknownTopic),
@@ -203,7 +205,7 @@ impl Change {
             Self::TopicAlter { name, changes, edits } => state.topic_alter(name, *changes, edits),
             Self::TopicExtend { name, lane, creator } => {
                 let command = state.topic_extend(name, *lane)?.with_creator(creator.as_ref());
-                // The sender repeats its request, so a command that a quota refuses would fill the log.
+                // The sender retries its request, so commands rejected by a quota would fill the log.
                 match state.clone().apply(&command) {
                     refused @ Outcome::AccessRefused(_) => Err(refused),
                     _ => Ok(command),
@@ -211,7 +213,7 @@ impl Change {
             }
             &Self::TopicSetOrdered { topic, is_ordered } => match state.topic_with_id(topic) {
                 None => Err(Outcome::UnknownTopic),
-                // The sender repeats its request until its own view has the change.
+                // The sender retries its request until its own view has the change.
                 Some(found) if found.has_ordered_queue == is_ordered => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
@@ -224,7 +226,7 @@ impl Change {
             Self::Charged { account, change } => {
                 let command = Box::new(change.command(state, observed)?);
                 let charged = Command::Charged { account: account.clone(), command };
-                // The account may repeat its request without end, and refused commands would fill the log.
+                // The account may retry its request indefinitely, and rejected commands would fill the log.
                 match state.clone().apply(&charged) {
                     Outcome::ShareUsedUp => Err(Outcome::ShareUsedUp),
                     _ => Ok(charged),
@@ -261,13 +263,13 @@ impl ChangeRequest {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes are not valid output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(FORMAT, bytes).map(|(token, change)| Self { token, change })
     }
 }
 
-/// Written by hand, since an operation lends its tag to the change.
+/// Written by hand, because a change that wraps an operation uses the operation's tag.
 impl Variants for Change {
     fn tag(&self) -> u8 {
         match self {
@@ -426,7 +428,7 @@ impl ChangeReply {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes are not valid output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(FORMAT, bytes).map(|(token, result)| Self { token, result })
     }

@@ -1,4 +1,4 @@
-//! Commands of the replicated state machine, and their encoding in an entry of the Raft log.
+//! Commands of the replicated state machine, and their encoding in a Raft log entry.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 5 | tag u8 | 0 u16 | fields
@@ -83,7 +83,7 @@ pub const FORMAT: u8 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Creates the first lanes, each with its replicas, the preferred leader first. Possible only once.
+    /// Creates the initial lanes, each with its replicas, preferred leader first. Can be applied only once.
     Boot {
         lanes: Vec<Arc<[LaneReplica]>>,
     },
@@ -92,19 +92,19 @@ pub enum Command {
         first: LaneId,
         lanes: Vec<Arc<[LaneReplica]>>,
     },
-    /// Adds lanes that belong to a pool for good.
+    /// Adds lanes that permanently belong to a pool.
     PoolLanesAdd {
         pool: PoolName,
         first: LaneId,
         lanes: Vec<Arc<[LaneReplica]>>,
     },
-    /// Records the pool in which brokers list an ordinary lane. `None`: no broker lists it any more.
+    /// Records the pool in which brokers list an ordinary lane, or `None` if no broker lists it anymore.
     LaneGive {
         lane: LaneId,
         pool: Option<PoolName>,
     },
-    /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that a later version with
-    /// another placement algorithm reads old entries the same way.
+    /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that a later version with a
+    /// different placement algorithm interprets old entries the same way.
     TopicCreate {
         name: Box<str>,
         configs: TopicConfigs,
@@ -125,12 +125,12 @@ pub enum Command {
     TopicDelete {
         name: Box<str>,
     },
-    /// Changes settings or adds partitions. Identifies the topic by id, so that it never hits a newer topic of the
+    /// Changes settings or adds partitions. Identifies the topic by id, so that it never affects a newer topic of the
     /// same name.
     TopicAlter {
         topic: TopicId,
         changes: TopicChanges,
-        /// Applied to the configs that the topic has at the commit, so that concurrent changes all take effect.
+        /// Applied to the topic's configs as of the commit, so that concurrent changes all take effect.
         edits: Vec<ConfigEdit>,
         /// Partition `lanes_from + n` goes to `lanes[n]`. If another command has created some of these partitions
         /// meanwhile, their lanes are skipped.
@@ -147,7 +147,7 @@ pub enum Command {
         topic: TopicId,
         digest: u32,
     },
-    /// The same, with `Topic::queue_marks`.
+    /// Like `TopicSetQueues`, but also records `Topic::queue_marks`.
     TopicMarkQueues {
         topic: TopicId,
         digest: u32,
@@ -162,7 +162,7 @@ pub enum Command {
     BrokerRegister {
         record: BrokerRecord,
     },
-    /// Lets empty data directories take the place of a broker's former ones, or of a removed broker. See `admission.rs`.
+    /// Lets empty data directories replace a broker's previous ones, or those of a removed broker. See `admission.rs`.
     BrokerAdmit {
         id: BrokerId,
         incarnation: Incarnation,
@@ -171,12 +171,12 @@ pub enum Command {
     BrokerRemove {
         id: BrokerId,
     },
-    /// Begins an epoch without a leader. All replicas promise this epoch and answer with the end of their log.
+    /// Begins an epoch without a leader. All replicas promise this epoch and respond with the end of their log.
     LaneFence {
         lane: LaneId,
         epoch: Epoch,
     },
-    /// Appoints the leader of this epoch. `position` is the end of its log in the election.
+    /// Appoints the leader of this epoch. `position` is the end of its log at the time of the election.
     LaneLeader {
         lane: LaneId,
         epoch: Epoch,
@@ -188,7 +188,7 @@ pub enum Command {
         lane: LaneId,
         epoch: Epoch,
     },
-    /// Replaces the replica set at once. The epoch begins without a leader.
+    /// Replaces the replica set immediately. The epoch begins without a leader.
     LaneForceReplicas {
         lane: LaneId,
         epoch: Epoch,
@@ -201,8 +201,8 @@ pub enum Command {
         epoch: Epoch,
         to: Option<BrokerId>,
     },
-    /// Begins the next epoch, because the leader has paused appends and its successor has every entry. Refused if the
-    /// transfer was cancelled.
+    /// Begins the next epoch, because the leader has paused appends and its successor has every entry. Rejected if the
+    /// transfer was canceled.
     LaneFinishTransfer {
         lane: LaneId,
         epoch: Epoch,
@@ -221,22 +221,22 @@ pub enum Command {
         epoch: Epoch,
         replicas: Arc<[LaneReplica]>,
     },
-    /// Starts to move the broker's replica to this directory, in place of any other move of the lane. The replica's present
-    /// directory only cancels that move.
+    /// Starts moving the broker's replica to this directory, replacing any other move of the lane. Naming the replica's
+    /// current directory just cancels that move.
     LaneMoveDisk {
         lane: LaneId,
         broker: BrokerId,
         to: DirectoryId,
     },
-    /// Ends the move with this number. If its copy is complete, that is the replica from now on. Refused if the broker has
-    /// registered another process than `life`, which may have written to the old files.
+    /// Ends the move with this number. If its copy is complete, the copy becomes the replica. Rejected if the broker
+    /// has since registered a process other than `life`, because that process may have written to the old files.
     LaneEndDiskMove {
         lane: LaneId,
         number: u64,
         life: u64,
         is_complete: bool,
     },
-    /// Begins an erasure of deleted topics in these lanes, or in all if none is given.
+    /// Starts an erasure of deleted topics in these lanes, or in all lanes if the list is empty.
     LanesErase {
         lanes: Vec<LaneId>,
     },
@@ -257,34 +257,34 @@ pub enum Command {
     Bucket {
         change: BucketChange,
     },
-    /// Raises the cluster version. Refused while a registered broker does not support it.
+    /// Raises the cluster version. Rejected while any registered broker does not support it.
     Upgrade {
         version: u16,
     },
-    /// Drains a broker, or ends that: a draining broker hands its lanes over and should lead none.
+    /// Starts or stops draining a broker. A draining broker hands over its lanes and should lead none.
     BrokerDrain {
         id: BrokerId,
         is_draining: bool,
     },
-    /// Creates the first user, as a member of the role `admin`. Possible only once.
+    /// Creates the first user, as a member of the `admin` role. Can be applied only once.
     FirstAdmin {
         name: Box<str>,
         verifiers: Vec<PasswordVerifier>,
     },
-    /// Changes users, roles and rules: all edits are made, or none.
+    /// Changes users, roles and ACL rules. Either all edits are applied, or none.
     Access {
-        /// The clock of the broker that got the request. The end of a previous password is counted from here.
+        /// The time on the broker that received the request. A previous password's expiry is counted from this time.
         now: Wall,
         edits: Vec<AccessEdit>,
     },
-    /// Changes the principals of certificates. Refused if that would void a Deny.
+    /// Changes how certificates map to principals. Rejected if that would make a Deny rule ineffective.
     SetCertificateNaming {
         naming: CertificateNaming,
     },
 }
 
 impl Command {
-    /// Gives a creation its creator. Any other command stays as it is.
+    /// Adds the creator to a topic creation. Any other command is returned unchanged.
     pub(crate) fn with_creator(self, creator: Option<&Principal>) -> Self {
         match (self, creator) {
             (Self::TopicCreate { name, configs, lanes }, Some(creator)) => {
@@ -294,7 +294,8 @@ impl Command {
         }
     }
 
-    /// Puts the new partitions of a topic into these lanes. `None` unless the command adds exactly so many.
+    /// Puts a topic's new partitions into these lanes. Returns `None` unless the command adds exactly that many
+    /// partitions.
     pub(crate) fn in_lanes(mut self, chosen: &[LaneId]) -> Option<Self> {
         match &mut self {
             Self::TopicCreate { lanes, .. }
@@ -313,7 +314,7 @@ impl Command {
         codec::encode(FORMAT, &(), self)
     }
 
-    /// Decodes a command. Returns an error for anything that `encode` cannot have written.
+    /// Decodes a command. Returns an error for anything that is not valid output of `encode`.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(FORMAT, body).map(|((), command)| command)
     }
@@ -363,7 +364,7 @@ pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeErro
     reader.get_if(|marks: &Vec<u64>| (1..=QUEUES_PER_TOPIC_MAX).contains(&marks.len()))
 }
 
-/// The tag is checked first, so that forged bytes cannot nest commands without end.
+/// The tag is checked first, so that forged bytes cannot nest commands indefinitely.
 fn read_charged(reader: &mut Reader<'_>) -> Result<Box<Command>, DecodeError> {
     let tag = reader.get_if(|tag: &u8| matches!(tag, 2 | 4 | 23 | 25))?;
     Command::read_fields(tag, reader).map(Box::new)
@@ -391,7 +392,7 @@ pub(super) fn read_group(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeErro
     (1..=GROUP_NAME_BYTES_MAX).contains(&name.len()).then(|| name.into()).ok_or(DecodeError)
 }
 
-/// Refuses an invalid name early: no topic can have it.
+/// Rejects an invalid name early, because no topic can have it.
 pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
     let name = reader.text()?;
     if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }

@@ -1,5 +1,5 @@
-//! Supervision of lanes by the controller leader. It replaces lane leaders that fail, elects new ones, and carries
-//! out leadership transfers. Pure: events in, commands out.
+//! Supervision of lanes by the controller leader. It replaces lane leaders that fail, elects new ones, and carries out
+//! leadership transfers. This is pure logic that takes events and returns commands.
 //!
 //! ```text
 //! leader in epoch e ──unreachable for `detect`, or stepped down──► epoch e+1, fenced ──answers──► leader in e+1
@@ -11,20 +11,20 @@
 //! A lane leader is replaced if
 //!
 //! - its broker is unreachable, or its process has exited;
-//! - it reports that it does not lead, because it was restarted or cannot begin;
-//! - it is reachable, but does not report that it serves: its disk or its shard hangs;
+//! - it reports that it does not lead, because it was restarted or cannot start leading;
+//! - it is reachable, but does not report that it is serving, because its disk or its shard is hung;
 //! - its broker lags behind the committed metadata, so it may not know that it was replaced (`lag.rs`).
 //!
-//! A leader that was appointed and never served is elected again only after all other candidates: perhaps it reaches
-//! this broker, but none of its followers.
+//! A leader that was appointed but never served is reelected only after all other candidates, because it may be able to
+//! reach this broker but none of its followers.
 //!
 //! A leadership transfer loses nothing. A leader offers its candidates, the transfer begins, and the leader reports
-//! when its successor has every entry. Then the next epoch begins. A transfer that takes too long is cancelled. A
-//! reassignment of replicas may take hours, while the lane is led as before. It is cancelled if an added replica is
-//! unreachable for long.
+//! when its successor has every entry. Then the next epoch begins. A transfer that takes too long is canceled. A
+//! replica reassignment may take hours, during which the lane keeps its leader. It is canceled if an added replica
+//! stays unreachable for a long time.
 //!
-//! No decision here is final: a command applies only if the lane has not changed since it was proposed. So two
-//! controller leaders at once, or a late one, do no harm.
+//! No decision here is final: a command applies only if the lane has not changed since it was proposed. Two
+//! simultaneous controller leaders, or a stale one, therefore do no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ use super::state::State;
 use super::status::ReplicationStatus;
 use super::supervision::{LaneSupervision, Leadership, Round, TransferOffer};
 
-/// Supervisor of all replicated lanes, see the top of this file. Used only while this broker is the controller
+/// Supervises all replicated lanes, as described in the module docs. Used only while this broker is the controller
 /// leader.
 #[derive(Clone, Debug)]
 pub struct Failover {
@@ -49,30 +49,32 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// `detect`: time without contact after which a broker is unreachable, and all its lanes get other leaders.
+    /// `detect` is the time without contact after which a broker counts as unreachable, and all its lanes get new
+    /// leaders.
     pub fn new(me: BrokerId, detect: Nanos) -> Self {
         let brokers = BrokerHealth::new(me, detect);
         Self { brokers, lanes: BTreeMap::new(), next_deadline: None }
     }
 
-    /// This broker has become the controller leader. All brokers count as reachable from now on, and no command is in
-    /// flight.
+    /// Called when this broker becomes the controller leader. All brokers count as reachable from now on, and no
+    /// command is in flight.
     ///
-    /// `before` is the previous leader, for which the time of the last contact is kept. It had sent heartbeats to all
-    /// brokers, and this election took place because they stopped.
+    /// The exception is `before`, the previous leader, whose last contact time is kept. It was sending heartbeats to
+    /// all brokers, and this election happened because they stopped.
     pub fn reset(&mut self, now: Monotonic, before: Option<BrokerId>) {
         self.brokers.reset(now, before);
         self.lanes.clear();
         self.next_deadline = Some(now);
     }
 
-    /// The process of a broker has exited. Called on all brokers, not only on the leader.
+    /// Called when a broker's process has exited. Called on all brokers, not only on the leader.
     pub fn on_exited(&mut self, broker: BrokerId, now: Monotonic) {
         self.brokers.on_exited(broker, now);
         self.next_deadline = Some(now);
     }
 
-    /// The Raft log is committed through `committed`, and durable on the other brokers through these indexes.
+    /// Called when the Raft log is committed through `committed`, and durable on the other brokers through these
+    /// indexes.
     pub fn on_replicated(
         &mut self,
         committed: u64,
@@ -84,12 +86,12 @@ impl Failover {
         }
     }
 
-    /// A replica reports about its lane. Reports about files and [`LaneReport::Reassigned`] change nothing here, see
-    /// `usage.rs` and [`State::lane_reassigned`].
+    /// Handles a replica's report about its lane. Reports about files and [`LaneReport::Reassigned`] change nothing
+    /// here: see `usage.rs` and [`State::lane_reassigned`].
     pub fn on_report(&mut self, from: BrokerId, report: LaneReport, now: Monotonic) {
         self.brokers.on_contact(from, now);
         match report {
-            // Both are ignored for unknown lanes. They make no command due.
+            // Both reports are ignored for unknown lanes, and neither triggers a command.
             LaneReport::Progress(progress) => {
                 if let Some(lane) = self.lanes.get_mut(&progress.lane) {
                     lane.reports.on_progress(from, progress, now);
@@ -127,7 +129,7 @@ impl Failover {
             }
         }
 
-        // The report may have made a command due.
+        // The report may trigger a command.
         self.next_deadline = Some(now);
     }
 
@@ -141,8 +143,8 @@ impl Failover {
         self.lanes.get(&lane)?.reports.earlier_end
     }
 
-    /// Load of a lane on its leader, if known. After a leader change: load on the previous leader, with its earlier
-    /// epoch.
+    /// The load that a lane puts on its leader, if known. After a leader change, this is the load on the previous
+    /// leader, with its earlier epoch.
     pub fn load(&self, lane: LaneId) -> Option<LaneLoad> {
         self.lanes.get(&lane)?.reports.load
     }
@@ -157,7 +159,8 @@ impl Failover {
         ReplicationStatus { reachable, lanes, loads, ..ReplicationStatus::default() }
     }
 
-    /// A command of [`Self::tick`] was not proposed, or will never be committed. It is due again.
+    /// Called when a command from [`Self::tick`] was not proposed, or will never be committed. The command becomes due
+    /// again.
     pub fn on_dropped(&mut self, command: &Command, now: Monotonic) {
         let (Command::LaneFence { lane, .. }
         | Command::LaneLeader { lane, .. }
@@ -172,7 +175,7 @@ impl Failover {
         }
     }
 
-    /// When [`Self::tick`] has work to do, unless an event or a change of the state comes first.
+    /// When [`Self::tick`] next has work to do, unless an event or a state change comes first.
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.next_deadline
     }
@@ -201,7 +204,7 @@ impl Failover {
     }
 }
 
-/// Brokers that take part in a leadership transfer, as the leader or the target. Reassignments do not count.
+/// Brokers involved in a leadership transfer, as the leader or the target. Reassignments do not count.
 fn brokers_in_transfer(state: &State) -> BTreeSet<BrokerId> {
     let ends = |lane: &LaneRecord| {
         let transfer = lane.transfer.filter(|_| lane.target_replicas.is_none())?;

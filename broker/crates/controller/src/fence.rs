@@ -1,4 +1,5 @@
-//! Election of a lane leader from the answers of its fenced replicas. Rule 6 of `model/README.md`. Pure.
+//! Elects a lane leader from the responses of its fenced replicas, following rule 6 of `model/README.md`. This is pure
+//! logic without I/O.
 //!
 //! ```text
 //! answers in epoch 3   readable end   acked bound
@@ -6,8 +7,8 @@
 //!   B                  (2, 31)        (2, 35)       may not: A and B may have acknowledged more than (2, 31)
 //!   C                  (1, 90)        (1, 90)       may not: A and B may have acknowledged more than (1, 90)
 //! ```
-//! An answer stays valid for its epoch, however late it arrives: a replica that has promised this epoch acknowledges
-//! nothing of an earlier one.
+//! A response stays valid for its epoch however late it arrives, because a replica that has promised this epoch
+//! acknowledges nothing from an earlier one.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,24 +24,25 @@ use super::lane::{LaneRecord, LaneReplica};
 /// How long another candidate waits for the preferred leader.
 pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
 
-/// All answers of one replica in this epoch.
+/// All responses from one replica in this epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ReplicaAnswers {
     newest: FenceAnswer,
-    /// Lowest readable end of all answers. Each answer bounds what the replica had acknowledged before, so the lowest
-    /// one counts. `None` if all answers came during a repair: the entries under repair may have been acknowledged.
+    /// Lowest readable end across all responses. Each response bounds what the replica had acknowledged before, so the
+    /// lowest one counts. `None` if all responses came during a repair, because the entries under repair may have been
+    /// acknowledged.
     readable_end_min: Option<Position>,
     acked_bound_min: Position,
 }
 
-/// The answers of a lane's replicas in one epoch.
+/// The responses of a lane's replicas in one epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
     epoch: Epoch,
     answers: BTreeMap<BrokerId, ReplicaAnswers>,
-    /// When a candidate was first found that is not the desired leader.
+    /// When a candidate other than the desired leader was first found.
     candidate_found_at: Option<Monotonic>,
-    /// When an answer last brought new information, or the fence began.
+    /// When a response last brought new information, or when the fence began.
     changed_at: Monotonic,
 }
 
@@ -53,17 +55,17 @@ impl Fence {
         self.epoch
     }
 
-    /// When an answer last brought new information, or the fence began.
+    /// When a response last brought new information, or when the fence began.
     pub fn changed_at(&self) -> Monotonic {
         self.changed_at
     }
 
-    /// End of the waiting time for a better candidate. `None` if no candidate was found yet.
+    /// When to stop waiting for a better candidate. `None` if no candidate has been found yet.
     pub fn preferred_wait_until(&self) -> Option<Monotonic> {
         self.candidate_found_at.map(|found_at| found_at + PREFERRED_WAIT)
     }
 
-    /// Stores the answer of a replica. Answers of other epochs are ignored.
+    /// Stores a replica's response. Responses for other epochs are ignored.
     pub fn on_answer(&mut self, from: BrokerId, answer: &FenceAnswer, now: Monotonic) {
         if answer.epoch != self.epoch {
             return;
@@ -86,7 +88,7 @@ impl Fence {
         }
     }
 
-    /// True if a quorum of each counting replica set has answered.
+    /// Whether a quorum of each relevant replica set has responded.
     pub fn has_quorum(&self, lane: &LaneRecord) -> bool {
         counting_sets(lane).all(|set| {
             let answered = set.iter().filter(|one| self.answers.contains_key(&one.broker));
@@ -103,8 +105,8 @@ impl Fence {
         let answers = |one: &LaneReplica| self.answers.get(&one.broker);
         let is_covered = |answered: &ReplicaAnswers| answered.acked_bound_min <= position;
         let decided = set.iter().filter(|one| answers(one).is_some_and(is_covered));
-        // All replicas have answered, none has a readable entry above `position`, and none is still repairing its
-        // log. Had such an entry been committed, a quorum of its copies would be corrupt.
+        // All replicas have responded, none has a readable entry above `position`, and none is still repairing its log.
+        // If such an entry had been committed, it would have to be corrupt on a whole quorum.
         let has_no_more = |one: &LaneReplica| {
             let is_whole = |answered: &ReplicaAnswers| {
                 !answered.newest.is_repairing
@@ -126,7 +128,8 @@ impl Fence {
     /// The target of a transfer, or else the preferred leader, wins if it qualifies within [`PREFERRED_WAIT`].
     /// Otherwise the order is:
     ///
-    /// 1. replicas that are not in `failed_leaders`: those were appointed before and never served, the latest last;
+    /// 1. replicas that are not in `failed_leaders`: those were appointed before but never served, and the most recent
+    ///    one ranks last;
     /// 2. the highest readable end;
     /// 3. replicas for which `should_not_lead` is false: their brokers are not draining.
     pub fn decide(
@@ -147,11 +150,12 @@ impl Fence {
             may_lead.then_some((one.broker, position))
         };
 
-        // A failed leader appends an epoch start each time, so its log is always the longest. Hence it comes last.
+        // A failed leader appends an epoch start each time, so its log is always the longest. It must therefore be
+        // ranked last explicitly.
         let failure = |id: BrokerId| {
             failed_leaders.iter().position(|failed| *failed == id).map_or(0, |at| at + 1)
         };
-        // `max_by_key` returns the last maximum. Reversed, ties go to the first replica.
+        // `max_by_key` returns the last maximum, so reversing makes ties go to the first replica.
         let candidates = lane.replicas.iter().rev().filter_map(candidate);
         let best = candidates
             .max_by_key(|(id, position)| (Reverse(failure(*id)), *position, !should_not_lead(*id)));
@@ -167,7 +171,7 @@ impl Fence {
                 None
             }
             (None, Some(other)) => {
-                // Waiting pays only while a better candidate could still answer.
+                // Waiting is worthwhile only while a better candidate could still respond.
                 let found_at = *self.candidate_found_at.get_or_insert(now);
                 let is_over = now >= found_at + PREFERRED_WAIT;
                 let comes_first = |id: BrokerId| {

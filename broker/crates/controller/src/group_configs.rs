@@ -1,7 +1,7 @@
 //! The configs that are set for a share group, under Kafka's names.
 //!
-//! They are metadata, because Kafka's tools set them before the group exists, and the leader of every partition needs them.
-//! A config that is set overrides the setting of all queues with the group's name.
+//! They are stored in the metadata, because Kafka's tools set them before the group exists, and the leader of every
+//! partition needs them. A config that is set overrides the corresponding setting in all queues with the group's name.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use corelog_protocol::message::{LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings};
 use crate::config::ConfigType;
 use crate::topic::{is_internal_name, is_valid_name};
 
-/// Longer values are refused before they are parsed. A topic's name has up to 249 bytes.
+/// Longer values are rejected before they are parsed. A topic name can be up to 249 bytes long.
 const VALUE_BYTES_MAX: usize = 249;
 
-/// A config of a group. The numbers are stored.
+/// A group config. The discriminants are stored in the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum GroupConfigKey {
     OffsetReset,
@@ -22,7 +22,7 @@ pub enum GroupConfigKey {
     DeliveryLimit,
     RecordLocks,
     DeadLetterTopic,
-    /// Has no effect: a queue always reads committed records.
+    /// Has no effect, because a queue always reads committed records.
     IsolationLevel,
 }
 
@@ -42,7 +42,7 @@ pub struct GroupConfigs {
     values: BTreeMap<GroupConfigKey, Box<str>>,
 }
 
-/// A valid change of one config.
+/// A valid change to one config.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupConfigEdit {
     key: GroupConfigKey,
@@ -51,7 +51,7 @@ pub struct GroupConfigEdit {
 }
 
 impl GroupConfigKey {
-    /// All keys, by their numbers.
+    /// All keys, in numeric order.
     pub const ALL: [Self; 6] = [
         Self::OffsetReset,
         Self::LockDuration,
@@ -96,7 +96,7 @@ impl GroupConfigKey {
         }
     }
 
-    /// The rule for the key's values, as a text for the user.
+    /// The rule for the key's values, as a message for the user.
     fn expected(self) -> &'static str {
         match self {
             Self::OffsetReset => {
@@ -141,7 +141,7 @@ impl OffsetReset {
     }
 }
 
-/// Reads a duration of ISO 8601 in whole days, hours, minutes and seconds, such as `P1DT30M`.
+/// Parses an ISO 8601 duration in whole days, hours, minutes and seconds, such as `P1DT30M`.
 fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
@@ -171,13 +171,13 @@ impl GroupConfigEdit {
         }
     }
 
-    /// Whether this change sets a config that overrides a setting of queues.
+    /// Whether this change sets a config that overrides a queue setting.
     pub fn overrides_setting(&self) -> bool {
         self.value.is_some()
             && !matches!(self.key, GroupConfigKey::OffsetReset | GroupConfigKey::IsolationLevel)
     }
 
-    /// The topic to which this change sends dead letters, if it does.
+    /// The dead-letter topic that this change sets, if any.
     pub fn dead_letter_topic(&self) -> Option<&str> {
         let is_target =
             |name: &&str| self.key == GroupConfigKey::DeadLetterTopic && !name.is_empty();
@@ -207,7 +207,7 @@ impl GroupConfigs {
     /// The settings that are in effect for the group's queue on this topic.
     pub fn applied_to(&self, settings: &QueueSettings, topic: &str) -> QueueSettings {
         let number = |key| self.get(key).and_then(|value| value.parse().ok());
-        // A group may also read its own dead letters, which must not circle.
+        // A group may also consume its own dead-letter topic, which must not create a loop.
         let target = self.get(GroupConfigKey::DeadLetterTopic).filter(|target| *target != topic);
         QueueSettings {
             lease_ms: number(GroupConfigKey::LockDuration).unwrap_or(settings.lease_ms),
@@ -219,7 +219,7 @@ impl GroupConfigs {
         }
     }
 
-    /// Whether a config would keep a change of a queue's settings from taking effect.
+    /// Whether a config would prevent a change to a queue's settings from taking effect.
     pub fn hides_change(&self, old: &QueueSettings, new: &QueueSettings) -> bool {
         self.values.keys().any(|key| match key {
             GroupConfigKey::LockDuration => old.lease_ms != new.lease_ms,
@@ -241,7 +241,7 @@ impl GroupConfigs {
         self.values.is_empty()
     }
 
-    /// Size in an image of the metadata, with the group's name. A group without configs is not stored.
+    /// Size in a metadata snapshot, including the group's name. A group without configs is not stored.
     pub(crate) fn stored_bytes(&self, group: &str) -> usize {
         let values: usize = self.values.values().map(|value| 4 + value.len()).sum();
         if self.is_empty() { 0 } else { 6 + group.len() + values }
@@ -263,7 +263,7 @@ impl Field for GroupConfigEdit {
     }
 }
 
-/// The list of the edits that set the configs, by key.
+/// Encoded as the list of edits that set the configs, in key order.
 impl Field for GroupConfigs {
     fn write(&self, writer: &mut Writer) {
         let edits = self

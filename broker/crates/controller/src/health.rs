@@ -1,4 +1,5 @@
-//! Which brokers can lead lanes, as the controller leader sees them: reachable, up to date, and not draining.
+//! Tracks which brokers can lead lanes, as seen by the controller leader: those that are reachable, up to date and not
+//! draining.
 
 use std::collections::BTreeMap;
 
@@ -8,20 +9,20 @@ use corelog_protocol::ids::BrokerId;
 use super::lag::MetadataLag;
 use super::state::State;
 
-/// How long a broker counts as draining after it has said so. Lane leaders repeat their offers about every 100 ms.
+/// How long a broker counts as draining after it has said so. Lane leaders resend their offers about every 100 ms.
 const DRAINING_VALID_FOR: Nanos = Nanos::from_secs(1);
 
-/// Condition of all brokers. Contacts are recorded on every broker, so that a new controller leader knows them.
+/// The health of all brokers. Every broker records contacts, so that a new controller leader already knows them.
 #[derive(Clone, Debug)]
 pub struct BrokerHealth {
-    /// This broker. It is always reachable for itself.
+    /// This broker, which always counts as reachable.
     me: BrokerId,
     /// Time without contact after which a broker is unreachable.
     detect: Nanos,
     /// When this broker became the controller leader. Brokers without contact so far count as reachable for `detect`
     /// from then on.
     leader_since: Monotonic,
-    /// When each broker becomes unreachable without further contact.
+    /// When each broker will become unreachable unless it is heard from again.
     unreachable_at: BTreeMap<BrokerId, Monotonic>,
     lag: MetadataLag,
     /// When a lane leader last offered a lane because its broker is draining or stopping.
@@ -48,13 +49,13 @@ impl BrokerHealth {
         self.draining_since.clear();
     }
 
-    /// A message from a broker has arrived.
+    /// Called when a message from a broker arrives.
     pub fn on_contact(&mut self, broker: BrokerId, now: Monotonic) {
         let unreachable_at = self.unreachable_at.entry(broker).or_insert(now);
         *unreachable_at = (now + self.detect).max(*unreachable_at);
     }
 
-    /// The process of a broker has exited. Each refused connection reports that again.
+    /// Called when a broker's process has exited, and again for each refused connection.
     pub(super) fn on_exited(&mut self, broker: BrokerId, now: Monotonic) {
         let unreachable_at = self.unreachable_at.entry(broker).or_insert(now);
         *unreachable_at = now.min(*unreachable_at);
@@ -98,7 +99,7 @@ impl BrokerHealth {
         since.is_some_and(|at| now < *at + DRAINING_VALID_FOR) || state.is_draining(broker)
     }
 
-    /// When a broker becomes unreachable without further contact. `None` for this broker itself.
+    /// When a broker will become unreachable unless it is heard from again. `None` for this broker itself.
     pub(super) fn unreachable_at(&self, broker: BrokerId) -> Option<Monotonic> {
         (broker != self.me).then(|| self.contact_expires_at(broker))
     }

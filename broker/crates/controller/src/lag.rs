@@ -1,9 +1,8 @@
-//! Detects brokers that are reachable but lag behind the committed log of the metadata. The controller leader reports
-//! how far the log is durable on each of them.
+//! Detects brokers that are reachable but lag behind the committed metadata log. The controller leader reports how much
+//! of the log is durable on each of them.
 //!
-//! A broker with a stalled disk applies no commands. It may still lead lanes that have other leaders by now. It does
-//! not know new topics, and it pauses appends for a transfer that was cancelled. It may lead no lane until it has
-//! caught up.
+//! A broker with a stalled disk applies no commands, so it may keep leading lanes that now have other leaders, miss new
+//! topics, or keep appends paused for a canceled transfer. It must not lead any lane until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +12,14 @@ use corelog_protocol::ids::BrokerId;
 /// A broker lags if an entry committed this long ago is not durable there.
 pub const LAG_PATIENCE: Nanos = Nanos::from_secs(3);
 
-/// An index that a broker has to reach, and when it was committed at the latest.
+/// An index that a broker has to reach, and the latest time at which it can have been committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Owed {
     index: u64,
     since: Monotonic,
 }
 
-/// Brokers that lag. See the top of this file.
+/// Tracks the lagging brokers, as described in the module docs.
 #[derive(Clone, Default, Debug)]
 pub struct MetadataLag {
     owed: BTreeMap<BrokerId, Owed>,
@@ -28,13 +27,13 @@ pub struct MetadataLag {
 }
 
 impl MetadataLag {
-    /// Forgets everything, when this broker becomes leader of the group.
+    /// Forgets everything. Called when this broker becomes the group's leader.
     pub fn reset(&mut self) {
         self.owed.clear();
         self.behind.clear();
     }
 
-    /// Compares the durable index of each broker with the committed index `agreed`. True if the set of lagging
+    /// Compares the durable index of each broker with the committed index `agreed`. Returns true if the set of lagging
     /// brokers has changed.
     pub fn update(
         &mut self,
@@ -77,7 +76,7 @@ mod tests {
         let at = |ms| Monotonic(0) + Nanos::from_millis(ms);
         let patience = LAG_PATIENCE.0 / 1_000_000;
         assert!(!lag.update(at(0), 5, [(A, 5), (B, 4)].into_iter()));
-        // A follows closely, always a little behind. B stands still.
+        // A follows closely, always a little behind. B is stuck.
         for step in 1..patience / 100 {
             let others = [(A, 4 + step), (B, 4)].into_iter();
             assert!(!lag.update(at(100 * step), 5 + step, others), "{step}");

@@ -38,7 +38,7 @@ pub struct LeaderTransfer {
     pub makes_preferred: bool,
 }
 
-/// A replica on its way to another data directory of its broker.
+/// A replica that is being moved to another data directory on its broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskMove {
     pub broker: BrokerId,
@@ -57,8 +57,9 @@ pub struct Placement {
 
 /// A lane. Lane 0, which stores the metadata itself, has no record.
 ///
-/// A lane with *one copy* has one replica and no reassignment. Its leader never changes, and numbers the epochs of its log
-/// itself. A reassignment makes the lane replicated at once, and the lane has one copy again if that is cancelled:
+/// A single-replica lane has one replica and no reassignment in progress. Its leader never changes, and assigns the
+/// epochs of its log itself. A reassignment immediately makes the lane replicated, and canceling it makes the lane
+/// single-replica again:
 ///
 /// ```text
 /// one copy on A ──reassign──► A is elected, B and C learn ──finish──► A, B, C ──reassign──► A, previous A, B, C
@@ -80,18 +81,19 @@ pub struct LaneRecord {
     pub previous_replicas: Option<Arc<[LaneReplica]>>,
     /// Cleared when a leader of a later epoch is appointed.
     pub transfer: Option<LeaderTransfer>,
-    /// Replica set after the reassignment in progress; `transfer` then has the leader as its target. Its new replicas
-    /// are learners until then: they receive all entries but do not count towards the quorum.
+    /// The replica set after the reassignment in progress, during which `transfer` has the leader as its target. Until
+    /// the reassignment finishes, the new replicas are learners: they receive all entries but do not count toward the
+    /// quorum.
     pub target_replicas: Option<Arc<[LaneReplica]>>,
-    /// One replica at a time moves, since it pauses for the switch.
+    /// Only one replica moves at a time, because a replica pauses during the switch.
     pub disk_move: Option<DiskMove>,
-    /// Number of the erasure in progress: all replicas remove the bytes of deleted topics from their files.
+    /// Number of the erasure in progress, during which all replicas remove the data of deleted topics from their files.
     pub erasure: Option<u64>,
     pub class: LaneClass,
 }
 
 impl LaneRecord {
-    /// A new lane. A single replica leads at once; several replicas start fenced in epoch 1, without a leader.
+    /// A new lane. A single replica leads immediately; several replicas start fenced in epoch 1, without a leader.
     pub fn new(id: LaneId, replicas: Arc<[LaneReplica]>) -> Self {
         let (epoch, leader) = match replicas[..] {
             [only] => {
@@ -124,19 +126,19 @@ impl LaneRecord {
         layout.shard_of(self.id, self.class)
     }
 
-    /// False for a lane with one copy. Only in a replicated lane the metadata appoints leaders.
+    /// False for a single-replica lane. The metadata appoints leaders only for replicated lanes.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1
             || self.previous_replicas.is_some()
             || self.target_replicas.is_some()
     }
 
-    /// True while the new replicas of a lane that had one copy are learners.
+    /// True while the new replicas of a formerly single-replica lane are learners.
     pub fn is_leaving_one_copy(&self) -> bool {
         self.replicas.len() == 1 && self.target_replicas.is_some()
     }
 
-    /// `None` if the broker has no replica in any set.
+    /// Returns `None` if the broker has no replica in any set.
     pub fn placement(&self, broker: BrokerId) -> Option<Placement> {
         Some(Placement {
             directory: self.replica_in_any_set(broker)?.directory,
@@ -145,7 +147,7 @@ impl LaneRecord {
         })
     }
 
-    /// Ends the transfer or reassignment in progress. A lane that has one copy again gets its leader back.
+    /// Cancels the transfer or reassignment in progress. A lane that becomes single-replica again gets its leader back.
     pub(super) fn cancel_transfer(&mut self) {
         (self.transfer, self.target_replicas) = (None, None);
         if !self.is_replicated() {
@@ -154,7 +156,7 @@ impl LaneRecord {
         }
     }
 
-    /// Begins an epoch with other replicas. The present ones count until the reassignment is complete.
+    /// Begins an epoch with a new replica set. The current set still counts until the reassignment is complete.
     pub(super) fn switch_replicas(&mut self, epoch: Epoch, next: &[LaneReplica]) {
         let next = self.with_present_directories(next);
         (self.epoch, self.leader, self.target_replicas) = (epoch, None, None);
@@ -163,7 +165,7 @@ impl LaneRecord {
         self.previous_replicas = Some(std::mem::replace(&mut self.replicas, next));
     }
 
-    /// These replicas, each in the directory that it has now. One may have moved since the set was built.
+    /// Returns these replicas with their current directories, because one may have moved since the set was built.
     pub(super) fn with_present_directories(&self, set: &[LaneReplica]) -> Arc<[LaneReplica]> {
         set.iter().map(|new| *self.replica(new.broker).unwrap_or(new)).collect()
     }
@@ -225,7 +227,7 @@ impl LaneRecord {
         next.filter(|replica| self.replica(replica.broker).is_none())
     }
 
-    /// False if [`super::State::apply`] can never produce this record, as far as the record alone shows.
+    /// Returns false if the record alone shows that [`super::State::apply`] could never have produced it.
     pub(super) fn is_consistent(&self) -> bool {
         let are_sets = is_valid_replica_set(&self.replicas)
             && self.previous_replicas.as_deref().is_none_or(is_valid_replica_set);
@@ -252,7 +254,8 @@ impl LaneRecord {
         are_sets && leads_one_of_them && has_epoch_or_leader && is_move && is_change && is_disk_move
     }
 
-    /// The id is not encoded: it follows from the position in the image. The class has its own part there.
+    /// The id is not encoded, because it follows from the position in the snapshot. The class is stored in a separate
+    /// part of the snapshot.
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.put(&self.epoch);
         writer.put(&self.leader);

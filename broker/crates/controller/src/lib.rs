@@ -1,14 +1,13 @@
-//! Topics, partitions, lanes, brokers, users and rules of the cluster, as a replicated state machine.
+//! Topics, partitions, lanes, brokers, users and ACL rules of the cluster, as a replicated state machine.
 //!
 //! A Raft group over the brokers (`raft`) agrees on the order of commands. Each broker applies every committed
-//! [`Command`] with [`State::apply`], in the same order, and so reaches the same state. The leader of this group is
-//! the *controller leader*, the active controller in Kafka's terms. It also supervises the cluster: `failover.rs`,
-//! `balance.rs`, `membership.rs` and `healing/` decide which commands it proposes by itself.
+//! [`Command`] with [`State::apply`], in the same order, and so reaches the same state. The leader of this group is the
+//! controller leader, or the active controller in Kafka's terms. It also supervises the cluster: `failover.rs`,
+//! `balance.rs`, `membership.rs` and `healing/` decide which commands it proposes on its own initiative.
 //!
-//! Invariants: `apply` depends only on the state and the command; nothing here knows a log, a shard or a session.
+//! Invariants: `apply` depends only on the state and the command; nothing here knows about logs, shards or sessions.
 //!
-//! Read on in `command.rs` (what can change), `state.rs` (the effect of each command) and `view.rs` (what shards
-//! see).
+//! Read on in `command.rs` (what can change), `state.rs` (the effect of each command) and `view.rs` (what shards see).
 
 #![forbid(unsafe_code)]
 

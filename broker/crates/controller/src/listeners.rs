@@ -1,7 +1,8 @@
-//! The further listeners of brokers, for clients in other networks.
+//! Additional broker listeners, for clients in other networks.
 //!
-//! A listener changes only the addresses that its clients are told. Node ids, leaders and replicas are the same on all listeners.
-//! So a broker that lacks the client's listener is listed with its main address, and the health reports it.
+//! A listener changes only the addresses that are advertised to its clients. Node ids, leaders and replicas are the
+//! same on all listeners, so a broker that lacks the client's listener is listed with its main address, and a health
+//! check reports it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,10 +14,10 @@ use corelog_protocol::ids::BrokerId;
 use crate::nodes::{KafkaEndpoint, Node};
 use crate::view::View;
 
-/// Upper limit of a broker's further listeners, for each protocol.
+/// Maximum number of additional listeners per broker and protocol.
 pub const LISTENERS_MAX: usize = 8;
 
-/// The addresses that a broker advertises for its further listeners.
+/// The addresses that a broker advertises for its additional listeners.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listeners {
     pub native: BTreeMap<ListenerName, SocketAddr>,
@@ -36,7 +37,8 @@ impl View {
         readdressed.unwrap_or(node)
     }
 
-    /// Whether this broker has yet to register one of its further Kafka listeners. In a new cluster that takes a moment.
+    /// Whether this broker has yet to register one of its additional Kafka listeners, which takes a moment in a new
+    /// cluster.
     pub fn awaits_own_listener(&self, listener: ListenerName) -> bool {
         let is_registered = self
             .broker_or_single(self.me())
@@ -44,7 +46,7 @@ impl View {
         listener != ListenerName::MAIN && !is_registered
     }
 
-    /// The address of a broker for the native clients of this listener. `None`: they get its main address.
+    /// A broker's address for the native clients of this listener, or `None` if they get its main address.
     pub fn address_through(&self, broker: BrokerId, listener: ListenerName) -> Option<SocketAddr> {
         self.broker_or_single(broker)?.options.listeners.native.get(&listener).copied()
     }

@@ -1,16 +1,17 @@
-//! Membership of brokers in the metadata's Raft group, as voters or learners. Pure: the leader of the group asks for
-//! the next step, and takes one step at a time.
+//! Membership of brokers in the metadata's Raft group, as voters or learners. This is pure logic: the group's leader
+//! asks for the next step, and takes one step at a time.
 //!
 //! ```text
 //! registered ──► learner ──caught up, reachable, and a voter is missing──► voter
 //!                   ▲  └──────────────── removed ──► no member ◄── removed ──┘
 //!                   └─── more voters than wanted, all of them reachable ─────┘
 //! ```
-//! Three or four brokers have three voters, and more have five. An even number of voters survives no more failures
-//! than the odd number below it. Two voters stay two, but a sole voter waits for a third broker.
+//! A cluster of three or four brokers has three voters, and a larger one has five. An even number of voters survives no
+//! more failures than the odd number below it. A group that already has two voters keeps both, but a sole voter waits
+//! for a third broker before adding voters.
 //!
-//! A removed voter and its successor change in one step, through a joint majority. An unreachable voter keeps its vote
-//! here: `healing/votes.rs` takes it after a while.
+//! A removed voter and its successor are swapped in one step, using joint consensus. This module never demotes a voter
+//! for being unreachable: `healing/votes.rs` does that after a while.
 
 use corelog_protocol::ids::BrokerId;
 
@@ -20,12 +21,12 @@ use super::state::State;
 
 const _: () = assert!(2 * BROKERS_MAX <= MEMBERS_MAX);
 
-/// Next step of the leader to change the members.
+/// The leader's next step in changing the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MembershipStep {
-    /// Propose this change of the members.
+    /// Propose this membership change.
     Change(Vec<MemberChange>),
-    /// Transfer the leadership first: the leader itself has to leave the group.
+    /// Transfer leadership first, because the leader itself has to leave the group.
     TransferLeadership,
 }
 
@@ -41,7 +42,7 @@ pub struct Facts<'a> {
     pub is_caught_up: &'a dyn Fn(BrokerId) -> bool,
 }
 
-/// Number of voters in a cluster with so many brokers.
+/// Number of voters in a cluster with this many brokers.
 pub const fn voters_wanted(brokers: usize) -> usize {
     match brokers {
         0..=2 => brokers,
@@ -50,10 +51,10 @@ pub const fn voters_wanted(brokers: usize) -> usize {
     }
 }
 
-/// Returns the next step, if one is due and possible now. Not called while a change of members is in flight.
+/// Returns the next step, if one is due and possible now. Not called while a membership change is in flight.
 pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     let Facts { members, state, .. } = *facts;
-    // The configured first brokers are members before they register. Lanes exist once all of them have registered.
+    // The configured initial brokers are members before they register. Lanes exist once all of them have registered.
     if members.is_joint() || state.lanes().is_empty() {
         return None;
     }
@@ -77,7 +78,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     }
 
     if voters.len() < wanted {
-        // Keeps the number of voters odd. With a second voter alone, the stop of either one would stop the cluster.
+        // Keep the number of voters odd. With only two voters, stopping either one would stop the cluster.
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2 };
         let mut next = facts.candidates(&learners, &voters);
         next.retain(|id| !state.is_draining(*id));
@@ -121,8 +122,8 @@ pub fn can_decide_without(
 /// The unreachable learner that would replace this voter if it were removed now. `None` if a reachable one can, or if
 /// no replacement is needed.
 ///
-/// Without a successor the number of voters would become even: the majority stays as large, with one voter less to
-/// reach it.
+/// Without a successor the number of voters would become even, so the same majority would have to be reached with one
+/// voter fewer.
 pub fn unreachable_successor(
     broker: BrokerId,
     members: &Members,
@@ -151,7 +152,7 @@ impl Facts<'_> {
     ) -> Option<MembershipStep> {
         let next = self.candidates(learners, voters);
         let is_short = voters.len() < wanted;
-        // Unreachable voters first: they do not vote.
+        // Remove unreachable voters first, because they do not vote anyway.
         let others = leaving.iter().copied().filter(|id| *id != self.leader);
         let Some(goes) = others.min_by_key(|id| (self.is_alive)(*id)) else {
             if voters.iter().any(|id| (self.is_alive)(*id)) {
@@ -164,8 +165,9 @@ impl Facts<'_> {
         };
 
         let takes_its_place = next.first().copied().filter(|_| is_short);
-        // Waits for a successor: a reachable learner will catch up soon. While all learners are unreachable, a
-        // reachable voter stays if the number of voters is odd with it: an even number survives one failure less.
+        // Wait for a successor, because a reachable learner will catch up soon. While all learners are unreachable,
+        // keep a reachable voter if it makes the number of voters odd, because the even number would survive one
+        // failure fewer.
         let is_soon = learners.iter().any(|id| (self.is_alive)(*id));
         let are_odd = !(leaving.len() + voters.len()).is_multiple_of(2);
         let is_needed = !learners.is_empty() && are_odd && (self.is_alive)(goes);
@@ -186,7 +188,7 @@ impl Facts<'_> {
     }
 
     /// Learners that can become voters now. Those in racks with the fewest voters come first. Drained ones come last,
-    /// since an operator is about to stop them: they only succeed a removed voter, which has to go.
+    /// because an operator is about to stop them, and are used only to replace a removed voter.
     pub(crate) fn candidates(&self, learners: &[BrokerId], voters: &[BrokerId]) -> Vec<BrokerId> {
         let mut could: Vec<BrokerId> =
             learners.iter().copied().filter(|id| self.works(*id)).collect();
@@ -217,12 +219,12 @@ pub(crate) fn is_majority_alive(voters: &[BrokerId], is_alive: impl Fn(BrokerId)
     2 * voters.iter().filter(|id| is_alive(**id)).count() > voters.len()
 }
 
-/// Member id of a broker: the same number. It stays when empty disks take the place of lost ones.
+/// A broker's member id, which is the same number. It does not change when empty disks replace lost ones.
 pub fn member_id(id: BrokerId) -> ReplicaId {
     ReplicaId(u64::from(id.0))
 }
 
-/// Broker of a member id. `None` if the number is no broker id.
+/// The broker with this member id, or `None` if the number is not a valid broker id.
 pub fn broker_of(id: ReplicaId) -> Option<BrokerId> {
     u32::try_from(id.0).ok().map(BrokerId)
 }

@@ -15,11 +15,13 @@ use super::view::View;
 pub struct Metadata {
     me: BrokerId,
     state: State,
-    /// Part of the metadata could not be read, or its directory failed. It is served as it is, and never changes.
+    /// Whether part of the metadata could not be read, or its directory failed. The metadata is then served as is, and
+    /// never changes.
     is_failed: bool,
-    /// This broker was removed from the cluster and has left the Raft group. Its metadata may have failed before.
+    /// Whether this broker was removed from the cluster and has left the Raft group. Its metadata may have failed
+    /// before that.
     is_removed: bool,
-    /// The state has changed since the last view.
+    /// Whether the state has changed since the last view.
     has_changed: bool,
     changed_topics: Vec<TopicId>,
     /// Version of the last view.
@@ -61,12 +63,12 @@ impl Metadata {
         self.is_failed = true;
     }
 
-    /// Marks this broker as removed. False if it was already.
+    /// Marks this broker as removed. Returns false if it already was.
     pub fn remove_self(&mut self) -> bool {
         !std::mem::replace(&mut self.is_removed, true)
     }
 
-    /// Starts from the image of a recovered snapshot. Without one, this broker has not joined yet.
+    /// Starts from the state in a recovered snapshot. If there is none, this broker has not joined yet.
     pub fn recover(&mut self, recovered: &Recovered) {
         let image = recovered.snapshot.as_ref().map(|snapshot| &snapshot.image[..]);
         match image.map_or(Ok(State::default()), State::from_image) {
@@ -76,7 +78,8 @@ impl Metadata {
         self.placement_version_min = self.last_uncommitted_placement(recovered);
     }
 
-    /// Version of the last command that changes this broker's replicas and is not known to be committed. 0: there is none.
+    /// Version of the last command that changes this broker's replicas and is not known to be committed, or 0 if there
+    /// is none.
     fn last_uncommitted_placement(&self, recovered: &Recovered) -> u64 {
         let placements = |state: &State| -> Vec<_> {
             let lanes = state.lanes().iter();
@@ -95,7 +98,7 @@ impl Metadata {
         version
     }
 
-    /// Starts from corrupt records, with everything that can be read.
+    /// Starts from corrupt records, recovering everything that can be read.
     pub fn salvage(&mut self, replay: &LogReplay) {
         self.is_failed = true;
         let (snapshot, entries) = replay.salvage();
@@ -110,7 +113,7 @@ impl Metadata {
         }
     }
 
-    /// Applies a committed command. `None` if a newer version has written it, so that its effect is unknown here.
+    /// Applies a committed command. Returns `None` if a newer version wrote it, so that its effect is unknown here.
     pub fn apply(&mut self, command: &[u8]) -> Option<Outcome> {
         let Ok(command) = Command::decode(command) else {
             self.is_failed = true;
@@ -122,7 +125,7 @@ impl Metadata {
             self.changed_topics.push(topic);
         }
 
-        // The state decides, since it may have refused the appointment.
+        // Check the state rather than the command, because the appointment may have been rejected.
         if let Command::LaneLeader { lane, .. } = command
             && let Some(lane) = self.state.lane(lane)
             && lane.leader_id().is_some_and(|leader| leader != self.me)
@@ -132,7 +135,7 @@ impl Metadata {
         Some(outcome)
     }
 
-    /// Replaces the state by an image from the leader. False if this version cannot read it.
+    /// Replaces the state with a snapshot from the leader. Returns false if this version cannot read it.
     pub fn install(&mut self, image: &[u8]) -> bool {
         let Ok(state) = State::from_image(image) else {
             self.is_failed = true;
@@ -143,7 +146,7 @@ impl Metadata {
             let Some(before) = self.state.lane(lane.id) else { continue };
             let new_leader = lane.leader_id().filter(|leader| before.leader_id() != Some(*leader));
 
-            // An image does not name the leaders of the skipped epochs, so these count as led elsewhere.
+            // A snapshot does not name the leaders of the skipped epochs, so those epochs count as led elsewhere.
             if before.epoch != lane.epoch || new_leader.is_some_and(|leader| leader != self.me) {
                 Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
             }
@@ -151,12 +154,12 @@ impl Metadata {
 
         self.state = state;
         self.has_changed = true;
-        // The changed topics are unknown, so the next view follows no earlier one.
+        // It is unknown which topics changed, so the next view cannot be treated as the successor of an earlier one.
         self.published_version = u64::MAX;
         true
     }
 
-    /// True once after each change of the state.
+    /// Returns true once after each state change.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }

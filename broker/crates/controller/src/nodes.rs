@@ -1,12 +1,12 @@
-//! The cluster as Kafka's clients see it: a set of *nodes*, each with an id, a host and a port.
+//! The cluster as Kafka clients see it: a set of nodes, each with an id, a host and a port.
 //!
 //! | layout | a node is | its id | its port |
 //! | --- | --- | --- | --- |
 //! | [`NodeLayout::Brokers`] | a broker | the broker's number | the endpoint's |
 //! | [`NodeLayout::Shards`] | a shard | broker x 1000 + shard | the endpoint's + shard |
 //!
-//! An id never names a lane, so it keeps its meaning. To a client, a failover or a new shard count is a change of leaders.
-//! Nothing here knows whether a broker is alive.
+//! An id never refers to a lane, so its meaning is stable. To a client, a failover or a new shard count looks like a
+//! leader change. Nothing here knows whether a broker is alive.
 
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_base::io::connection::ListenerName;
@@ -15,16 +15,16 @@ use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 use crate::broker::BrokerRecord;
 use crate::view::View;
 
-/// Upper limit of an advertised host: the longest name in the DNS.
+/// Maximum length of an advertised host, which is the longest valid DNS name.
 pub const HOST_BYTES_MAX: usize = 253;
 
 /// With a node per shard, each broker has this many node ids.
 pub const NODE_IDS_PER_BROKER: u32 = 1000;
 
-/// The leader epoch that tells a Kafka client to compare no epochs.
+/// The leader epoch that tells a Kafka client not to compare epochs.
 pub const NO_LEADER_EPOCH: i32 = -1;
 
-/// Whether Kafka's clients see a broker as one node, or as one for each shard.
+/// Whether Kafka clients see a broker as one node, or as one node per shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeLayout {
     Brokers,
@@ -32,7 +32,7 @@ pub enum NodeLayout {
 }
 
 impl NodeLayout {
-    /// Number of nodes, and so of ports, of a broker with so many shards.
+    /// Number of nodes, and therefore ports, of a broker with this many shards.
     pub fn node_count(self, shards: u16) -> u16 {
         match self {
             Self::Brokers => 1,
@@ -40,7 +40,7 @@ impl NodeLayout {
         }
     }
 
-    /// Id of the node that has this shard. `None` if it would overflow, or belong to the next broker.
+    /// Id of the node that hosts this shard. Returns `None` if the id would overflow, or belong to the next broker.
     pub fn node_id(self, broker: BrokerId, shard: ShardId) -> Option<i32> {
         let shard = u32::from(shard.0);
         let id = match self {
@@ -52,10 +52,11 @@ impl NodeLayout {
     }
 }
 
-/// Where Kafka's clients reach a broker.
+/// Where Kafka clients reach a broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KafkaEndpoint {
-    /// A name or an IP address, without brackets. Only clients resolve it: it may mean nothing on the broker's host.
+    /// A host name or an IP address, without brackets. Only clients resolve it, so it need not resolve on the broker's
+    /// host.
     pub host: Box<str>,
     /// Port of the broker's first node.
     pub port: u16,
@@ -63,7 +64,7 @@ pub struct KafkaEndpoint {
 }
 
 impl KafkaEndpoint {
-    /// Port of the node that has this shard. `None` beyond the last port.
+    /// Port of the node that hosts this shard. Returns `None` if it would exceed the highest port number.
     fn port_of(&self, shard: ShardId) -> Option<u16> {
         match self.layout {
             NodeLayout::Brokers => Some(self.port),
@@ -71,10 +72,10 @@ impl KafkaEndpoint {
         }
     }
 
-    /// Checks that each node of a broker with so many shards gets an id and a port.
+    /// Checks that each node of a broker with this many shards gets an id and a port.
     ///
     /// # Errors
-    /// A sentence for the operator.
+    /// A message for the operator.
     pub fn check(&self, broker: BrokerId, shards: u16) -> Result<(), String> {
         let last = ShardId(shards.saturating_sub(1));
         if !(1..=HOST_BYTES_MAX).contains(&self.host.len()) {
@@ -119,7 +120,7 @@ impl KafkaEndpoint {
     }
 }
 
-/// A broker or a shard, as Kafka's clients address it.
+/// A broker or a shard, as Kafka clients address it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Node<'a> {
     pub id: i32,
@@ -130,7 +131,7 @@ pub struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// The node that has this shard. `None` if the broker does not listen for Kafka's clients.
+    /// The node that hosts this shard. Returns `None` if the broker has no Kafka listener.
     fn of_shard(broker: &'a BrokerRecord, shard: ShardId) -> Option<Self> {
         let endpoint = broker.kafka.as_ref()?;
         Some(Self {
@@ -167,25 +168,28 @@ impl View {
         })
     }
 
-    /// The node of this broker that has this shard.
+    /// This broker's node for the given shard.
     pub fn own_node(&self, shard: ShardId) -> Option<Node<'_>> {
         Node::of_shard(self.broker_or_single(self.me())?, shard)
     }
 
-    /// The node that has, or would have, the replica of this lane on this broker.
+    /// The node that hosts, or would host, this lane's replica on this broker.
     pub fn replica_node(&self, lane: LaneId, broker: BrokerId) -> Option<Node<'_>> {
         let broker = self.broker_or_single(broker)?;
         Node::of_shard(broker, self.lane_shard(lane, broker.layout()))
     }
 
-    /// The node of the lane's leader. `None` while it has none, or if the leader does not listen for Kafka's clients.
+    /// The node of the lane's leader. Returns `None` while the lane has no leader, or if the leader has no Kafka
+    /// listener.
     pub fn leader_node(&self, lane: LaneId) -> Option<Node<'_>> {
         self.replica_node(lane, self.lane(lane)?.leader_id()?)
     }
 
-    /// The node of the partition's first follower in this rack. `None` if the rack has the leader, or no replica.
+    /// The node of the partition's first follower in this rack. Returns `None` if the leader is in this rack, or no
+    /// replica is.
     ///
-    /// Only the followers that Metadata lists count. Java's consumer ignores any other, and asks the leader without end.
+    /// Only the followers listed in the Metadata response count. The Java consumer ignores any other follower, and
+    /// keeps asking the leader forever.
     pub fn follower_node_in_rack(&self, partition: PartitionId, rack: &str) -> Option<Node<'_>> {
         let topic = self.state().topic_of(partition)?;
         let lane = topic.assignment(partition)?.lane;
@@ -200,11 +204,12 @@ impl View {
             .find(is_in_rack)
     }
 
-    /// The leader epoch of the partitions of this lane, in Kafka's terms.
+    /// The leader epoch of this lane's partitions, in Kafka's terms.
     ///
-    /// The epochs of a lone broker stand still in the metadata, while those in its batches grow with each start. A client may
-    /// remember the epochs of batches, and ignore metadata with a lower one. So a lone broker reports [`NO_LEADER_EPOCH`].
-    /// A cluster must not do that for a lane with one copy: franz-go would keep that lane's former leader for ever.
+    /// On a standalone broker, the epochs in the metadata never change, while those in its batches increase with each
+    /// startup. A client may remember the epochs of batches and ignore metadata with a lower one, so a standalone
+    /// broker reports [`NO_LEADER_EPOCH`]. A cluster must not do the same for a single-replica lane, because franz-go
+    /// would keep using that lane's former leader forever.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
         let has_epochs = self.single_broker().is_none();
         let lane = self.lane(lane).filter(|_| has_epochs);

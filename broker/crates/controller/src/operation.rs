@@ -1,8 +1,10 @@
 //! Preconditions of operator commands, such as transfer, drain and remove, and the metadata commands that carry them
-//! out. The controller leader evaluates them: only it knows which brokers are reachable and how far the replicas are.
+//! out. The controller leader evaluates them, because only it knows which brokers are reachable and how far the
+//! replicas have caught up.
 //!
-//! A precondition may no longer hold when the command is applied. What safety needs is checked there again. What
-//! cannot be checked there, such as a target that fails meanwhile, cancels the operation by itself.
+//! A precondition may no longer hold by the time the command is applied, so everything that safety depends on is
+//! checked again then. Problems that cannot be checked at that point, such as a target that fails in the meantime,
+//! cancel the operation automatically.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Monotonic;
@@ -19,13 +21,13 @@ use super::state::State;
 use super::usage::Usage;
 use super::{add_lanes, membership};
 
-/// Facts beside the state that only the controller leader has.
+/// Facts outside the replicated state that only the controller leader knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
     pub usage: &'a Usage,
-    /// The record of this broker. The state has none for a broker without a cluster.
+    /// This broker's record. The state has no record for a standalone broker.
     pub own: &'a BrokerRecord,
-    /// `None` for a broker without a cluster.
+    /// `None` for a standalone broker.
     pub cluster: Option<LiveCluster<'a>>,
 }
 
@@ -132,7 +134,7 @@ fn set_replicas(state: &State, count: u8, observed: Observed<'_>) -> Decision {
     Ok(Command::SetReplicas { count })
 }
 
-/// Moves a replica to another disk of its broker, or cancels that.
+/// Moves a replica to another disk on its broker, or cancels such a move.
 fn move_replica(
     state: &State,
     lane: LaneId,
@@ -146,7 +148,7 @@ fn move_replica(
     let command = Command::LaneMoveDisk { lane, broker, to };
     match record.disk_move {
         Some(running) if running.broker == broker && to == from => return Ok(command),
-        // The move of a broker that is down must not block the moves of other brokers.
+        // A move on a broker that is down must not block moves on other brokers.
         Some(running) if observed.reachable(state, running.broker).is_ok() => {
             return Err(FailedPrecondition::MoveInProgress { lane });
         }
@@ -159,7 +161,7 @@ fn move_replica(
     let target =
         working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
 
-    // The controller would move the replica back at once.
+    // The controller would move the replica back immediately.
     if disks.is_misplaced(record.pool(), target) {
         return Err(FailedPrecondition::DiskReserved { lane, broker });
     }
@@ -182,7 +184,7 @@ fn move_replica(
     }
 }
 
-/// Adds lanes on reachable brokers that are not draining: a new lane needs a quorum at once.
+/// Adds lanes on reachable brokers that are not draining, because a new lane needs a quorum immediately.
 fn add_lanes(state: &State, broker: BrokerId, up_to: LaneId, observed: Observed<'_>) -> Decision {
     if state.is_draining(broker) {
         return Err(FailedPrecondition::Draining { broker });
@@ -241,7 +243,7 @@ pub(super) fn transfer(
     }
     let not_led = FailedPrecondition::NoLeader { lane };
     let record = state.lane(lane).ok_or(not_led)?;
-    // A lane takes no appends during a transfer, so the target must be caught up.
+    // A lane accepts no appends during a transfer, so the target must be caught up.
     if record.leader_id() != Some(to) {
         let progress = failover.progress(record, now).ok_or(not_led)?;
         let follower = progress.follower(to).ok_or(not_led)?;
@@ -253,8 +255,9 @@ pub(super) fn transfer(
     Ok(Command::LanePreferLeader { lane, epoch: record.epoch, to })
 }
 
-/// Reassigns the replicas of a lane while it stays available. So the leader stays, and so does a quorum of the smaller set, which must
-/// be caught up already. Added replicas must be reachable, because they copy the log first.
+/// Reassigns the replicas of a lane while keeping it available. The leader must therefore remain, along with a quorum
+/// of the smaller set, which must already be caught up. Added replicas must be reachable, because they copy the log
+/// first.
 ///
 /// A request for the current replicas cancels the reassignment in progress.
 fn replace(
@@ -285,7 +288,7 @@ fn replace(
 
     if brokers.len() < record.replicas.len() {
         state.check_quorum(brokers.len(), |id| id == lane)?;
-        // The replicas that leave may be the ones that can repair it.
+        // The replicas being removed may be the only ones that can repair a damaged replica.
         let is_damaged =
             |id: &&BrokerId| usage.replica(lane, **id).is_some_and(|files| files.is_damaged);
         if let Some(&broker) = brokers.iter().find(is_damaged) {
@@ -469,7 +472,7 @@ mod tests {
         let later = NOW + Nanos::from_secs(1);
         let silent = command_at(&state, &failover, &replace([3, 1, 4]), later);
         assert_eq!(silent, Err(FailedPrecondition::BrokerUnreachable { broker: BrokerId(4) }));
-        // The reassignment can be cancelled while the added replica copies the log.
+        // The reassignment can be canceled while the added replica copies the log.
         let as_now = replace([2, 3, 1]);
         assert_eq!(ask(&state, &failover, &as_now), Err(FailedPrecondition::SameReplicas { lane }));
         state.apply(&command.expect("possible"));

@@ -1,6 +1,6 @@
-//! Placement of new partitions: the lane with the fewest partitions of the same topic, and among those the one with
-//! the fewest partitions at all. So the partitions of a topic spread over lanes and cores, even if some lanes are new
-//! and empty.
+//! Places each new partition in the lane with the fewest partitions of the same topic, breaking ties by the fewest
+//! partitions overall. A topic's partitions therefore spread over lanes and cores, even if some lanes are new and
+//! empty.
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId};
@@ -8,7 +8,7 @@ use corelog_protocol::pool::{LanePurpose, PoolName};
 
 use crate::{LaneAssignment, LaneRecord, State};
 
-/// Chooses lanes for new partitions of a topic in this pool. `existing`: the lanes of its present partitions.
+/// Chooses lanes in this pool for a topic's new partitions. `existing` holds the lanes of its current partitions.
 pub(crate) fn place_partitions(
     state: &State,
     pool: Option<PoolName>,
@@ -37,7 +37,7 @@ pub(crate) fn place_partitions(
 #[derive(Clone, Copy, Debug)]
 pub struct LanePartitions {
     pub lane: LaneId,
-    /// Partitions of the topic that gets new ones.
+    /// Partitions of the topic that is being placed.
     pub of_topic: u32,
     /// Partitions of all topics.
     pub total: u32,
@@ -59,8 +59,8 @@ pub fn choose_lanes(lanes: &[LanePartitions], partitions: u32) -> Vec<LaneId> {
     chosen
 }
 
-/// Orders lanes so that their preferred leaders take turns: first one lane of each broker, then the second of each,
-/// and so on. Lanes of one broker keep their order.
+/// Orders lanes round-robin by preferred leader: first one lane of each broker, then the second of each, and so on.
+/// Lanes of the same broker keep their order.
 pub fn round_robin(lanes: impl Iterator<Item = (BrokerId, LaneId)>) -> Vec<LaneId> {
     let mut dealt = std::collections::BTreeMap::new();
     let mut order = Vec::new();

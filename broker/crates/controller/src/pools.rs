@@ -1,7 +1,7 @@
 //! Keeps the lanes in line with the pools that the brokers have registered.
 //!
-//! A pool has no record of its own: it exists while a broker has it. `corelog_protocol::pool` has
-//! the words, and the rule for shards.
+//! A pool has no record of its own: it exists while a broker has it. `corelog_protocol::pool` defines the terms, and
+//! the rule that assigns shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -
     let available = brokers_for_new_lanes(state, observed);
     let add = |pool, wanted| spread(state, observed.usage, limits, &available, pool, wanted);
 
-    // If brokers list a lane in different pools, the last one wins, and the health reports that.
+    // If brokers list a lane in different pools, the last one wins, and a health check reports the conflict.
     let mut listed: BTreeMap<LaneId, PoolName> = BTreeMap::new();
     let mut names = BTreeSet::new();
     for pool in all.iter().flat_map(|broker| &broker.options.pools) {
@@ -40,7 +40,7 @@ pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -
         if state.lanes_for(None).any(|other| other.id != lane.id) {
             return Some(Command::LaneGive { lane: lane.id, pool });
         }
-        // New topics need an ordinary lane, so the last one gets a successor first.
+        // New topics need an ordinary lane, so add another one before giving away the last.
         if let Some(command) = add(None, 2) {
             return Some(command);
         }

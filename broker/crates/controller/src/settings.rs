@@ -1,4 +1,4 @@
-//! Settings of the whole cluster, which an operator changes while it runs.
+//! Cluster-wide settings that an operator can change at runtime.
 
 use corelog_base::codec::fields;
 use corelog_base::limits::{
@@ -11,9 +11,9 @@ pub struct ClusterSettings {
     ///
     /// A new cluster has version 1 until `Boot`. The outcomes of stored commands depend on that.
     pub version: u16,
-    /// Replicas that each lane should have. `None`: as the configuration of the brokers says.
+    /// The desired replication factor of each lane. If `None`, the brokers' configuration applies.
     pub replicas: Option<u8>,
-    /// Speed at which a replica is copied to another broker or disk, besides the lane's new entries.
+    /// The rate at which a replica is copied to another broker or disk, not counting the lane's new entries.
     pub copy_bytes_per_second: u64,
 }
 
@@ -31,7 +31,8 @@ impl ClusterSettings {
     }
 }
 
-/// Replicas per lane with so many brokers: at most those wanted, and rounded down to an odd number.
+/// The achievable replication factor: at most `wanted` and at most the number of brokers, rounded down to an odd
+/// number.
 pub fn replicas_possible(wanted: usize, brokers: usize) -> usize {
     let count = wanted.min(brokers).clamp(1, usize::from(REPLICAS_MAX));
     count - usize::from(count.is_multiple_of(2))

@@ -1,8 +1,9 @@
-//! The replicated state of the metadata. [`State::apply`] is the only way to change it.
+//! The replicated metadata state machine. [`State::apply`] is the only way to change it.
 //!
-//! This file has topics and partitions; `brokers.rs` and `lanes.rs` have the rules for brokers and lanes, `files.rs` those
-//! for disks and erasure, `creators.rs` the quota of partitions, and `shares.rs` the shares of accounts.
-//! `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how certificates are named, and `image.rs` encodes the state for snapshots.
+//! This file handles topics and partitions. `brokers.rs` and `lanes.rs` hold the rules for brokers and lanes,
+//! `files.rs` those for disks and erasure, `creators.rs` the partition quota, and `shares.rs` the per-account shares.
+//! `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how certificates map to principals, and
+//! `image.rs` serializes the state for snapshots.
 
 mod admissions;
 mod brokers;
@@ -44,37 +45,38 @@ use super::topic::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done(TopicId),
-    /// The change of brokers, lanes, access or a group's configs is in force.
+    /// The change to brokers, lanes, access control or a group's configs has taken effect.
     Applied,
     TopicExists,
     UnknownTopic,
-    /// The command does not fit the state: a lane that does not exist, a second boot, an epoch that is over.
+    /// The command is not valid in the current state, for example because of an unknown lane, a second boot or a stale
+    /// epoch.
     Invalid,
     /// The topic has more partitions than requested. The partition count never decreases.
     FewerPartitions,
-    /// The change would break a promise about keys, and is not forced.
+    /// The change would break a guarantee about keys, and was not forced.
     KeysWouldMove(KeyConflict),
     /// The topic is protected against deletion.
     Protected,
-    /// `min.insync.replicas` asks for more copies than the quorum that acknowledges a record.
+    /// `min.insync.replicas` is larger than the quorum that acknowledges a record.
     QuorumTooSmall,
     /// Limit of topics, partitions, configs or brokers reached.
     LimitReached,
-    /// The holder of the topic or group has its share of the topics, partitions or configs.
+    /// The account that holds the topic or group has used up its share of topics, partitions or configs.
     ShareUsedUp,
     /// A dry run found no failed precondition. Nothing was changed.
     CheckPassed,
-    /// An operator's command is refused for this reason.
+    /// An operator's command was rejected for this reason.
     PreconditionFailed(FailedPrecondition),
-    /// A change of users, roles or rules is refused for this reason.
+    /// A change to users, roles or ACL rules was rejected for this reason.
     AccessRefused(AccessError),
 }
 
-/// The maps are persistent data structures: a clone shares every unchanged part. So a new view for all shards costs
-/// as much as the change, however many topics exist (up to 20,000).
+/// The maps are persistent data structures, so a clone shares every unchanged part. The cost of publishing a new view
+/// to all shards therefore depends on the size of the change and not on the number of topics (up to 20,000).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
-    /// Number of applied commands, refused ones included.
+    /// Number of applied commands, including rejected ones.
     version: u64,
     /// Lanes 1, 2, 3, … in this order.
     lanes: Arc<Vec<LaneRecord>>,
@@ -84,7 +86,7 @@ pub struct State {
     removed_brokers: Vec<BrokerId>,
     /// Sorted by broker.
     admissions: Vec<Admission>,
-    /// Number of the lanes with which the cluster began. Their files existed before the first topic.
+    /// Number of lanes that the cluster was created with. Their files existed before the first topic.
     first_lanes: u32,
     settings: ClusterSettings,
     is_healing_paused: bool,
@@ -93,13 +95,13 @@ pub struct State {
     draining: Vec<BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
     topic_by_name: RedBlackTreeMapSync<Box<str>, TopicId>,
-    /// Topic of each partition range, by the first id of the range.
+    /// The topic that owns each partition range, keyed by the range's first id.
     topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
-    /// Number of partitions per lane without deleted ones, indexed like `lanes`.
+    /// Number of partitions per lane, excluding deleted ones. Indexed like `lanes`.
     partition_counts: Vec<u32>,
     /// Only the groups that have configs.
     group_configs: RedBlackTreeMapSync<Box<str>, GroupConfigs>,
-    /// Size of the configs of all topics and groups in an image, and of the list of their holders.
+    /// The serialized size of all topic and group configs, plus the list of the accounts that hold them.
     config_bytes: usize,
     holders: Holders,
     next_topic: u32,
@@ -114,12 +116,12 @@ impl State {
     pub fn version(&self) -> u64 {
         self.version
     }
-    /// Users, roles and rules.
+    /// Users, roles and ACL rules.
     #[inline]
     pub fn access(&self) -> &AccessTable {
         &self.access
     }
-    /// Grows with each change of users, roles or rules.
+    /// Increases with each change to users, roles or ACL rules.
     #[inline]
     pub fn security_version(&self) -> u64 {
         self.access.version()
@@ -138,7 +140,7 @@ impl State {
     pub fn owns_bucket(&self) -> bool {
         self.bucket().is_some_and(BucketRecord::is_owner)
     }
-    /// True if the cluster began with this lane.
+    /// Whether this is one of the lanes that the cluster was created with.
     pub fn is_first_lane(&self, id: LaneId) -> bool {
         id.0 <= self.first_lanes
     }
@@ -159,7 +161,7 @@ impl State {
     pub fn is_removed(&self, id: BrokerId) -> bool {
         self.removed_brokers.binary_search(&id).is_ok()
     }
-    /// True if an operator drains the broker: it should not lead any lane.
+    /// Whether an operator is draining the broker, in which case it should not lead any lane.
     pub fn is_draining(&self, id: BrokerId) -> bool {
         self.draining.binary_search(&id).is_ok()
     }
@@ -184,7 +186,7 @@ impl State {
         self.topics.get(&id)
     }
 
-    /// True if a topic has had this id, and was deleted.
+    /// Whether this id belonged to a topic that has been deleted.
     pub fn is_topic_deleted(&self, id: TopicId) -> bool {
         id.0 < self.next_topic && !self.topics.contains_key(&id)
     }
@@ -197,7 +199,7 @@ impl State {
         self.group_configs.keys().map(|name| &**name)
     }
 
-    /// Topics sorted by name, starting behind `after`.
+    /// Topics sorted by name, starting after `after`.
     pub fn topics_after<'a>(
         &'a self,
         after: &'a str,
@@ -212,7 +214,7 @@ impl State {
         self.topics.get(id).filter(|topic| topic.assignment(partition).is_some())
     }
 
-    /// The first partition and the topic of each range that begins at `first` or later, in the order of their creation.
+    /// The first partition and the topic of each range that begins at `first` or later, in creation order.
     pub fn partition_ranges_from(
         &self,
         first: PartitionId,
@@ -221,7 +223,7 @@ impl State {
         ranges.filter_map(|(first, id)| Some((*first, self.topics.get(id)?)))
     }
 
-    /// Grows with each deletion of a topic.
+    /// Increases each time a topic is deleted.
     pub fn deleted_topic_count(&self) -> usize {
         // Id 0 is never assigned.
         (self.next_topic as usize).saturating_sub(1 + self.topics.size())
@@ -238,7 +240,8 @@ impl State {
         at.and_then(|at| self.partition_counts.get(at)).copied().unwrap_or(0)
     }
 
-    /// Number of replicas of a new topic. Topics share the lanes, so it is the largest replica count of any lane.
+    /// The replication factor of a new topic. Topics share lanes, so this is the largest replication factor of any
+    /// lane.
     pub fn new_topic_replicas(&self) -> u8 {
         let most = self.lanes.iter().map(|lane| lane.replicas.len()).max();
         u8::try_from(most.unwrap_or(1)).unwrap_or(u8::MAX).max(1)
@@ -249,10 +252,10 @@ impl State {
         self.lanes.iter().map(|lane| lane.replicas.len() / 2 + 1).min().unwrap_or(1)
     }
 
-    /// Checks that no topic in one of these lanes asks for more copies than a quorum of `replicas`.
+    /// Checks that no topic in these lanes requires more replicas than a quorum of `replicas`.
     ///
     /// # Errors
-    /// The precondition that fails.
+    /// Returns the precondition that failed.
     pub fn check_quorum(
         &self,
         replicas: usize,
@@ -274,7 +277,7 @@ impl State {
         configs.integer(ConfigKey::MIN_INSYNC_REPLICAS) <= self.smallest_quorum() as i64
     }
 
-    /// Like [`Self::topic_create_with`], for a topic that has no other configs than these settings.
+    /// Like [`Self::topic_create_with`], for a topic with no configs other than these settings.
     pub fn topic_create(&self, name: &str, settings: TopicSettings) -> Result<Command, Outcome> {
         if !settings.is_valid() {
             return Err(Outcome::Invalid);
@@ -329,9 +332,11 @@ impl State {
         })
     }
 
-    /// Builds the command that gives a dead-letter topic a partition in this lane. A new topic keeps its records for ever.
+    /// Builds the command that gives a dead-letter topic a partition in this lane. A newly created topic has unlimited
+    /// retention.
     ///
-    /// A new topic without the suffix also gets every ordinary lane, since brokers of release 0.4.0 do not grow it.
+    /// A new topic whose name lacks the dead-letter suffix also gets a partition in every ordinary lane, because 0.4.0
+    /// brokers do not add partitions to it.
     pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
         self.lane(lane).ok_or(Outcome::Invalid)?;
 
@@ -357,7 +362,7 @@ impl State {
             }
         };
 
-        // The sender repeats its request, so a command that must fail would fill the log.
+        // The sender retries its request, so proposing a command that is bound to fail would fill the log.
         if !self.has_room_for(count) || is_new && !self.has_room_for_topic(&configs) {
             return Err(Outcome::LimitReached);
         }
@@ -368,7 +373,7 @@ impl State {
         Ok(command)
     }
 
-    /// Applies a committed command. A refused command changes only the version.
+    /// Applies a committed command. A rejected command changes only the version.
     pub fn apply(&mut self, command: &Command) -> Outcome {
         self.version += 1;
         match command {
@@ -481,7 +486,7 @@ impl State {
             return Outcome::LimitReached;
         }
 
-        // Id 0 is never assigned: zeroed bytes are no valid topic.
+        // Id 0 is never assigned, so that zeroed bytes are not a valid topic id.
         let id = TopicId(self.next_topic.max(1));
         let (range, links) = self.allocate_partitions(id, lanes);
         let name: Box<str> = name.into();
@@ -520,8 +525,8 @@ impl State {
             return Outcome::Invalid;
         };
 
-        // The topic may have got partitions since the command was proposed. They are the first ones of the list,
-        // because the partition count never decreases.
+        // The topic may have gained partitions since the command was proposed. Those correspond to the start of the
+        // list, because the partition count never decreases.
         let passed = had.saturating_sub(lanes_from) as usize;
         let lanes = lanes.get(passed..).unwrap_or(&[]);
         if lanes_from > had || !self.are_known(lanes) {
@@ -529,7 +534,8 @@ impl State {
         }
         let Some(lanes) = lanes.get(..added as usize) else { return Outcome::Invalid };
 
-        // Checked only here: compaction or an ordered queue may have come since the command was proposed.
+        // This is checked only here, because compaction or an ordered queue may have been added since the command was
+        // proposed.
         if let Some(conflict) = topic.key_conflict(settings).filter(|_| !changes.force) {
             return Outcome::KeysWouldMove(conflict);
         }
@@ -542,10 +548,10 @@ impl State {
             return creators::OVER_QUOTA;
         }
 
-        // All checks are above this line, since a refused command must change nothing.
+        // All checks are above this line, because a rejected command must change nothing.
         let mut topic = Topic::clone(topic);
         self.config_bytes = config_bytes;
-        // Leaders keep the digest up to date only under one policy.
+        // Leaders maintain the digest under only one cleanup policy, so a policy change invalidates it.
         if topic.settings.cleanup.policy != settings.cleanup.policy {
             self.config_bytes -= topic.mark_bytes();
             topic.queues_digest = 0;
@@ -610,7 +616,8 @@ impl State {
                 .is_some_and(|end| end <= PartitionId::END.0)
     }
 
-    /// Assigns new partition ids in these lanes. Id 0 is never assigned: zeroed bytes are no valid partition.
+    /// Assigns new partition ids in these lanes. Id 0 is never assigned, so that zeroed bytes are not a valid partition
+    /// id.
     fn allocate_partitions(
         &mut self,
         topic: TopicId,
@@ -631,7 +638,7 @@ impl State {
         let Some(id) = self.topic_by_name.get(name).copied() else { return Outcome::UnknownTopic };
         let topic =
             Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
-        // Checked only here: the protection may have come since the command was proposed.
+        // This is checked only here, because protection may have been enabled since the command was proposed.
         if topic.is_protected() {
             return Outcome::Protected;
         }

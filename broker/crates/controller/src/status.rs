@@ -1,13 +1,13 @@
 //! The replication status of the cluster: reachable brokers, progress of each lane's replicas, and the load of its
 //! leader.
 //!
-//! Only the controller leader has these facts. It sends them to any broker that asks. They are a snapshot for display
-//! and planning; no invariant depends on them.
+//! Only the controller leader has this information, and it sends it to any broker that asks. It is a point-in-time view
+//! for display and planning, and no invariant depends on it.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
 //! tag 1 request
-//! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load | use of the disks, see `usage.rs`
+//! tag 3 reply: count u32, count x broker u32 | count u32, count x progress | count u32, count x load | disk usage, see `usage.rs`
 //!              | if known, healing: state u8, replicas lost u32, wait ms u64
 //! tag 4 query for the applied version, tag 5 its report: version u64          see `AppliedMessage`; the token is 0
 //! progress: lane u32, epoch u64, end u64, count u32, count x (broker u32, durable u64, is it caught up u8)
@@ -25,11 +25,11 @@ const FORMAT: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicationStatus {
-    /// Brokers with recent contact.
+    /// Brokers that have been heard from recently.
     pub reachable: Vec<BrokerId>,
     /// Progress of each lane whose leader has reported recently, sorted by lane.
     pub lanes: Vec<LaneProgress>,
-    /// Loads of these lanes as far as measured, sorted by lane.
+    /// The loads of those lanes, where measured, sorted by lane.
     pub loads: Vec<LaneLoad>,
     pub usage: Usage,
     /// `None` until a new cluster has its first lanes.
@@ -59,10 +59,10 @@ impl ReplicationStatus {
         writer.finish()
     }
 
-    /// Returns the token of the request, and the status.
+    /// Returns the request's token and the status.
     ///
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes cannot have been produced by `encode`.
     pub fn decode(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
         if tag != 3 {
@@ -89,7 +89,7 @@ pub fn encode_request(token: u64) -> Vec<u8> {
 /// Returns the token of a request.
 ///
 /// # Errors
-/// If `encode_request` cannot have written this.
+/// If the bytes cannot have been produced by `encode_request`.
 pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
     let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
     let token = reader.u64()?;
@@ -97,7 +97,8 @@ pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
     if tag == 1 { Ok(token) } else { Err(DecodeError) }
 }
 
-/// Tells a broker which version of the metadata is in force on all shards of another one. Every broker answers this.
+/// A query or report about which metadata version a broker has applied on all of its shards. Every broker responds to
+/// the query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppliedMessage {
     Query,
@@ -115,7 +116,7 @@ impl AppliedMessage {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes cannot have been produced by `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         match codec::decode(FORMAT, bytes)? {
             (0u64, message) => Ok(message),

@@ -1,5 +1,5 @@
-//! Supervision of one lane by the controller leader. Pure: [`super::failover`] passes it the reports of its replicas,
-//! and asks at each deadline for the command that is due.
+//! The controller leader's supervision of one lane. This module does no I/O: [`super::failover`] feeds it the replicas'
+//! reports and, at each deadline, asks which command is due.
 
 use std::collections::BTreeSet;
 
@@ -14,24 +14,24 @@ use super::health::BrokerHealth;
 use super::lane::{LaneRecord, LeaderTransfer};
 use super::state::State;
 
-/// How long a fenced lane waits for new answers after a quorum has answered but no replica may lead. Then the next
-/// epoch begins.
+/// How long a fenced lane waits for more replies when a quorum has replied but no replica is eligible to lead. After
+/// that, the next epoch begins.
 pub(super) const FENCE_RETRY_AFTER: Nanos = Nanos::from_secs(1);
-/// A reachable leader that does not report for so long that it serves is replaced: it cannot begin, or one of its
-/// shards hangs.
+/// A reachable leader is replaced if it goes this long without reporting that it is serving. Either it cannot start, or
+/// one of its shards is hung.
 pub(super) const SERVE_TIMEOUT: Nanos = Nanos::from_secs(3);
-/// Both delays double with each failure in a row, at most four times.
+/// Both delays double with each consecutive failure, at most four times.
 const FENCE_BACKOFF: Backoff =
     Backoff { first: FENCE_RETRY_AFTER, longest: Nanos(16 * FENCE_RETRY_AFTER.0) };
 const SERVE_BACKOFF: Backoff =
     Backoff { first: SERVE_TIMEOUT, longest: Nanos(16 * SERVE_TIMEOUT.0) };
-/// A transfer that takes longer is cancelled. The lane takes no appends meanwhile.
+/// A transfer that takes longer than this is cancelled. The lane accepts no appends during a transfer.
 const TRANSFER_TIMEOUT: Nanos = Nanos::from_secs(2);
-/// Delay after a cancelled transfer of a lane before the next one.
+/// Backoff between a cancelled transfer and the lane's next one.
 const TRANSFER_RETRY_AFTER: Nanos = Nanos::from_secs(30);
-/// The same for a leader whose broker is draining.
+/// Backoff after a cancelled transfer when the leader's broker is draining.
 const DRAIN_RETRY_AFTER: Nanos = Nanos::from_millis(500);
-/// A reassignment is cancelled if an added replica is unreachable for so long. Restarts are shorter.
+/// A reassignment is cancelled if an added replica is unreachable for this long. A restart takes less time than this.
 const REASSIGN_SILENCE_MAX: Nanos = Nanos::from_secs(30);
 /// How long an offer of transfer candidates is valid. Leaders repeat their offers about every 100 ms.
 const OFFER_VALID_FOR: Nanos = Nanos::from_secs(1);
@@ -40,12 +40,12 @@ pub(super) const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
 
 const NEVER: Monotonic = Monotonic(u64::MAX);
 
-/// Facts for one round of checks over all lanes.
+/// The inputs to one sweep of checks across all lanes.
 pub(super) struct Round<'a> {
     pub now: Monotonic,
     pub state: &'a State,
     pub brokers: &'a BrokerHealth,
-    /// Brokers that take part in a leadership transfer, as the leader or the target. Reassignments do not count.
+    /// Brokers involved in a leadership transfer, as either leader or target. Reassignments do not count.
     pub in_transfer: BTreeSet<BrokerId>,
 }
 
@@ -64,7 +64,7 @@ impl Round<'_> {
     }
 }
 
-/// Result of a check: a command to propose, and when to check again unless something happens before.
+/// The result of a check: a command to propose, and when to check again if nothing happens sooner.
 pub(super) struct Check {
     pub command: Option<Command>,
     pub next: Monotonic,
@@ -116,19 +116,19 @@ pub(super) struct TransferOffer {
     pub at: Monotonic,
 }
 
-/// Latest reports of lane leaders. Each may come from a former leader, or before this broker has applied the command
-/// that appointed its sender. So its epoch is compared when the report is used.
+/// The latest reports from lane leaders. A report may come from a former leader, or arrive before this broker has
+/// applied the command that appointed its sender, so its epoch is checked only when the report is used.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LeaderReports {
     pub offer: Option<TransferOffer>,
-    /// The successor of this transfer has every entry.
+    /// The transfer whose successor has every entry.
     pub transfer_ready: Option<(Leadership, u64)>,
-    /// This broker does not lead this epoch, or not any more.
+    /// A broker that has reported that it does not lead this epoch, or no longer does.
     pub stepped_down: Option<Leadership>,
     progress: Option<(Leadership, LaneProgress, Monotonic)>,
-    /// End of the log in the progress report before the latest one, if the same leader sent both.
+    /// The log end in the previous progress report, if the same leader sent both that report and the latest one.
     pub earlier_end: Option<Lsn>,
-    /// Load of the previous leader until the current one has measured its own.
+    /// This is the previous leader's load until the current leader has measured its own.
     pub load: Option<LaneLoad>,
 }
 
@@ -149,7 +149,7 @@ impl LeaderReports {
         }
     }
 
-    /// When this leader last reported that it serves.
+    /// When this leader last reported that it is serving.
     fn served_at(&self, leader: Leadership) -> Option<Monotonic> {
         self.progress.as_ref().filter(|(from, ..)| *from == leader).map(|(.., at)| *at)
     }
@@ -160,9 +160,9 @@ impl LeaderReports {
 struct Failures {
     /// Epochs without an elected leader.
     elections: u32,
-    /// Epochs whose leader never reported that it serves.
+    /// Epochs whose leader never reported that it was serving.
     leaderships: u32,
-    /// Leaders appointed since the lane was last served, the latest last.
+    /// The leaders appointed since the lane was last served, oldest first.
     leaders: Vec<BrokerId>,
     /// When a transfer was last cancelled, by a timeout or because its target failed.
     transfer_at: Option<Monotonic>,
@@ -171,8 +171,8 @@ struct Failures {
 /// A command in flight for the lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Proposal {
-    /// The lane as it was when the command was proposed: epoch, leader, and number of the transfer. No other command is
-    /// proposed until it has changed.
+    /// The lane's epoch, leader and transfer number when the command was proposed. No other command is proposed until
+    /// one of these changes.
     basis: (Epoch, Option<BrokerId>, Option<u64>),
     /// Leader and target, if the command starts a transfer.
     transfer: Option<[BrokerId; 2]>,
@@ -185,7 +185,7 @@ fn basis_of(lane: &LaneRecord) -> (Epoch, Option<BrokerId>, Option<u64>) {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LaneSupervision {
     phase: Phase,
-    /// Answers of fenced replicas. They may arrive before this broker has applied the fence.
+    /// Replies from fenced replicas. They may arrive before this broker has applied the fence.
     fence: Option<Fence>,
     pub reports: LeaderReports,
     failures: Failures,
@@ -193,7 +193,7 @@ pub(super) struct LaneSupervision {
 }
 
 impl LaneSupervision {
-    /// A replica has promised an epoch, and reports the end of its log.
+    /// Called when a replica has promised an epoch and reported the end of its log.
     pub fn on_fence_answer(&mut self, from: BrokerId, answer: &FenceAnswer, now: Monotonic) {
         let fence = match &mut self.fence {
             Some(fence) if fence.epoch() >= answer.epoch => fence,
@@ -202,7 +202,7 @@ impl LaneSupervision {
         fence.on_answer(from, answer, now);
     }
 
-    /// The command in flight was not proposed, or will never be committed.
+    /// Called when the in-flight command was not proposed or will never be committed.
     pub fn on_dropped(&mut self, command: &Command) {
         self.proposal = None;
         if let Command::LaneLeader { broker, .. } = command {
@@ -217,12 +217,12 @@ impl LaneSupervision {
         is_current.then_some(progress)
     }
 
-    /// Leader and target of the transfer that the command in flight starts.
+    /// The leader and target of the transfer that the in-flight command starts.
     pub fn proposed_transfer(&self) -> Option<[BrokerId; 2]> {
         self.proposal?.transfer
     }
 
-    /// True while a command is in flight that was proposed for the lane as it is now.
+    /// Whether a command that was proposed for the lane's current state is still in flight.
     pub fn is_awaiting_command(&self, lane: &LaneRecord) -> bool {
         self.proposal.is_some_and(|proposal| proposal.basis == basis_of(lane))
     }
@@ -255,7 +255,7 @@ impl LaneSupervision {
         check
     }
 
-    /// Replaces the leader if it fails, see `failover.rs` for the reasons.
+    /// Replaces the leader if it has failed. See `failover.rs` for the reasons.
     fn check_leader(&mut self, lane: &LaneRecord, leader: Leadership, round: &Round<'_>) -> Check {
         self.fence.take_if(|fence| fence.epoch() <= lane.epoch);
         let mut served_at = self.led_since(leader, round.now);
@@ -323,8 +323,8 @@ impl LaneSupervision {
                 .adding_replicas()
                 .filter_map(|replica| round.brokers.unreachable_at(replica.broker));
             let until = added.map(|at| at + REASSIGN_SILENCE_MAX).min().unwrap_or(NEVER);
-            // A leader makes an offer during a reassignment only if it is draining or its disk is full. The
-            // reassignment is cancelled for that, and the leader repeats the offer.
+            // During a reassignment, a leader offers a transfer only if it is draining or its disk is full. That
+            // cancels the reassignment, and the leader then repeats its offer.
             let is_over =
                 round.now >= until || self.choose_transfer_target(leader, round).is_some();
             return Check { command: is_over.then_some(cancel), next: until };
@@ -347,8 +347,8 @@ impl LaneSupervision {
         }
     }
 
-    /// Chooses the target of a transfer from the leader's offer. A draining broker transfers all its lanes at once.
-    /// Every other broker takes part in one transfer at a time.
+    /// Chooses a transfer target from the leader's offer. A draining broker transfers all its lanes concurrently, while
+    /// any other broker is involved in only one transfer at a time.
     fn choose_transfer_target(
         &mut self,
         leader: Leadership,
@@ -375,21 +375,21 @@ impl LaneSupervision {
         Some(to)
     }
 
-    /// Appoints a leader if the answers of the replicas allow one. Begins another epoch if they will not.
+    /// Appoints a leader if the replicas' replies allow it, or begins another epoch if they never will.
     fn check_election(&mut self, lane: &LaneRecord, round: &Round<'_>) -> Check {
         self.phase = Phase::Electing;
         if lane.is_leaving_one_copy()
             && let Some(Leadership { epoch, .. }) =
                 self.reports.stepped_down.filter(|leader| leader.epoch >= lane.epoch)
         {
-            // The log has had this epoch while it was the only copy.
+            // The log already used this epoch while it was the lane's only replica.
             return Check::propose(
                 Command::LaneFence { lane: lane.id, epoch: epoch.next() },
                 round.now,
             );
         }
 
-        // A fence of a later epoch belongs to a command that is not applied here yet.
+        // A fence with a later epoch belongs to a command that has not been applied here yet.
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
         };
@@ -398,7 +398,7 @@ impl LaneSupervision {
         let failed = &mut self.failures.leaders;
         if let Some(command) = fence.decide(lane, round.now, could_lead, should_not_lead, failed) {
             if let Command::LaneLeader { broker, .. } = command {
-                // A new leader counts as failed until it serves.
+                // A new leader counts as failed until it starts serving.
                 failed.retain(|id| *id != broker);
                 failed.push(broker);
             }
@@ -411,7 +411,7 @@ impl LaneSupervision {
             desired.filter(|at| *at > round.now).map_or(until, |at| at.min(until))
         });
 
-        // Another epoch helps only if a quorum has answered, and still no replica may lead.
+        // Another epoch helps only if a quorum has replied and there is still no replica eligible to lead.
         if fence.epoch() != lane.epoch || !fence.has_quorum(lane) {
             return Check::wait(wait_until);
         }
@@ -421,7 +421,7 @@ impl LaneSupervision {
         }
 
         if lane.is_leaving_one_copy() {
-            // The only replica is damaged. It serves again as the only copy.
+            // The only replica is damaged, so the lane goes back to serving as a single-replica lane.
             let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };
             return Check::propose(cancel, round.now);
         }
@@ -429,7 +429,7 @@ impl LaneSupervision {
         Check::propose(fence_next_epoch(lane), round.now)
     }
 
-    /// Leaders appointed since the lane was last served, the latest last.
+    /// The leaders appointed since the lane was last served, oldest first.
     #[cfg(test)]
     pub fn failed_leaders(&self) -> &[BrokerId] {
         &self.failures.leaders

@@ -1,4 +1,4 @@
-//! Work that the controller leader does by itself: it supervises lane leaders, balances them by load, and heals the cluster.
+//! The controller leader's background work: supervising lane leaders, balancing them by load, and self-healing.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::BrokerId;
@@ -14,14 +14,14 @@ pub struct Supervisor {
     pub failover: Failover,
     /// `None` if balancing is disabled.
     balancer: Option<Balancer>,
-    /// `None` if healing is turned off.
+    /// `None` if self-healing is disabled.
     pub healer: Option<Healer>,
     /// Version of the state that was checked last.
     checked_version: u64,
 }
 
 impl Supervisor {
-    /// `detect`: see [`Failover::new`]. `replace_after`: see [`super::healing`].
+    /// See [`Failover::new`] for `detect`, and [`super::healing`] for `replace_after`.
     pub fn new(
         me: BrokerId,
         detect: Nanos,
@@ -33,7 +33,7 @@ impl Supervisor {
         Self { failover: Failover::new(me, detect), balancer, healer, checked_version: 0 }
     }
 
-    /// This broker has become the controller leader. `before` is the previous one.
+    /// Called when this broker becomes the controller leader. `before` is the previous leader.
     pub fn on_elected(&mut self, now: Monotonic, before: Option<BrokerId>) {
         self.failover.reset(now, before);
         if let Some(balancer) = &mut self.balancer {

@@ -8,23 +8,23 @@ use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
 use crate::config::{ConfigEdit, ConfigKey, TopicConfigs};
 
-/// End of the names of topics that exist for dead letters.
+/// The name suffix of dead-letter topics.
 pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 
-/// The number of a topic's partitions, and the retention and compaction that are in effect.
+/// A topic's partition count, and its effective retention and compaction settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
     /// 1 to `PARTITIONS_PER_TOPIC_MAX`.
     pub partitions: u32,
-    /// Older records may be deleted. `None`: no time limit.
+    /// Records older than this may be deleted. `None` means no time limit.
     pub retention_ms: Option<u64>,
-    /// Each partition keeps at least this many of its newest bytes. `None`: no size limit.
+    /// Each partition keeps at least this many of its newest bytes. `None` means no size limit.
     pub retention_bytes: Option<u64>,
     pub cleanup: Cleanup,
 }
 
 impl TopicSettings {
-    /// Settings that keep all records for ever.
+    /// Settings that keep all records forever.
     pub fn unlimited(partitions: u32) -> Self {
         Self { partitions, retention_ms: None, retention_bytes: None, cleanup: Cleanup::default() }
     }
@@ -33,7 +33,7 @@ impl TopicSettings {
         self.broken_rule().is_none()
     }
 
-    /// The first rule that these settings break, as a text for the user.
+    /// Returns a user-facing message for the first rule that these settings break, if any.
     pub fn broken_rule(&self) -> Option<&'static str> {
         let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = self.cleanup;
         let is_too_long = |ms: u64| i64::try_from(ms).is_err();
@@ -79,31 +79,31 @@ impl TopicSettings {
     }
 }
 
-/// The time that readers get as the timestamp of a record.
+/// Which time consumers see as a record's timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum TimestampType {
-    /// The time that the producer has given the record.
+    /// The timestamp that the producer set on the record.
     #[default]
     CreateTime,
-    /// The time at which the leader has appended the batch.
+    /// The time at which the leader appended the batch.
     LogAppendTime,
 }
 
-/// The limits of a topic that only the records of a batch can be compared with.
+/// The topic limits that can only be checked by looking at a batch's individual records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordLimits {
-    /// How far a timestamp may lie behind the leader's clock.
+    /// How far a timestamp may be behind the leader's clock.
     pub before_ms_max: i64,
-    /// How far a timestamp may lie ahead of the leader's clock.
+    /// How far a timestamp may be ahead of the leader's clock.
     pub after_ms_max: i64,
-    /// Size of the largest record in a compressed batch, after decompression.
+    /// Maximum size of a record in a compressed batch, after decompression.
     pub unpacked_bytes_max: u32,
 }
 
-/// The topic with the audit log of a cluster with a key.
+/// The topic that holds the audit log in a cluster with a cluster key.
 pub const AUDIT_TOPIC: &str = "__audit";
 
-/// Whether the brokers keep this topic for themselves. Lists and patterns leave it out.
+/// Whether this topic is internal to the brokers. Listings and patterns skip internal topics.
 pub fn is_internal_name(name: &str) -> bool {
     corelog_protocol::message::is_state_topic(name) || name == AUDIT_TOPIC
 }
@@ -141,7 +141,7 @@ impl PartitionRange {
     }
 }
 
-/// A topic. Each time partitions are added, they get a range of consecutive ids, behind the earlier ranges.
+/// A topic. Each time partitions are added, they get a new range of consecutive ids after the earlier ranges.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topic {
     pub id: TopicId,
@@ -153,22 +153,22 @@ pub struct Topic {
     pub ranges: Vec<PartitionRange>,
     /// Lane of each partition, in the order of `ranges`.
     pub assignments: Vec<LaneAssignment>,
-    /// A queue of the topic delivers in order by key. The leader of partition 0 keeps this up to date.
+    /// Whether one of the topic's queues delivers in key order. The leader of partition 0 keeps this up to date.
     pub has_ordered_queue: bool,
-    /// Checksum of the names of the topic's queues. 0: unknown. The leader of partition 0 keeps this up to date while the
-    /// policy is `queue`.
+    /// A checksum of the topic's queue names, or 0 if unknown. The leader of partition 0 keeps this up to date while
+    /// the policy is `queue`.
     pub queues_digest: u32,
-    /// A keyed hash of each name behind `queues_digest`. Empty without a cluster key, before cluster version 3, or if the
-    /// topic's holder has no room among the configs.
+    /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, before cluster version
+    /// 3, or if the account that holds the topic is out of config space.
     pub queue_marks: Vec<u64>,
 }
 
-/// Why a change is refused unless it is forced: records of one key would lie in two partitions.
+/// Why a change is rejected unless forced. In each case, records with the same key would end up in two partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyConflict {
     /// Partitions would be added to a compacted topic.
     Compacted,
-    /// Partitions would be added under a queue with order by key.
+    /// Partitions would be added to a topic that has a key-ordered queue.
     OrderedQueue,
     /// Compaction would start on a topic to which partitions were added.
     AlreadyMoved,
@@ -177,14 +177,14 @@ pub enum KeyConflict {
 /// Kafka's `local.retention.ms` and `local.retention.bytes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalRetention {
-    /// `None`: as the bucket's settings say.
+    /// If `None`, the tiered storage settings apply.
     pub age_ms: Option<u64>,
-    /// `None`: no limit.
+    /// `None` means no limit.
     pub bytes: Option<u64>,
 }
 
 impl Topic {
-    /// The part of `CONFIG_BYTES_MAX` that this topic takes.
+    /// The number of bytes that this topic counts toward `CONFIG_BYTES_MAX`.
     pub(crate) fn config_bytes(&self) -> usize {
         self.configs.stored_bytes() + self.mark_bytes()
     }
@@ -208,7 +208,7 @@ impl Topic {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
     }
 
-    /// `None` if the topic takes any record, so that no batch has to be opened for this.
+    /// Returns `None` if the topic accepts any record, in which case batches need not be parsed for this check.
     pub fn record_limits(&self) -> Option<RecordLimits> {
         let time_limit = |key| match self.timestamp_type() {
             TimestampType::CreateTime => self.configs.integer(key),
@@ -225,19 +225,19 @@ impl Topic {
         has_limit.then_some(limits)
     }
 
-    /// The part of a compacted partition that must be new before it is compacted again, in thousandths.
+    /// The fraction of a compacted partition, in thousandths, that must be new data before it is compacted again.
     pub fn dirty_permille_min(&self) -> u16 {
         let ratio: f64 =
             self.configs.value(ConfigKey::MIN_CLEANABLE_DIRTY_RATIO).parse().unwrap_or(0.5);
         (ratio * 1_000.0).round() as u16
     }
 
-    /// The config `segment.ms`, if the topic sets it.
+    /// The `segment.ms` config, if the topic sets it.
     pub fn segment_ms(&self) -> Option<u64> {
         self.configs.get(ConfigKey::SEGMENT_MS)?.parse().ok()
     }
 
-    /// How much of each partition stays on the disks if the cluster has a bucket. `None`: all of it.
+    /// How much of each partition stays on local disk when tiered storage is enabled. `None` means all of it.
     pub fn local_retention(&self) -> Option<LocalRetention> {
         // An admin chooses the bucket and may write to it, so the audit log must never be read from there.
         let is_audit_log = *self.name == *AUDIT_TOPIC;
@@ -252,7 +252,7 @@ impl Topic {
         Some(LocalRetention { age_ms, bytes })
     }
 
-    /// Whether the deletion of the topic is refused.
+    /// Whether the topic is protected against deletion.
     pub fn is_protected(&self) -> bool {
         self.configs.value(ConfigKey::PROTECTED) == "true"
     }
@@ -264,7 +264,7 @@ impl Topic {
     /// Returns the settings and configs after an alteration.
     ///
     /// # Errors
-    /// The first rule that they would break, as a text for the user.
+    /// Returns a user-facing message for the first rule that they would break.
     pub fn altered(
         &self,
         changes: TopicChanges,
@@ -292,7 +292,7 @@ impl Topic {
         self.assignments.get(self.index_of(partition)? as usize).copied()
     }
 
-    /// Number of a partition in this topic.
+    /// The partition's number within this topic.
     pub fn index_of(&self, partition: PartitionId) -> Option<u32> {
         let mut before = 0;
         for range in &self.ranges {
@@ -320,7 +320,7 @@ impl Topic {
         self.partitions().find(|(_, assignment)| assignment.lane == lane).map(|(id, _)| id)
     }
 
-    /// The promise about keys that these new settings would break, if any.
+    /// The guarantee about keys that these new settings would break, if any.
     pub fn key_conflict(&self, new: TopicSettings) -> Option<KeyConflict> {
         let grows = new.partitions > self.settings.partitions;
         let (compacts, compacted) =
@@ -336,7 +336,8 @@ impl Topic {
         }
     }
 
-    /// Whether brokers may add partitions for dead letters. That moves keys, so the topic must opt in by its name, or by a config.
+    /// Whether brokers may add partitions for dead letters. Doing so remaps keys, so the topic must opt in through its
+    /// name or a config.
     pub fn grows_for_dead_letters(&self) -> bool {
         let is_declared = self.configs.get(ConfigKey::DEAD_LETTER_GROUP_ENABLE) == Some("true");
         (self.name.ends_with(DEAD_LETTER_SUFFIX) || is_declared)

@@ -1,8 +1,8 @@
-//! The use of the brokers' disks, as they report it to the controller leader, and the decisions that depend on it: the
-//! disk of a new replica, the relief of a full disk, and the end of an erasure.
+//! Disk usage as brokers report it to the controller leader, and the decisions based on it: which disk gets a new
+//! replica, how to relieve a full disk, and when an erasure is finished.
 //!
-//! Reports are some seconds old, and a new leader has none. No invariant depends on them, except that an erasure ends only
-//! when every replica has reported that.
+//! Reports are a few seconds old, and a new leader starts with none. No invariant depends on them, except that an
+//! erasure finishes only once every replica has reported completion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
 use super::state::State;
 
-/// Assumed for a disk that was not reported yet. All such disks are equal, and everything fits.
+/// The free space assumed for a disk that has not been reported yet, so that all such disks rank equally and everything
+/// fits.
 const UNKNOWN_FREE_BYTES: u64 = 1 << 50;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,12 +29,13 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// A broker reports its disks.
+    /// Called when a broker reports its disks.
     pub fn on_disks(&mut self, from: BrokerId, disks: Vec<DiskUsage>) {
         self.disks.insert(from, disks);
     }
 
-    /// A broker reports a replica. Returns the command that ends the lane's erasure, if this was the last replica.
+    /// Called when a broker reports a replica. Returns the command that finishes the lane's erasure if this was the
+    /// last replica to complete it.
     pub fn on_replica(
         &mut self,
         state: &State,
@@ -43,7 +45,7 @@ impl Usage {
         let lane = state.lane(usage.lane).filter(|lane| lane.placement(from).is_some())?;
         let before = self.replicas.insert((lane.id, from), usage);
         if before.is_some_and(|before| before.directory != usage.directory) {
-            // The last report still counts the old files.
+            // The last disk report still counts the old files.
             self.disks.remove(&from);
         }
 
@@ -51,7 +53,8 @@ impl Usage {
         let all = lane.replicas_in_all_sets().map(|replica| self.erasure(lane, replica.broker));
         let all: Vec<ErasureProgress> = all.collect::<Option<_>>()?;
 
-        // A follower that lags may still get batches of a deleted topic. So each log must reach the highest start.
+        // A lagging follower may still receive batches of a deleted topic, so every log must reach the highest start
+        // LSN.
         let start_lsn = all.iter().map(|progress| progress.start_lsn).max()?;
         let is_over =
             all.iter().all(|progress| progress.bytes_left == 0 && progress.end >= start_lsn);
@@ -73,7 +76,7 @@ impl Usage {
         self.replicas.get(&(lane, broker))
     }
 
-    /// The progress of a replica in the lane's present erasure.
+    /// A replica's progress in the lane's current erasure.
     pub fn erasure(&self, lane: &LaneRecord, broker: BrokerId) -> Option<ErasureProgress> {
         self.replica(lane.id, broker)?
             .erasure
@@ -87,7 +90,7 @@ impl Usage {
         reports.map(|usage| usage.bytes).max().unwrap_or(0)
     }
 
-    /// The broker's last report about its disks, unless a replica has changed its disk since.
+    /// The broker's last disk report, unless a replica has moved to another disk since.
     pub fn reported_disks(&self, state: &State, broker: BrokerId) -> Option<&[DiskUsage]> {
         let has_moved = |lane: &LaneRecord| {
             let reported = self.replica(lane.id, broker).zip(lane.replica(broker));
@@ -117,8 +120,8 @@ impl Usage {
         Disks(broker.directories.iter().filter_map(disk).collect())
     }
 
-    /// Replicas of the lane on these brokers. A new one gets the least filled disk on which it fits. `None` if the lane or a broker is
-    /// unknown, or a broker has no working disk.
+    /// Returns the lane's replicas on these brokers, placing each new one on the least full disk where it fits. Returns
+    /// `None` if the lane or a broker is unknown, or if a broker has no working disk.
     pub fn replicas_on(
         &self,
         state: &State,
@@ -138,8 +141,8 @@ impl Usage {
         brokers.iter().map(place).collect()
     }
 
-    /// Builds the command that moves a replica from a full disk of the broker to one with room, or to the disk
-    /// that the pools demand. One at a time.
+    /// Builds the command that moves a replica from one of the broker's full disks to a disk with space, or to the disk
+    /// that the pools require. Only one move runs at a time.
     pub fn relieve_full_disk(&self, state: &State, broker: &BrokerRecord) -> Option<Command> {
         let is_moving =
             |lane: &LaneRecord| lane.disk_move.is_some_and(|moving| moving.broker == broker.id);
@@ -153,7 +156,8 @@ impl Usage {
         let is_movable = |id: LaneId| {
             let is_free =
                 |lane: &LaneRecord| lane.disk_move.is_none() && lane.replica(broker.id).is_some();
-            // The move of a failed replica starts it empty, and its files may be the last with some records.
+            // Moving a failed replica restarts it empty, and its files may be the only ones that still hold some
+            // records.
             let is_intact = self.replica(id, broker.id).is_some_and(|files| !files.is_damaged);
             state.lane(id).is_some_and(is_free) && is_intact
         };

@@ -23,9 +23,9 @@ pub struct View {
     changed_topics: Vec<TopicId>,
     /// Part of the metadata could not be read, so topics may be missing here.
     is_incomplete: bool,
-    /// Other brokers have reported that this broker was removed. Its own state may not have that command yet.
+    /// Other brokers have reported that this broker was removed. Its own state may not include that command yet.
     is_notified_of_removal: bool,
-    /// The record of a broker without a cluster, which never registers. It comes from the configuration.
+    /// The record of a standalone broker. Such a broker never registers, so the record comes from the configuration.
     single_broker: Option<BrokerRecord>,
     /// See [`Self::may_have_stale_placement`].
     placement_version_min: u64,
@@ -38,18 +38,18 @@ pub struct View {
 pub struct PartitionLocation {
     /// Leader of the lane. `None` while it has none.
     pub broker: Option<BrokerId>,
-    /// Shard on the leader's broker. While the lane has no leader: shard on this broker.
+    /// The shard on the leader's broker, or on this broker while the lane has no leader.
     pub shard: ShardId,
     pub assignment: LaneAssignment,
 }
 
 impl View {
-    /// The view of broker `me`. `changed`: topics that differ from version `since`, in any order.
+    /// Creates the view for broker `me`. `changed` lists the topics that differ from version `since`, in any order.
     pub fn new(me: BrokerId, state: State, since: u64, changed: Vec<TopicId>) -> Self {
         Self { me, state, previous_version: since, changed_topics: changed, ..Self::default() }
     }
 
-    /// The view of a broker that cannot read its metadata, or only a part of it.
+    /// The view of a broker that can read only part of its metadata, or none of it.
     pub fn incomplete(me: BrokerId, state: State) -> Self {
         Self { me, state, is_incomplete: true, ..Self::default() }
     }
@@ -59,7 +59,7 @@ impl View {
         Self { me, state, is_notified_of_removal: true, ..Self::default() }
     }
 
-    /// Adds the record of this broker, which has no cluster.
+    /// Adds this broker's own record when it runs standalone.
     pub fn with_single_broker(self, own: BrokerRecord) -> Self {
         Self { single_broker: Some(own), ..self }
     }
@@ -69,8 +69,8 @@ impl View {
         Self { placement_version_min, ..self }
     }
 
-    /// True if an earlier process of this broker may have moved, converted or deleted replicas by a later version than this.
-    /// Raft keeps the commands across a restart, but not the knowledge that the last ones are committed.
+    /// Whether an earlier process of this broker may have moved, converted or deleted replicas based on a newer version
+    /// than this view's. Raft keeps the commands across a restart, but forgets that the last ones were committed.
     pub fn may_have_stale_placement(&self) -> bool {
         self.version() < self.placement_version_min
     }
@@ -79,10 +79,10 @@ impl View {
         Self { led_elsewhere, ..self }
     }
 
-    /// The last epoch in which another broker may have led the lane. 0 if this process knows of none.
+    /// The last epoch in which another broker may have led the lane, or 0 if this process knows of none.
     ///
-    /// Compare it between two views to learn whether the leadership was away. The lane's own epoch does not tell that: it
-    /// also grows under the same leader, for example in a reassignment.
+    /// Compare it between two views to learn whether another broker was leader in between. The lane's own epoch does
+    /// not show that, because it also increases under the same leader, for example in a reassignment.
     pub fn last_epoch_led_elsewhere(&self, lane: LaneId) -> Epoch {
         self.led_elsewhere.get(&lane).copied().unwrap_or(Epoch(0))
     }
@@ -136,13 +136,14 @@ impl View {
         self.state.version()
     }
 
-    /// Users, roles and rules.
+    /// Users, roles and ACL rules.
     #[inline]
     pub fn access(&self) -> &AccessTable {
         self.state.access()
     }
 
-    /// Grows with each change of users, roles or rules. Decisions stay valid as long as it is the same.
+    /// Increases with each change to users, roles or ACL rules. Authorization decisions stay valid while it is
+    /// unchanged.
     #[inline]
     pub fn security_version(&self) -> u64 {
         self.state.security_version()
@@ -160,7 +161,7 @@ impl View {
         self.state.broker(id)
     }
 
-    /// Where a partition is served. `None` if it does not exist. `own`: the layout of this broker.
+    /// Returns where a partition is served, or `None` if it does not exist. `own` is this broker's shard layout.
     pub fn locate(
         &self,
         partition: PartitionId,
@@ -185,8 +186,8 @@ impl View {
         Some(self.lane_shard(link.lane, own))
     }
 
-    /// Lanes with a replica on this shard, sorted by id. Includes replicas of the previous and the target set: those
-    /// still count, or are being added.
+    /// Lanes with a replica on this shard, sorted by id. Includes the previous replica set, which still counts, and the
+    /// target set, which is being added.
     pub fn lanes_of(
         &self,
         shard: ShardId,
@@ -198,17 +199,18 @@ impl View {
         self.state.lanes().iter().filter(is_here)
     }
 
-    /// Shard of a lane on a broker with this layout. A lane that this view lacks counts as ordinary.
+    /// The lane's shard on a broker with this layout. A lane that is missing from this view is treated as an ordinary
+    /// lane.
     pub fn lane_shard(&self, lane: LaneId, layout: ShardLayout<'_>) -> ShardId {
         layout.shard_of(lane, self.lane(lane).map(|known| known.class).unwrap_or_default())
     }
 
-    /// Shard of a lane on this broker or another one, by its record.
+    /// The lane's shard on any broker, including this one, according to that broker's record.
     pub fn shard_on(&self, lane: LaneId, broker: BrokerId) -> Option<ShardId> {
         Some(self.lane_shard(lane, self.broker_or_single(broker)?.layout()))
     }
 
-    /// The registered brokers, or else this broker without a cluster.
+    /// The registered brokers, or just this broker if it is standalone.
     pub fn brokers_or_single(&self) -> impl Iterator<Item = &BrokerRecord> {
         let registered = self.state.brokers().filter(|_| self.single_broker.is_none());
         registered.chain(self.single_broker())

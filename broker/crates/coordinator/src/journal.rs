@@ -1,4 +1,4 @@
-//! The records that a state machine has applied and not yet appended to the partition that stores its state.
+//! The records that a state machine has applied but not yet appended to the partition that stores its state.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub trait JournalRecord: Sized {
     }
 }
 
-/// Reads the records of a batch that a journal has written, each with the name of its object.
+/// Decodes the records in a batch written by a journal, each with the name of its object.
 pub fn decode_batch<'a, R: JournalRecord>(
     batch: &BatchView<'a>,
 ) -> impl Iterator<Item = Result<(&'a str, R), DecodeError>> {
@@ -35,7 +35,7 @@ pub fn decode_batch<'a, R: JournalRecord>(
     })
 }
 
-/// A journal is the only writer of its partition. So it knows the offset of each record before it is appended.
+/// A journal is its partition's only writer, so it knows each record's offset before the record is appended.
 #[derive(Debug)]
 pub struct Journal<R> {
     /// Offset of the first queued record.
@@ -63,7 +63,7 @@ impl<R: JournalRecord> Journal<R> {
         self.queue.push_back((Arc::clone(name), record));
     }
 
-    /// Offset after the last record. The state is durable once the high watermark is there.
+    /// The offset after the last record. The state is durable once the high watermark reaches it.
     pub fn end(&self) -> Offset {
         self.start.advance(self.queue.len() as u64)
     }
@@ -78,7 +78,7 @@ impl<R: JournalRecord> Journal<R> {
         self.own_bytes
     }
 
-    /// Builds a batch of the oldest records. There must be one.
+    /// Builds a batch from the oldest records. At least one record must be queued.
     pub fn next_batch(&self, now: Wall, bytes_max: usize) -> BatchBuilder {
         let mut batch = BatchBuilder::new(bytes_max, RECORDS_PER_BATCH);
         for (name, record) in &self.queue {
@@ -92,7 +92,7 @@ impl<R: JournalRecord> Journal<R> {
         batch
     }
 
-    /// The log has taken the batch at this offset.
+    /// Called when the log has appended the batch at this offset.
     pub fn on_appended(&mut self, batch: &BatchBuilder, base_offset: Offset) {
         assert_eq!(base_offset, self.start, "only the journal writes to its partition");
         self.start = base_offset.advance(batch.record_count().into());

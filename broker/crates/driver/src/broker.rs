@@ -1,5 +1,5 @@
-//! [`Driver`]: starts, stops and observes the shards of a broker from a plain thread. They run on executor threads of
-//! their own.
+//! [`Driver`] starts, stops and observes a broker's shards from an ordinary thread. Each shard runs on its own executor
+//! thread.
 
 use std::fs::File;
 use std::io::{
@@ -59,10 +59,10 @@ use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
 use crate::process::{log_queue, security, watchdog};
 
-/// Interval at which the age of the data directories grows. A copy of a disk that is restored within this time may go
+/// How often the data directories' age counter is incremented. Restoring a disk copy that is newer than this may go
 /// unnoticed.
 const AGE_INTERVAL: Nanos = Nanos::from_secs(600);
-/// Pauses between the checks whether the cluster has registered the current age.
+/// Backoff between checks of whether the cluster has registered the current age.
 const AGE_CHECKS: Backoff = Backoff { first: Nanos::from_secs(2), longest: AGE_INTERVAL };
 
 /// How long [`Driver::counters`] waits for a shard.
@@ -86,7 +86,7 @@ pub struct Driver {
     keyring: Option<Arc<Keyring>>,
     keyring_threads: Vec<PeriodicThread>,
     gate: Option<Gate>,
-    /// The locks on the data directories, held until the last shard has ended.
+    /// The locks on the data directories, held until the last shard has exited.
     locks: Vec<File>,
 }
 
@@ -94,8 +94,7 @@ impl Driver {
     /// Starts the shards and the `monitor`. Returns when all shards have recovered and accept connections.
     ///
     /// # Errors
-    /// When the host, the configuration or a data directory does not allow it. Nothing is left
-    /// running then.
+    /// If the host, the configuration or a data directory prevents startup. In that case nothing is left running.
     pub fn start(
         config: &Config,
         prepared: Prepared,
@@ -114,7 +113,7 @@ impl Driver {
         monitor: Arc<Monitor>,
         machine: impl Fn(ShardConfig) -> Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     ) -> Result<Self, StartError> {
-        // Each shard's thread moves on to its own core.
+        // Threads inherit the housekeeping cores from here. Each shard's thread then moves to its own core.
         let housekeeping_cores = prepared.housekeeping_cores(config);
         let _pin = HousekeepingPin::enter(&housekeeping_cores)?;
         log_queue::pin_to(&housekeeping_cores);
@@ -222,7 +221,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Starts the threads that measure the data directories, and that check the names of open files.
+    /// Starts the threads that measure the data directories and check that open files are still at their paths.
     fn watch_files(
         &mut self,
         directories: &Directories,
@@ -266,7 +265,7 @@ impl Driver {
         self.shards.iter().map(|shard| shard.handle.clone()).collect()
     }
 
-    /// Starts the thread that resolves the names of brokers, and reports new addresses to all shards.
+    /// Starts the thread that resolves brokers' host names and reports new addresses to all shards.
     fn start_name_thread(
         &self,
         config: &Config,
@@ -282,12 +281,12 @@ impl Driver {
         name_resolution::watch(&config.cluster, addresses, self.address, registered, tell)
     }
 
-    /// Starts the thread that regularly increases the age of the data directories. An outdated copy of a directory can
-    /// then be recognized by its lower age.
+    /// Starts the thread that periodically increments the data directories' age counter, so that a stale copy of a
+    /// directory can be recognized by its lower age.
     ///
-    /// The age only grows while the cluster has registered the current one. A broker that runs on an outdated copy
-    /// therefore never catches up with the registered age. A broker without a cluster has no `number`, and compares its
-    /// directories with each other only.
+    /// The age increases only once the cluster has registered the current value, so a broker running on a stale copy
+    /// never catches up with the registered age. A standalone broker has no `number`, and only compares its directories
+    /// with each other.
     fn start_age_thread(
         &self,
         directories: Directories,
@@ -304,7 +303,7 @@ impl Driver {
             let counters =
                 counters.recv_timeout(AGE_CHECKS.first.as_duration()).unwrap_or_default();
             if number.is_some() && counters.get("age_registered") != u64::from(identity.age) {
-                // The cluster may never register it, so checks become rarer.
+                // The cluster may never register it, so back off.
                 pause = AGE_CHECKS.next_pause(pause);
                 return pause.as_duration();
             }
@@ -324,7 +323,8 @@ impl Driver {
         self.address
     }
 
-    /// Addresses on which the broker listens for Kafka's clients: one for each of its nodes. Empty if that is switched off.
+    /// The addresses on which the broker listens for Kafka clients, one per Kafka node. Empty if the Kafka port is
+    /// disabled.
     pub fn kafka_addresses(&self) -> &[SocketAddr] {
         &self.kafka_addresses
     }
@@ -347,7 +347,8 @@ impl Driver {
     /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. Shards that have
     /// not stopped after `runtime.stop_ms_max` are aborted with a log line.
     pub fn stop(mut self) {
-        // A stopping broker closes its links, and would find all other brokers unreachable.
+        // A broker that is shutting down closes its links, so the monitor would report all other brokers as
+        // unreachable.
         self.monitor_thread = None;
         for shard in &self.shards {
             shard.handle.send(Command::Stop);
@@ -369,8 +370,8 @@ impl Driver {
         self.end();
     }
 
-    /// Stops immediately, as a crash would: nothing is flushed or acknowledged, and queued work is dropped. Returns
-    /// when the kernel has completed all writes of this broker, so that the directories can be opened again.
+    /// Stops immediately, as a crash would: nothing is fsynced or acknowledged, and queued work is dropped. Returns
+    /// when the kernel has completed all of this broker's writes, so that the directories can be opened again.
     pub fn abort(mut self) {
         self.end();
     }
@@ -384,19 +385,19 @@ impl Driver {
         self.shards.iter().for_each(|shard| shard.handle.send(Command::Delays(delays)));
     }
 
-    /// For tests: lets the wall clock of this broker run ahead of the host's.
+    /// For tests: makes this broker's wall clock run ahead of the host's.
     ///
     /// # Panics
     /// In a build without debug assertions.
     pub fn set_clock_ahead(&self, time: Duration) {
         crate::disk::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
-        // A shard answers commands in order, and reads its wall clock once a millisecond.
+        // A shard handles commands in order, and reads its wall clock once per millisecond.
         self.counters();
         std::thread::sleep(Duration::from_millis(2));
     }
 
-    /// Returns the current counters of all shards that answer in time. May be called from any thread.
+    /// Returns the current counters of all shards that respond in time. May be called from any thread.
     pub fn counters(&self) -> Counters {
         let (sender, receiver) = mpsc::channel::<ShardCounters>();
         for shard in &self.shards {
@@ -446,15 +447,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Ends all executors, and unlocks the directories when they have ended.
+    /// Stops all executors, and unlocks the directories once they have exited.
     fn end(&mut self) {
-        // An executor that has ended sends no heartbeats. One that hangs is handled below.
+        // An executor that has exited sends no heartbeats. One that hangs is handled below.
         self.watchdog = None;
         self.keyring_threads.clear();
         self.space_thread = None;
         self.file_thread = None;
         self.monitor_thread = None;
-        // The age thread queries the first shard and writes to the directories, so it ends first.
+        // The age thread queries the first shard and writes to the directories, so stop it first.
         let deadline = Instant::now() + self.stop_time_max;
         let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));
         if let Some(gate) = self.gate.take() {
@@ -480,7 +481,7 @@ impl Driver {
             }
         }
         if hung {
-            // The remaining thread may still write: the directories stay locked until the process ends.
+            // The remaining thread may still write, so keep the directories locked until the process exits.
             std::mem::forget(std::mem::take(&mut self.locks));
         }
         self.locks.clear();
@@ -494,7 +495,7 @@ pub(crate) fn should_pin(config: &Config, sizing: &Sizing) -> bool {
     if !config.cores.is_empty() || !config.runtime.housekeeping_cores.is_empty() {
         return true;
     }
-    // A sandbox may forbid the call. This one changes nothing.
+    // A sandbox may forbid the call, so probe with one that changes nothing.
     let tried = corelog_tuning::pin_thread(&corelog_tuning::allowed_cores());
     let warn = |error: &io::Error| tracing::warn!(%error, "the shards are not pinned: allow sched_setaffinity");
     sizing.should_pin && tried.inspect_err(warn).is_ok()
@@ -535,7 +536,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
     let volumes: Vec<_> =
         directories.all_paths().map(|path| volume(path.unwrap_or(Path::new("")))).collect();
 
-    // A directory keeps its number for life, whatever its position in `data` is.
+    // A directory keeps its number for life, regardless of its position in `data`.
     let mut pools = config.pools_within(shards)?;
     for pool in &mut pools {
         let reserved = pool.disk.and_then(|index| resources.directories.get(usize::from(index)));
@@ -606,7 +607,7 @@ impl Drop for Driver {
     }
 }
 
-/// 16 bytes from the operating system.
+/// 16 random bytes from the operating system.
 pub fn random_u128() -> u128 {
     let mut bytes = [0; 16];
     let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));

@@ -1,15 +1,15 @@
 //! Runs the shards on real hardware: executors, sockets, disks and clocks. The driver applies the effects of
-//! `Shard::step` and reports completions. It takes no decisions: those belong to the shard.
+//! `Shard::step` and reports completions. It makes no decisions: those belong to the shard.
 //!
 //! Start reading at [`Driver`].
 //!
 //! - `executor` is the thread of one shard, with the loop around `step`.
 //! - `net` handles sockets and TLS, and `disk` files and directories.
-//! - `process` has the start, the signals, and the threads for health, audit, keys and the log.
+//! - `process` handles startup, signals, and the threads for health, audit, keys and logging.
 //! - `config` reads the settings.
 //!
-//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ.
-//! The driver knows nothing of the client.
+//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ. The driver knows
+//! nothing of the client.
 
 mod broker;
 pub mod config;
@@ -42,7 +42,7 @@ pub use process::start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
 pub use process::start_error::StartError;
 pub use process::{audit, fatal, log_queue, monitor};
 
-/// Makes the data directories of a new broker from a bucket.
+/// Creates a new broker's data directories from a bucket.
 pub mod restore {
     pub use corelog_history::point::{ListedPoint, PointId};
     pub use corelog_restore::{

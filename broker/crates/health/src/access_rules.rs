@@ -1,4 +1,4 @@
-//! Rules about the names of certificates: a `tls.principal` that is not in force, and access rules that can never match.
+//! Health checks for certificate names: a `tls.principal` that is not in effect, and ACL rules that can never match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use super::Condition;
 use super::report::Membership;
 use super::round::Round;
 
-/// The findings for one version of the metadata. They are kept, since finding them reads all rules.
+/// The problems found in one version of the metadata. They are cached, because finding them means reading all ACL
+/// rules.
 #[derive(Debug, Default)]
 pub struct AccessFindings {
     version: u64,
@@ -82,7 +83,7 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let mut dead: BTreeSet<Principal> = of_rules.chain(of_quotas).cloned().chain(members).collect();
     dead.retain(|principal| !state.can_match(principal, own));
 
-    // A dead Deny lets a client in, so the summary names it first.
+    // A Deny rule that never matches lets a client in, so the summary mentions it first.
     let mut denies = access.rules().filter(|rule| rule.permission == Permission::Deny);
     let (subject, first) = match denies.find(|rule| dead.contains(&rule.principal)) {
         Some(deny) => ("a Deny", &deny.principal),
@@ -98,8 +99,8 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Finds a Deny whose subject is probably reversed or cut short. The doubt is settled if the usual form of the
-/// name is denied at least as much.
+/// Finds a Deny rule whose subject is probably reversed or truncated. Such a rule is not reported if the usual form of
+/// the name is denied at least as broadly.
 fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let naming = state.certificate_naming(own)?;
     let denies = || state.access().rules().filter(|rule| rule.permission == Permission::Deny);
@@ -128,7 +129,8 @@ fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Whether the Denies in `usual` together stop the subject that `doubtful` means, wherever `doubtful` was meant to.
+/// Whether the Deny rules in `usual` together block the subject that `doubtful` was meant for, in every case that
+/// `doubtful` was meant to cover.
 fn is_settled(doubtful: &Rule, usual: &[&Rule]) -> bool {
     let covering = usual.iter().filter(|rule| {
         rule.kind == doubtful.kind
@@ -151,7 +153,7 @@ fn covers(wide: &Pattern, narrow: &Pattern) -> bool {
     }
 }
 
-/// The same common name in another unit is another certificate.
+/// All attributes must match, because the same common name in another organizational unit is a different certificate.
 fn has_all_attributes(subject: &Principal, part: &Principal) -> bool {
     let [subject, part] = [subject, part].map(|it| it.certificate_name().unwrap_or_default());
     part.split(',').all(|wanted| subject.split(',').any(|attribute| attribute == wanted))

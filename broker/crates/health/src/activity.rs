@@ -1,4 +1,4 @@
-//! The part of a report that no finding depends on. Every broker builds the console's history of the cluster from it.
+//! The part of a report that no health check depends on. Every broker builds the console's cluster time series from it.
 
 use corelog_base::codec::fields;
 use corelog_base::limits::SHARDS_MAX;
@@ -7,27 +7,27 @@ use corelog_protocol::message::{SLOW_REQUESTS_MAX, SlowRequest};
 
 /// Maximum number of groups in a report, and of queues.
 pub const BACKLOGS_MAX: usize = 100;
-/// Upper bound of the first bucket of produce times. Each further bound is twice the one before.
+/// The upper bound of the first produce latency bucket. Each subsequent bound is twice the previous one.
 pub const FIRST_BOUND_US: u64 = 8;
-/// Number of bounds: the last one is 4.2 s. One more bucket has no upper bound.
+/// The number of bucket bounds. The last is 4.2 s, and one additional bucket has no upper bound.
 pub const BOUNDS: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Activity {
-    /// Version of the broker's program.
+    /// The broker's software version.
     pub version: Box<str>,
-    /// In the order of the shards.
+    /// In shard order.
     pub shards: Vec<ShardTotals>,
     /// Each shard's slowest produce request of the last two seconds, slowest first.
     pub slowest: Vec<SlowRequest>,
     pub backlogs: Backlogs,
 }
 
-/// Counts since the start of a shard. A reader subtracts two of them, so a report that it misses loses nothing.
+/// Cumulative counts since the shard started. A reader subtracts two samples, so missing a report loses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardTotals {
     pub busy_us: u64,
-    /// The time of which `busy_us` is a part.
+    /// The total time over which `busy_us` was measured.
     pub sampled_us: u64,
     pub records_in: u64,
     pub bytes_in: u64,
@@ -48,7 +48,7 @@ pub struct Backlogs {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backlog {
     pub records: u64,
-    /// Time for which the oldest of these records has waited.
+    /// How long the oldest of these records has been waiting.
     pub seconds: u64,
 }
 

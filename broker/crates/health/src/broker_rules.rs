@@ -1,4 +1,4 @@
-//! Rules about one broker's report: its disks, its data and its clients.
+//! Health checks on one broker's report: its disks, its data and its clients.
 
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
@@ -11,14 +11,14 @@ use super::report::{BrokerReport, CrowdingCause, Disk, Fault};
 use super::round::Round;
 use super::wording::duration;
 
-/// A disk that fills within this time is nearly full, once its growth has lasted for `GROWTH`.
+/// A disk that will fill up within this time counts as nearly full, once it has been growing for `GROWTH`.
 const FULL_SOON_SECONDS: u64 = 3_600;
 const GROWTH: Nanos = Nanos::from_secs(120);
-/// A certificate that ends within this time is a critical problem.
+/// A certificate that expires within this time is a critical problem.
 const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
 pub fn apply(round: &mut Round<'_>) {
-    // Problems of a disk do not end when its broker becomes unreachable, so old reports count here.
+    // Disk problems do not go away when their broker becomes unreachable, so old reports count here.
     for (id, report) in
         round.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
     {
@@ -88,7 +88,7 @@ fn check_disk(
         GROWTH,
     );
 
-    // A disk gets one finding, the gravest.
+    // Report only the most severe problem for each disk.
     let (condition, state, advice) = if !failed.is_empty() {
         let state = format!("has failed, and takes no writes for {}", round.lanes(&failed));
         (Condition::DirectoryFailed, state, repair.as_str())
@@ -117,7 +117,7 @@ fn check_disk(
     round.add(condition, format!("{id}/{directory}"), summary, advice);
 }
 
-/// Trimming topics helps only if their records are a good part of the space.
+/// Trimming topics helps only if their records take up a significant part of the space.
 fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
         "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"
@@ -433,7 +433,7 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
                 "queue {name:?} of topic {topic} holds back {jobs} in partition {index}: its \
                  retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
-            // No setting raises the 32 MiB, and new partitions take none of the jobs that wait.
+            // No setting raises the 32 MiB, and adding partitions would not move any of the waiting jobs.
             let advice = "see `corelog queue describe`; retry failed jobs now with `corelog queue release`, \
                 or remove waiting ones with `corelog queue cancel`";
             round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);

@@ -1,4 +1,4 @@
-//! The status of the bucket: its record in the metadata, and the work that the brokers report.
+//! The tiered storage status: the bucket's record in the metadata, and the activity that the brokers report.
 
 use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::time::Wall;
@@ -7,7 +7,7 @@ use corelog_controller::bucket::{BucketCondition, BucketRole, DefectStage};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{BucketActivity, BucketIntegrity, BucketState, BucketStatusReply};
 
-/// A broker's or a shard's work on the bucket.
+/// A broker's or a shard's tiered storage activity.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BucketReport {
     /// The lanes that the sender leads.
@@ -30,7 +30,7 @@ pub struct LaneUse {
     pub evicted_partitions: u32,
 }
 
-/// Counts since the start of the broker.
+/// Counts since the broker started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RequestCounts {
     pub puts: u64,
@@ -47,7 +47,7 @@ pub struct FailedRead {
     pub partition: PartitionId,
     pub offset: Offset,
     pub cause: Box<str>,
-    /// The bucket has answered, and the object is missing or corrupt. So a retry is unlikely to help.
+    /// The bucket responded, but the object is missing or corrupt, so a retry is unlikely to help.
     pub is_defect: bool,
 }
 
@@ -55,12 +55,12 @@ pub struct FailedRead {
 pub struct KeeperReport {
     pub point_failure: Option<Box<str>>,
     pub inspection_failure: Option<Box<str>>,
-    /// The lanes that the running inspection has checked, and the number of all.
+    /// How many lanes the running inspection has checked, and the total number.
     pub inspection: Option<(u64, u64)>,
 }
 
 impl BucketReport {
-    /// Adds the work of another shard or broker. Of two failures of a kind, the first one stays.
+    /// Adds the activity of another shard or broker. If both have a failure of the same kind, the first is kept.
     pub fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
         self.requests.add(other.requests);
@@ -99,7 +99,7 @@ fields!(KeeperReport {
     inspection(read_optional, write_optional)
 });
 
-/// The one description of the bucket, for clients, metrics and the console.
+/// The single description of the bucket that clients, metrics and the console all use.
 pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> BucketStatusReply {
     let bare = BucketStatusReply { version: state.version(), now_ms: now.0, ..Default::default() };
     let Some(record) = state.bucket() else { return bare };

@@ -1,4 +1,4 @@
-//! Rules about the bucket: lost objects, failing requests, and the age of the newest restore point.
+//! Health checks for tiered storage: lost objects, failing requests, and the age of the newest restore point.
 
 use bytesize::ByteSize;
 use corelog_base::io::time::Nanos;
@@ -12,14 +12,14 @@ use super::holds::Symptom;
 use super::round::Round;
 use super::wording::duration;
 
-/// An upload is repeated, so a short failure needs no operator.
+/// Uploads are retried, so a brief failure needs no operator.
 const UPLOAD_FAILURE_TIME: Nanos = Nanos::from_secs(10);
-/// After a start or a failover, the next point takes a moment.
+/// After a startup or failover, the next restore point takes a moment.
 const OLD_POINT_TIME: Nanos = Nanos::from_secs(10);
-/// The newest point is too old after so many intervals, and after a minute at least.
+/// The newest restore point is too old after this many intervals, but no sooner than a minute.
 const POINT_INTERVALS_MAX: u64 = 3;
 const POINT_AGE_MS_MIN: u64 = 60_000;
-/// The part of an inspection's finding that a summary quotes.
+/// How much of a problem found by an inspection is quoted in a summary.
 const FINDING_BYTES_MAX: usize = 280;
 
 const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
@@ -31,7 +31,7 @@ const PUT_BACK_OR_ACCEPT: &str = "find out who deletes or changes its objects; p
 const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions, or run `corelog \
     cluster upgrade`, after which the cluster repairs the bucket";
 
-/// Returns the cluster's work on its bucket, if it has one. Runs after the rules about disks.
+/// Returns the cluster's tiered storage activity, if it has a bucket. Runs after the disk checks.
 pub fn apply(round: &mut Round<'_>) -> Option<BucketActivity> {
     let facts = round.facts;
     let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;
@@ -253,7 +253,7 @@ fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &Buck
     round.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
 }
 
-/// A low disk normally evicts records by itself. So an operator should first look at the reason for which it cannot.
+/// A disk that is low on space normally evicts records by itself, so an operator should first look at why it cannot.
 fn explain_full_disks(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
     if record.may_evict() && activity.upload_failure.is_empty() {
         return;

@@ -1,6 +1,7 @@
-//! The busiest partitions of each lane, and the remark about hot partitions that share one.
+//! Finds each lane's busiest partitions, and builds the remark about hot partitions that share a lane.
 //!
-//! A partition never leaves its lane, and one core leads a lane. So no balance can part two hot partitions of one lane.
+//! A partition never leaves its lane, and one core leads a lane, so no amount of balancing can separate two hot
+//! partitions in the same lane.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use corelog_replica::{Rates, Traffic};
 use super::observation::ClusterFacts;
 use super::report::BrokerReport;
 
-/// Rates are means over this time, so that one large batch makes no partition hot.
+/// Rates are averaged over this time, so that one large batch does not make a partition hot.
 const WINDOW: Nanos = Nanos::from_secs(5);
 pub(super) const LANES_MAX: usize = 64;
 pub(super) const PARTITIONS_MAX: usize = 10;
@@ -83,7 +84,7 @@ impl LaneMeter {
             ranked.extend(topics.into_iter().enumerate().map(|(rank, topic)| (rank, lane, topic)));
         }
 
-        // Each lane names its busiest topic before any names a second, so a quiet core is not left out.
+        // List every lane's busiest topic before any lane's second, so that a quiet core is not left out.
         ranked.sort_by_key(|(rank, _, (_, traffic))| (*rank, Reverse(load(*traffic))));
         let loads = ranked.into_iter().take(TOPIC_LOADS_MAX).map(|(_, lane, (topic, traffic))| {
             let Traffic { records_in, bytes_in, bytes_out, .. } = traffic.per_second(elapsed);
@@ -94,7 +95,7 @@ impl LaneMeter {
     }
 }
 
-/// Adds up the traffic of partitions by the names of their topics, the busiest first.
+/// Sums partition traffic by topic name, busiest first.
 pub fn busiest_topics(
     state: &State,
     partitions: impl Iterator<Item = (PartitionId, Traffic)>,
@@ -140,7 +141,7 @@ pub(super) fn sum_of<'a>(
     BusyLane { lane, rates, partitions: busiest_first(partitions) }
 }
 
-/// Describes the busiest lane that has two hot partitions, and half as much again as a core's share of the load.
+/// Describes the busiest lane that has two hot partitions and more than 1.5 times the average load per core.
 pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String> {
     let mut loads: BTreeMap<LaneId, u128> = BTreeMap::new();
     for part in reports.iter().flat_map(|report| &report.busy_lanes) {
@@ -156,7 +157,7 @@ pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String>
     heavy.into_iter().find_map(|(lane, lane_load)| {
         let partitions = sum_of(lane, reports.iter().copied()).partitions;
         let [(first, first_rates), (second, second_rates), ..] = partitions[..] else { return None };
-        // A lane whose load is nearly all in one partition would be as hot anywhere.
+        // A lane whose load is nearly all in one partition would be just as hot anywhere.
         let is_shared = lane_load > u128::from(load(first_rates)) * 5 / 4;
         let name = |partition| {
             let topic = state.topic_of(partition)?;

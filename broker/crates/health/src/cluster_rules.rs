@@ -1,4 +1,4 @@
-//! Rules that compare the reports of several brokers: reachability, quorums, replicas and clocks.
+//! Health checks that compare several brokers' reports: reachability, quorums, replicas and clocks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,9 +15,9 @@ use super::report::{Fault, Membership};
 use super::round::Round;
 use super::wording::duration;
 
-/// Time for a first report, an election, or a report that was late in transit.
+/// Time allowed for a first report, an election, or a report delayed in transit.
 const GRACE: Nanos = Nanos::from_secs(5);
-/// Time for a running broker to connect to a new one.
+/// Time allowed for a running broker to connect to a new one.
 const DIAL: Nanos = Nanos::from_secs(1);
 const MISSING: Nanos = Nanos::from_secs(10);
 const CLOCK_OFF_MS: u64 = 2_000;
@@ -33,7 +33,7 @@ pub fn apply(round: &mut Round<'_>) {
     let unreachable = find_unreachable(round);
     round.unreachable.clone_from(&unreachable);
     if is_cut_off(round) {
-        // The other brokers may be well. Any finding about them, or about quorums, would be a guess.
+        // The other brokers may be healthy, so any problem reported about them or about quorums would be a guess.
         report_cut_off(round);
     } else {
         report_unreachable(round);
@@ -46,14 +46,14 @@ pub fn apply(round: &mut Round<'_>) {
     check_metadata_shares(round);
 }
 
-/// Names the largest account that has nearly its share of the topics, the partitions or the configs.
+/// Reports the largest account that has nearly used up its share of topics, partitions or configs.
 fn check_metadata_shares(round: &mut Round<'_>) {
     let shares = round.facts.view.state().shares();
     let mut nearly_full: Vec<_> =
         shares.filter(|share| share.held * 100 > share.ceiling * METADATA_SHARE_PERCENT).collect();
     nearly_full.sort_by_key(|share| Reverse(share.held));
 
-    // A round keeps the first finding about each resource.
+    // An evaluation keeps only the first problem for each resource.
     for Share { account, resource, held, ceiling } in nearly_full {
         let name = resource.name();
         let summary =
@@ -107,7 +107,7 @@ fn check_membership(round: &mut Round<'_>) {
                     .into(),
                 "check its disk, which may hang, and its network; clients use the other brokers meanwhile",
             ),
-            // Without a quorum all brokers are out of date, and another finding says why.
+            // Without a quorum all brokers are out of date, and another health check reports why.
             Membership::OutOfDate => continue,
         };
         round.add(Condition::BrokerNotReady, id, format!("{} {state}", round.broker(id)), advice);
@@ -134,13 +134,13 @@ fn find_unreachable(round: &mut Round<'_>) -> BTreeSet<BrokerId> {
     unreachable
 }
 
-/// Whether the voters of the metadata that pass this test are too many for a quorum without them.
+/// Whether losing the voters for which `is_absent` holds would break the metadata quorum.
 fn break_quorum(round: &Round<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> bool {
     let voters = &round.facts.voters;
     voters.iter().filter(|voter| is_absent(voter)).count() > voters.len().saturating_sub(1) / 2
 }
 
-/// Whether this broker reaches no quorum, while the silent brokers may have one among themselves.
+/// Whether this broker cannot reach a quorum, while the silent brokers may have one among themselves.
 fn is_cut_off(round: &Round<'_>) -> bool {
     let voters = &round.facts.voters;
     let may_serve =
@@ -149,7 +149,7 @@ fn is_cut_off(round: &Round<'_>) -> bool {
     silent.count() > voters.len() / 2
 }
 
-/// Why the broker is not admitted yet, if it runs with empty data directories.
+/// Why the broker has not been admitted yet, if it is running with empty data directories.
 fn admission_wait(round: &Round<'_>, id: BrokerId) -> Option<AdmissionWait> {
     round.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
 }
@@ -185,7 +185,7 @@ fn report_unreachable(round: &mut Round<'_>) {
     }
 }
 
-/// Reports processes with other data directories under the number of a running broker.
+/// Reports processes that use a running broker's number with different data directories.
 fn report_twins(round: &mut Round<'_>) {
     for &(id, wait) in &round.facts.waiting_empty {
         if wait == AdmissionWait::FormerRuns && !round.unreachable.contains(&id) {
@@ -199,7 +199,7 @@ fn report_twins(round: &mut Round<'_>) {
     }
 }
 
-/// How to copy the replicas of a broker elsewhere. `None` without a quorum, since the command needs one.
+/// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs one.
 fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
     if break_quorum(round, |voter| round.unreachable.contains(voter)) {
         return None;
@@ -254,7 +254,7 @@ fn check_replicas(
         let (mut unflushed, mut copying) = (Vec::new(), Vec::new());
         for fault in &report.faults {
             match *fault {
-                // The finding about the lost file has the cure.
+                // The lost-file problem already gives the remedy.
                 Fault::LogFailed { lane, .. } if report.has_lost_file(lane) => {}
                 Fault::LogFailed { lane, .. } => _ = absent.insert((lane, id)),
                 Fault::FirstCopy { lane } => copying.push(lane),
@@ -288,12 +288,12 @@ fn check_replicas(
         }
     }
 
-    // A replica is reported only after some time, so that a quick restart raises no finding.
+    // A replica is reported only after a delay, so that a quick restart raises no problem.
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();
     for (lane, broker) in &absent | &silent {
         if round.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
             absent.insert((lane, broker));
-            // The finding about the disk has the cure.
+            // The disk problem already gives the remedy.
             if !has_failed_log(round, broker, lane) {
                 missing.entry(broker).or_default().push(lane);
             }
@@ -318,7 +318,7 @@ fn check_replicas(
     absent
 }
 
-/// Whether a running broker reports that its disk has failed under this lane.
+/// Whether a running broker reports that the disk holding this lane has failed.
 fn has_failed_log(round: &Round<'_>, broker: BrokerId, lane: LaneId) -> bool {
     let report = round.brokers.get(&broker).and_then(|known| known.current_report());
     let is_failure =
@@ -326,7 +326,8 @@ fn has_failed_log(round: &Round<'_>, broker: BrokerId, lane: LaneId) -> bool {
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
 }
 
-/// Reports lanes with fewer copies than are wanted and possible: brokers have joined, or a change was interrupted.
+/// Reports lanes with fewer replicas than are both wanted and possible, which happens when brokers have joined or a
+/// change was interrupted.
 fn check_replica_count(round: &mut Round<'_>) {
     let state = round.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
@@ -348,17 +349,17 @@ fn check_replica_count(round: &mut Round<'_>) {
     );
 }
 
-/// Lanes in the same state, and the brokers that they lack.
+/// Lanes in the same state, and the brokers that they are missing.
 #[derive(Default)]
 struct Affected {
     lanes: Vec<LaneId>,
     lacking: BTreeSet<BrokerId>,
-    /// Brokers that run, but whose disk has failed under such a lane.
+    /// Brokers that are running, but whose disk for one of these lanes has failed.
     with_failed_disk: BTreeSet<BrokerId>,
 }
 
 impl Affected {
-    /// The steps that give the lanes their replicas back. `None` if they lack none.
+    /// The steps that restore the lanes' replicas. Returns `None` if none are missing.
     fn cure(&self, round: &Round<'_>) -> Option<String> {
         let step = |verb: &str, brokers: &BTreeSet<BrokerId>| {
             let names = round.name_brokers(brokers.iter().copied());
@@ -376,7 +377,7 @@ impl Affected {
 fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
     let mut served: BTreeSet<_> =
         round.reports().flat_map(|(_, report)| &report.served).copied().collect();
-    // A broker that is starting or out of date may not know the controller, and has a finding of its own.
+    // A broker that is starting or out of date may not know the controller, and is already reported by another check.
     let has_own_finding = match round.facts.membership {
         Membership::Starting => true,
         Membership::OutOfDate => is_any_current(round),
@@ -437,7 +438,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
     }
 }
 
-/// Compares each clock with the median, so that all brokers name the same one.
+/// Compares each clock with the median, so that all brokers blame the same one.
 fn check_clocks(round: &mut Round<'_>) {
     let mut clocks: Vec<_> =
         round.reports().map(|(id, _)| (round.brokers[&id].clock_ahead_ms, id)).collect();

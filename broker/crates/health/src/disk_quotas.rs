@@ -1,7 +1,8 @@
-//! Quotas on disk space: measures their use, warns of it, and finds the partitions that must refuse records.
+//! Disk space quotas: measures usage, warns about it, and finds the partitions that must reject records.
 //!
-//! Each broker reports the live bytes in the lanes that it leads, and each broker adds the reports up. So a record counts
-//! once, and a quota holds without a controller. In doubt the sum is too low: a failover must not make a producer fail.
+//! Each broker reports the live bytes in the lanes that it leads, and each broker sums the reports, so a record counts
+//! once and quotas are enforced without a controller. When in doubt, the sum errs on the low side, because a failover
+//! must not make a producer fail.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use super::Condition;
 use super::observation::{ClusterFacts, Observation};
 use super::round::Round;
 
-/// The use of all quotas in the whole cluster, as of one evaluation.
+/// The cluster-wide usage of all quotas, as of one evaluation.
 #[derive(Debug, Default)]
 pub struct DiskQuotas {
     uses: Vec<DiskQuotaUse>,
@@ -38,7 +39,7 @@ impl DiskQuotas {
         &self.uses
     }
 
-    /// The use of a quota that covers this partition, and was full when it was measured.
+    /// The usage of a quota that covers this partition and was full when measured.
     #[inline]
     pub fn full_quota_of(&self, partition: PartitionId) -> Option<&DiskQuotaUse> {
         let behind = self.full.partition_point(|range| range.first <= partition);
@@ -47,7 +48,7 @@ impl DiskQuotas {
     }
 }
 
-/// One broker's part of the use, for its report.
+/// One broker's part of the usage, for its report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LedBytes {
     /// Sum of the epochs of all lanes. Reports with the same sum agree on the leaders (I7), so they count no lane twice.
@@ -57,12 +58,12 @@ pub struct LedBytes {
 
 fields!(LedBytes { epoch_sum, uses });
 
-/// Live bytes of this broker's partitions, also of those that it only follows. Empty while no quota exists.
+/// The live bytes of this broker's partitions, including those that it only follows. Empty while no quota exists.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionSizes(BTreeMap<PartitionId, u64>);
 
 impl PartitionSizes {
-    /// Takes over the new sizes, and returns this broker's part of each quota.
+    /// Stores the new sizes, and returns this broker's part of each quota.
     pub fn measure(&mut self, facts: &ClusterFacts, shards: &[Observation]) -> LedBytes {
         let state = facts.view.state();
         if state.access().disk_quotas().next().is_none() {
@@ -91,7 +92,7 @@ impl PartitionSizes {
     }
 }
 
-/// Adds up the reports, and adds a finding for each quota that is full or nearly so.
+/// Sums the reports, and adds a problem for each quota that is full or nearly full.
 pub(crate) fn apply(round: &mut Round<'_>) -> DiskQuotas {
     let state = round.facts.view.state();
     let own_epoch_sum = epoch_sum(state);
@@ -142,7 +143,8 @@ fn add_finding(round: &mut Round<'_>, pattern: &Pattern, bytes: u64, limit: u64)
     round.add(condition, pattern, summary, &advice);
 }
 
-/// The topics under a quota. Internal topics are under none: groups, transactions and the audit log must go on.
+/// The topics covered by a quota. Internal topics are exempt, because groups, transactions and the audit log must keep
+/// working.
 fn topics_of<'a>(state: &'a State, pattern: &'a Pattern) -> impl Iterator<Item = &'a Topic> {
     let lowest_name = pattern.name().trim_end_matches(WILDCARD);
     let by_name = state.topic(lowest_name).into_iter().chain(state.topics_after(lowest_name));

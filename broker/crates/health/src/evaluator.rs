@@ -1,4 +1,4 @@
-//! Keeps the latest report of each broker, applies the rules, and notes when a finding begins and ends.
+//! Keeps each broker's latest report, runs the health checks, and notes when a problem begins and ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use super::{
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
-/// A round counts as this long at most. A broker that was paused must not take its peers for silent.
+/// The most time that one evaluation can count for. A broker that was paused must not mistake its peers for silent.
 const ROUND_MAX: Nanos = Nanos::from_millis(1_500);
 
 #[derive(Debug, Default)]
@@ -33,9 +33,10 @@ pub struct Evaluator {
     pub brokers: BTreeMap<BrokerId, KnownBroker>,
     me: BrokerId,
     detect: Nanos,
-    /// Time of the previous round.
+    /// The time of the previous evaluation.
     evaluated_at: Monotonic,
-    /// The clock of all timeouts here. It advances by at most `ROUND_MAX` per round, so it skips pauses of this process.
+    /// The clock for all timeouts here. It advances by at most `ROUND_MAX` per evaluation, so it skips pauses of this
+    /// process.
     awake: Monotonic,
     holds: Holds,
     affected: AffectedTopics,
@@ -48,12 +49,13 @@ pub struct Evaluator {
     catch_up: CatchUp,
 }
 
-/// Whether this broker's replicas have caught up since its start. A rollout must not stop the next broker before that.
+/// Whether this broker's replicas have caught up since startup. A rollout must not stop the next broker until they
+/// have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum CatchUp {
     #[default]
     Pending,
-    /// Final: a lag under load must not take a serving broker out of its load balancer.
+    /// This state is final, because lag under load must not take a serving broker out of its load balancer.
     Done,
 }
 
@@ -62,9 +64,9 @@ pub struct KnownBroker {
     pub address: Option<SocketAddr>,
     /// The latest report, however old.
     pub report: Option<BrokerReport>,
-    /// Distance by which the broker's clock is ahead of this one's, less the report's time in transit.
+    /// How far the broker's clock is ahead of ours, minus the report's transit time.
     pub clock_ahead_ms: i64,
-    /// `None`: the broker is unreachable.
+    /// `None` if the broker is unreachable.
     reported_at: Option<Monotonic>,
 }
 
@@ -75,7 +77,7 @@ impl KnownBroker {
     }
 }
 
-/// An occasion for a log line.
+/// An event worth a log line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     Began(Finding),
@@ -87,7 +89,7 @@ impl Evaluator {
         Self { detect, ..Self::default() }
     }
 
-    /// Runs one round. `own`: this broker's report.
+    /// Runs one evaluation. `own` is this broker's report.
     pub fn evaluate(&mut self, facts: &ClusterFacts, own: BrokerReport) -> Vec<Change> {
         self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(ROUND_MAX);
         (self.me, self.evaluated_at) = (facts.me, facts.now.monotonic);
@@ -145,7 +147,8 @@ impl Evaluator {
         for (id, arrival, report) in received.chain([(facts.me, facts.now.wall, own)]) {
             let Some(broker) = self.brokers.get_mut(&id) else { continue };
             broker.clock_ahead_ms = (report.wall_ms as i64).saturating_sub(arrival.0);
-            // Ignores a report until the link to its sender is up. A starting peer would otherwise count as unreachable at once.
+            // Ignore a report until the link to its sender is up. A starting peer would otherwise immediately count as
+            // unreachable.
             if id == facts.me || facts.linked.contains(&id) {
                 (broker.report, broker.reported_at) = (Some(report), Some(self.awake));
             }
@@ -176,14 +179,15 @@ impl Evaluator {
         }
     }
 
-    /// The use of the quotas on disk space, which the shards enforce.
+    /// The usage of the disk space quotas, which the shards enforce.
     pub fn disk_quotas(&self) -> &Arc<DiskQuotas> {
         &self.disk_quotas
     }
 
     /// The followers that their leaders report as out of sync.
     ///
-    /// A broker that has just started may be far behind. So its own replicas count too, until their leaders have reported.
+    /// A broker that has just started may be far behind, so its own replicas count too, until their leaders have
+    /// reported.
     pub fn out_of_sync(&self, facts: &ClusterFacts) -> OutOfSync {
         let reports = self.brokers.values().filter_map(KnownBroker::current_report);
         let mut replicas: OutOfSync =
@@ -214,7 +218,7 @@ impl Evaluator {
         facts.membership == Membership::Member && are_served && !is_behind
     }
 
-    /// The state of healing, as the controller leader has reported it.
+    /// The self-healing state, as reported by the controller leader.
     pub fn healing(&self) -> Option<HealingStatus> {
         self.brokers.values().find_map(|broker| broker.current_report()?.healing)
     }
@@ -224,12 +228,12 @@ impl Evaluator {
         busy_lanes::sum_of(lane, self.brokers.values().filter_map(KnownBroker::current_report))
     }
 
-    /// Number of findings with this condition.
+    /// The number of current problems with this condition.
     pub fn count(&self, condition: Condition) -> usize {
         self.findings.keys().filter(|key| key.0 == condition).count()
     }
 
-    /// The reason for which new clients should avoid this broker, and a rollout should wait for it.
+    /// The reason, if any, why new clients should avoid this broker and a rollout should wait for it.
     pub fn unready(&self) -> Option<&str> {
         let is_catching_up = self.catch_up == CatchUp::Pending;
         let finding = self.disqualifying_finding().map(|finding| finding.summary.as_str());

@@ -1,7 +1,7 @@
-//! How far each follower is behind its leader, from one observation a second.
+//! Tracks how far each follower is behind its leader, based on one observation per second.
 //!
-//! A follower's *lag* is the age of the oldest entry that it lacks. The leader does not know that age, so each round notes
-//! the end of its log, and the follower's progress removes the ends that it has reached.
+//! A follower's lag is the age of the oldest entry that it is missing. The leader does not know that age, so each
+//! evaluation records the leader's log end, and the recorded ends are removed as the follower reaches them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,14 +20,14 @@ pub(crate) struct FollowerLags(BTreeMap<(LaneId, BrokerId), Lag>);
 #[derive(Debug)]
 struct Lag {
     latest: Follower,
-    /// Ends of the leader's log that the follower has not reached yet, with the times of their rounds. Oldest first.
+    /// The leader's log ends that the follower has not reached yet, each with the time it was observed. Oldest first.
     unreached: VecDeque<(Monotonic, Lsn)>,
-    /// The follower has reached the end of a previous round, and has not been absent or far behind since.
+    /// Whether the follower has reached a previously observed log end, and has not been absent or far behind since.
     has_caught_up: bool,
 }
 
 impl FollowerLags {
-    /// Notes a round, and forgets the followers that it lacks.
+    /// Records an observation, and forgets the followers that are not in it.
     pub fn update<'a>(&mut self, now: Monotonic, followers: impl Iterator<Item = &'a Follower>) {
         let mut before = std::mem::take(&mut self.0);
         for &follower in followers {
@@ -86,7 +86,7 @@ impl Lag {
         self.unreached.retain(|(_, end)| Some(*end) > durable_end && *end <= leader_end);
     }
 
-    /// 0 if the follower has all entries of the previous round.
+    /// Returns 0 if the follower has all entries as of the previous evaluation.
     fn age(&self, now: Monotonic) -> Nanos {
         self.unreached.front().map_or(Nanos(0), |(at, _)| now - *at)
     }
@@ -105,7 +105,7 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// Whether a follower is in sync after each round. A round has the end of the leader, and that of the follower.
+    /// Whether a follower is in sync after each evaluation. Each input has the leader's log end and the follower's.
     fn in_sync_after(rounds: impl IntoIterator<Item = (u64, Option<u64>)>) -> Vec<bool> {
         let mut lags = FollowerLags::default();
         let mut results = Vec::new();

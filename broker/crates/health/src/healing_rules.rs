@@ -1,4 +1,4 @@
-//! Rules about healing: whether it will cure an absent broker, or needs an operator.
+//! Health checks for self-healing: whether it will make up for an absent broker, or an operator is needed.
 
 use corelog_protocol::message::{HealingState, HealingStatus};
 
@@ -6,12 +6,12 @@ use super::Condition;
 use super::round::Round;
 use super::wording::duration;
 
-/// Runs after the rules that report unreachable brokers.
+/// Runs after the checks that report unreachable brokers.
 pub fn apply(round: &mut Round<'_>) {
     let Some(healing) = round.reports().find_map(|(_, report)| report.healing) else { return };
     let lost = healing.replicas_lost;
 
-    // A lack of brokers or of a quorum has a finding of its own.
+    // Too few brokers and a missing quorum are reported by other checks.
     let (summary, advice) = match healing.state {
         HealingState::TooManyAbsent => (
             "healing has stopped, because many brokers have vanished at once".into(),
@@ -30,7 +30,7 @@ pub fn apply(round: &mut Round<'_>) {
     round.add(Condition::HealingStopped, "", summary, advice);
 }
 
-/// Tells the operator of an unreachable broker that no command may be needed.
+/// Adds a note to an unreachable-broker problem that the operator may not need to run any command.
 fn add_outlook(round: &mut Round<'_>, healing: HealingStatus) {
     let state = round.facts.view.state();
     let working = round.reports().filter(|(id, _)| !state.is_draining(*id)).count();

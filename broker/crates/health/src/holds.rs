@@ -1,4 +1,4 @@
-//! Times how long each symptom has lasted, so that an election or one late message is no finding.
+//! Times how long each symptom has lasted, so that an election or one late message is not reported as a problem.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub enum Symptom {
     OldRestorePoint,
 }
 
-/// The start of each symptom. A symptom ends with the first round that does not mention it.
+/// When each symptom began. A symptom ends with the first evaluation that does not mention it.
 #[derive(Debug, Default)]
 pub struct Holds {
     now: Monotonic,
@@ -42,7 +42,8 @@ impl Holds {
         self.now - since >= time
     }
 
-    /// Like [`Self::has_lasted`], for a value below a limit. The symptom ends a quarter above the limit, so it does not flap.
+    /// Like [`Self::has_lasted`], for a value below a limit. The symptom clears only at 25% above the limit, so that it
+    /// does not flap.
     pub fn has_been_below(
         &mut self,
         symptom: Symptom,

@@ -1,14 +1,16 @@
-//! The one evaluation of the cluster's health. Log lines, probes, metrics, the command line and the console show its result.
+//! Evaluates the cluster's health. Log lines, probes, metrics, the command line and the console all show this one
+//! result.
 //!
 //! ```text
-//! shards ── Observation ──▶ Reporter ── BrokerReport ──▶ Evaluator ──▶ findings
+//! shards ── Observation ──▶ Reporter ── BrokerReport ──▶ Evaluator ──▶ problems
 //!                                            ▼              ▲
 //!                                      to and from all other brokers
 //! ```
-//! Every broker evaluates by itself, once a second, so health needs neither a controller nor a quorum. Only the quotas on disk
-//! space depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards' threads.
+//! Every broker evaluates independently, once a second, so health needs neither a controller nor a quorum. Only the
+//! disk space quotas depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards'
+//! threads.
 //!
-//! The rules are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
+//! The checks are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
 //! `bucket_rules` and `share_rules` (accounts).
 
 #![forbid(unsafe_code)]

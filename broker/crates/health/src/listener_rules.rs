@@ -33,7 +33,7 @@ pub fn apply(round: &mut Round<'_>) {
     }
 }
 
-/// The listeners of a broker, as the operator finds them in its settings.
+/// A broker's listeners, named as they appear in its settings.
 fn listeners_of(broker: &BrokerRecord) -> BTreeSet<String> {
     let Listeners { native, kafka } = &broker.options.listeners;
     let native = native.keys().map(|name| format!("{name:?} in `listeners`"));

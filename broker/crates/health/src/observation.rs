@@ -18,11 +18,11 @@ use super::bucket::BucketReport;
 use super::report::{Fault, Membership};
 use super::shares::ResourceUse;
 
-/// Extent of an observation.
+/// How much an observation covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
     Lanes,
-    /// Adds the [`Inventory`], with at most so many groups.
+    /// Also collects the [`Inventory`], with at most this many groups.
     Inventory {
         groups_max: usize,
     },
@@ -39,7 +39,8 @@ pub struct Observation {
     pub faults: Vec<Fault>,
     /// Traffic since the previous observation, of the partitions that had any.
     pub traffic: Vec<(PartitionId, Traffic)>,
-    /// Live bytes of the partitions that have got records since then. Empty without a quota on disk space.
+    /// The live bytes of the partitions that have received records since the previous observation. Empty if there is no
+    /// disk space quota.
     pub grown_partitions: Vec<(PartitionId, u64)>,
     pub totals: Totals,
     pub resources: Vec<ResourceUse>,
@@ -50,13 +51,13 @@ pub struct Observation {
     pub bucket: Option<BucketReport>,
 }
 
-/// Counts since the start of the shard.
+/// Counts since the shard started.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub work: ShardTotals,
     pub connections_refused: u64,
     pub repairs: u64,
-    /// Produce requests that have come through another shard.
+    /// Produce requests that were forwarded by another shard.
     pub forwarded_produces: u64,
 }
 
@@ -65,19 +66,19 @@ pub struct Totals {
 pub struct ClusterFacts {
     pub now: Now,
     pub me: BrokerId,
-    /// This broker by its configuration. The metadata may lack the record, or its options.
+    /// This broker's record, built from its configuration. The metadata may lack the record or its options.
     pub own_record: BrokerRecord,
     pub view: Arc<View>,
     pub membership: Membership,
-    /// All brokers, including this one. Before the cluster has formed: those of the configuration.
+    /// All brokers, including this one. Before the cluster has formed, these are the configured brokers.
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     pub voters: Vec<BrokerId>,
     pub knows_controller: bool,
     /// Only on the controller leader.
     pub healing: Option<HealingStatus>,
-    /// Paths of the data directories by their numbers. Empty for one that the broker no longer has.
+    /// The data directories' paths, indexed by number. Empty for a directory that the broker no longer has.
     pub directories: Vec<String>,
-    /// Replicas that each lane should have, if there are enough brokers.
+    /// The desired replication factor of each lane, if there are enough brokers.
     pub replicas_wanted: u8,
     /// Other brokers with an established link.
     pub linked: Vec<BrokerId>,
@@ -97,11 +98,12 @@ pub struct Follower {
     pub lane: LaneId,
     pub broker: BrokerId,
     pub leader_end: Lsn,
-    /// `None`: the follower takes no part in the replication.
+    /// `None` if the follower is not participating in replication.
     pub durable_end: Option<Lsn>,
 }
 
-/// Facts that take time in proportion to partitions and groups, and are therefore collected less often.
+/// Facts whose collection time is proportional to the number of partitions and groups, and that are therefore collected
+/// less often.
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub directories: Vec<DirectorySpace>,

@@ -14,7 +14,7 @@ use super::report::Membership;
 use super::round::Round;
 use super::wording::listed;
 
-/// After a restart, clients find their shards and the controller begins its moves within this time.
+/// The time after a restart within which clients find their shards and the controller begins its moves.
 const SETTLING: Nanos = Nanos::from_secs(30);
 
 pub fn apply(round: &mut Round<'_>) {
@@ -45,7 +45,7 @@ pub fn apply(round: &mut Round<'_>) {
     }
 }
 
-/// Empty lanes do not count, so the finding about a removed pool ends with its last topic.
+/// Empty lanes do not count, so the problem for a removed pool clears when its last topic is gone.
 fn check_shards(round: &mut Round<'_>, broker: &BrokerRecord) {
     let state = round.facts.view.state();
     let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();
@@ -98,7 +98,7 @@ fn check_listed_lanes(round: &mut Round<'_>, broker: &BrokerRecord) {
     }
 }
 
-/// The controller moves such replicas by itself. So a finding means that it cannot.
+/// The controller moves such replicas automatically, so a problem here means that it cannot.
 fn check_disks(round: &mut Round<'_>, broker: &BrokerRecord) {
     let with_disk: Vec<PoolName> = broker
         .options

@@ -21,7 +21,7 @@ const FORMAT: u8 = 1;
 pub const REPORT_BYTES_MAX: usize = 512 << 10;
 /// Maximum length of each list of topics.
 pub const TOPICS_MAX: usize = 200;
-/// The rules take time in proportion to disks times faults.
+/// The health checks take time proportional to disks times faults.
 const DISKS_MAX: usize = 256;
 const FAULTS_MAX: usize = 4_096;
 const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 86_400;
@@ -36,9 +36,9 @@ pub struct BrokerReport {
     pub served: Vec<LaneId>,
     pub disks: Vec<Disk>,
     pub faults: Vec<Fault>,
-    /// Busy share of each shard since the previous report.
+    /// Each shard's busy percentage since the previous report.
     pub busy_percent: Vec<u8>,
-    /// Traffic per second: of all topics, and of the busiest ones.
+    /// Traffic per second, in total and for the busiest topics.
     pub rates: Traffic,
     pub topic_rates: Vec<(TopicId, Traffic)>,
     /// Topics with queues whose first partition the sender leads.
@@ -46,9 +46,9 @@ pub struct BrokerReport {
     pub activity: Activity,
     /// `io_uring` or `threads`.
     pub io_backend: Box<str>,
-    /// The use of each short resource, on the shard where it is shortest.
+    /// The usage of each scarce resource, on the shard where it is scarcest.
     pub shortages: Vec<ResourceUse>,
-    /// The sender's part of each quota on disk space.
+    /// The sender's part of each disk space quota.
     pub led_bytes: LedBytes,
     /// The followers of the sender's lanes that are far behind, or have not caught up since an absence.
     pub out_of_sync: Vec<(LaneId, BrokerId)>,
@@ -65,12 +65,13 @@ pub type OutOfSync = BTreeSet<(LaneId, BrokerId)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Membership {
-    /// The broker has not caught up with the metadata since its start.
+    /// The broker has not caught up with the metadata since startup.
     #[default]
     Starting,
     Member,
     Removed,
-    /// For seconds no quorum has confirmed the broker's metadata, or the broker has not stored the latest changes.
+    /// No quorum has confirmed the broker's metadata for several seconds, or the broker has not stored the latest
+    /// changes.
     OutOfDate,
 }
 
@@ -84,7 +85,7 @@ pub struct Disk {
     /// Free space above the reserve.
     pub free_bytes: u64,
     pub reserve_bytes: u64,
-    /// Estimate at the current growth, or `None` without growth. Never 0, which encodes `None`.
+    /// An estimate at the current growth rate, or `None` if usage is not growing. Never 0, which encodes `None`.
     pub seconds_until_full: Option<u64>,
 }
 
@@ -95,7 +96,7 @@ pub enum Fault {
         lane: LaneId,
         directory: u16,
     },
-    /// A replica on empty data directories, which have replaced lost ones, has not copied its entries yet.
+    /// A replica on empty data directories that replaced lost ones has not copied its entries yet.
     FirstCopy {
         lane: LaneId,
     },
@@ -135,7 +136,7 @@ pub enum Fault {
     PoolForwarded {
         pool: PoolName,
     },
-    /// A lane that the sender leads has just forgotten a producer early, because its table is full.
+    /// A lane that the sender leads has just evicted a producer early, because its producer table is full.
     ProducersEvicted {
         lane: LaneId,
     },
@@ -150,11 +151,11 @@ pub enum Fault {
         lane: LaneId,
         account: Box<str>,
     },
-    /// An account has nearly used its share of the lane's table of transactions.
+    /// An account has nearly used up its share of the lane's transaction table.
     TransactionsCrowd {
         lane: LaneId,
         account: Box<str>,
-        /// The topic with most of them. Empty if they have no records.
+        /// The topic with most of the account's transactions. Empty if they have no records.
         topic: Box<str>,
         cause: CrowdingCause,
     },
@@ -188,7 +189,7 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// The same with the number of the newest jobs, which the queue has not read.
+    /// Like the previous variant, but with the number of newest jobs that the queue has not read.
     QueueHoldsBack {
         name: Box<str>,
         topic: Box<str>,
@@ -201,7 +202,7 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// A worker of a queue has failed so many different records in a row.
+    /// A queue's worker has failed this many different records in a row.
     WorkerFailing {
         name: Box<str>,
         topic: Box<str>,
@@ -216,27 +217,28 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
-    /// A certificate in the file of this `setting` ends soon, or has ended.
+    /// A certificate in the file named by `setting` expires soon or has expired.
     CertificateEnds {
         setting: Box<str>,
         seconds_left: u64,
     },
-    /// A file with keys or certificates is wrong or out of date, or a fetch of keys has failed. `problem` is a sentence.
+    /// A key or certificate file is invalid or out of date, or fetching keys has failed. `problem` is a sentence.
     KeysNotReloaded {
         problem: Box<str>,
     },
-    /// The audit log has just lost events. The numbers count from the broker's start: events that are in no line, and
-    /// events that are only in the broker's log.
+    /// The audit log has just lost events. The numbers are totals since startup of the events that were dropped
+    /// entirely and of those that reached only the broker's log.
     AuditDropped {
         dropped: u64,
         unstored: u64,
     },
-    /// The logs keep each of their files open, and have nearly as many as the limit of open files leaves them.
+    /// The logs keep all their files open, and have nearly as many as the open file limit allows them.
     OpenFilesScarce {
         files: u64,
         files_max: u64,
     },
-    /// The process has just dropped log lines, because stderr did not take them. `lines` counts from its start.
+    /// The process has just dropped log lines because stderr did not accept them. `lines` is the total since the
+    /// process started.
     LogLinesDropped {
         lines: u64,
     },
@@ -254,8 +256,8 @@ pub enum CrowdingCause {
 }
 
 impl Fault {
-    /// Returns the fault of a certificate in its last 30 days. A short-lived one is renewed late, so it gets only the
-    /// last fifth of its life.
+    /// Returns a fault if the certificate is in its last 30 days. A short-lived certificate is renewed late, so it is
+    /// reported only in the last fifth of its lifetime.
     pub fn of_certificate(setting: &str, life_seconds: u64, seconds_left: u64) -> Option<Self> {
         let warning_seconds = (life_seconds / 5).min(CERTIFICATE_WARNING_SECONDS);
         (seconds_left <= warning_seconds)
@@ -270,7 +272,7 @@ impl BrokerReport {
             .any(|fault| matches!(fault, Fault::FileLost { lane: of, .. } if *of == lane))
     }
 
-    /// Cuts the lists to the lengths that [`Self::decode`] accepts.
+    /// Truncates the lists to the lengths that [`Self::decode`] accepts.
     pub fn truncate(&mut self) {
         if self.faults.len() > FAULTS_MAX {
             // Keeps failed and full logs, which sort first.
@@ -293,7 +295,7 @@ impl BrokerReport {
         writer.finish()
     }
 
-    /// Ignores bytes behind the known fields, so that later versions can add some.
+    /// Ignores bytes after the known fields, so that later versions can add more.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let report: Self = Reader::new(bytes, FORMAT)?.1.get()?;
         let is_bounded = report.faults.len() <= FAULTS_MAX

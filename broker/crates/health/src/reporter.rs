@@ -22,9 +22,9 @@ const RECENT: Nanos = Nanos::from_secs(16);
 
 #[derive(Debug, Default)]
 pub struct Reporter {
-    /// Traffic since the start, of the existing partitions that had any.
+    /// Traffic since startup, for the existing partitions that had any.
     pub partitions: BTreeMap<PartitionId, Traffic>,
-    /// Traffic since the start, also of deleted partitions.
+    /// Traffic since startup, including that of deleted partitions.
     pub lanes: BTreeMap<LaneId, Traffic>,
     /// The voting replicas of the lanes that this broker leads.
     pub followers: Vec<Follower>,
@@ -36,14 +36,14 @@ pub struct Reporter {
     reserve_bytes: u64,
     disks: Vec<Disk>,
     partition_sizes: PartitionSizes,
-    /// The topics with queues whose first partition this broker leads. A report has only the first ones.
+    /// The topics with queues whose first partition this broker leads. A report includes only the start of this list.
     pub queue_topics: Vec<TopicId>,
     /// Only a client can find these, so the admin port supplies them.
     pub backlogs: Backlogs,
     /// Time and totals of the previous report.
     previous: (Monotonic, Vec<Totals>),
     view_version: u64,
-    /// When each short event leaves the report.
+    /// When each short event is dropped from the report.
     recent: BTreeMap<Fault, Monotonic>,
     follower_lags: FollowerLags,
     lane_meter: LaneMeter,
@@ -54,7 +54,7 @@ impl Reporter {
         Self { reserve_bytes, ..Self::default() }
     }
 
-    /// `shards`: in their order. The first call needs inventories.
+    /// `shards` must be in shard order. The first call needs inventories.
     pub fn report(&mut self, facts: &ClusterFacts, mut shards: Vec<Observation>) -> BrokerReport {
         let now = facts.now.monotonic;
         let led_bytes = self.partition_sizes.measure(facts, &shards);

@@ -1,4 +1,4 @@
-//! Inputs and results of one evaluation, as the rules see them.
+//! The inputs and results of one evaluation, as the health checks see them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::report::BrokerReport;
 use super::wording::{AffectedTopics, listed};
 use super::{Condition, KnownBroker};
 
-/// Findings by condition and subject. The subject stays the same while the sentence changes.
+/// Problems by condition and subject. The subject stays the same even when the message changes.
 pub type Findings = BTreeMap<(Condition, String), Finding>;
 
 pub struct Round<'a> {
@@ -20,12 +20,12 @@ pub struct Round<'a> {
     pub holds: &'a mut Holds,
     pub affected: &'a mut AffectedTopics,
     pub findings: Findings,
-    /// Brokers that have been silent for long enough to say so.
+    /// Brokers that have been silent for long enough to be reported.
     pub unreachable: BTreeSet<BrokerId>,
 }
 
 impl<'a> Round<'a> {
-    /// Adds a finding, unless an earlier rule has one for this condition and subject.
+    /// Adds a problem, unless an earlier check has added one for this condition and subject.
     pub fn add(
         &mut self,
         condition: Condition,

@@ -1,4 +1,4 @@
-//! Words the findings about resources that accounts share. Each names the largest holder, and a command.
+//! Builds the problem messages for resources that accounts share. Each names the largest holder and suggests a command.
 
 use bytesize::ByteSize;
 use corelog_base::account::Use;
@@ -92,8 +92,8 @@ fn advice(shortage: &ResourceUse) -> String {
     format!("see `corelog clients{filter}`; {cure}, or raise `{setting}`")
 }
 
-/// Returns a name as a further word of a command. An operator pastes that command into a shell, and a client has
-/// chosen the name. So an unusual name is left out.
+/// Formats a name as an additional command argument. An operator will paste the command into a shell, and a client
+/// chose the name, so an unusual name is omitted.
 fn argument(name: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@*.:=_-".contains(letter);
     if name.chars().all(is_plain) && !name.starts_with('-') {

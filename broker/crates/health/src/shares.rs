@@ -1,6 +1,6 @@
-//! Finds the shared resources that are nearly full, for one account or for all. `share_rules` words the findings.
+//! Finds the shared resources that are nearly full, for one account or overall. `share_rules` builds the messages.
 //!
-//! An account's *share* is the amount that it holds, plus the room that its ledger still gives it.
+//! Here, an account's share is the amount that it holds plus what its ledger would still grant it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,13 +10,13 @@ use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants}
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::ShardId;
 
-/// A shortage begins and ends at these levels. The distance keeps it from flapping.
+/// A shortage begins and ends at these levels. The hysteresis keeps it from flapping.
 const BEGIN_PERCENT: u8 = 80;
 const END_PERCENT: u8 = 70;
 /// Requests and connections come in bursts, so they are judged over periods of this length.
 const PERIOD: Nanos = Nanos::from_secs(10);
-/// A shortage of borrowed memory also ends when its holder releases so many times its amount in one period. More than
-/// once, since waiting fetches are renewed now and then.
+/// A shortage of borrowed memory also ends when its holder releases this many times its holding in one period. The
+/// factor is above one because waiting fetches are renewed periodically.
 const END_TURNOVER: u64 = 3;
 
 /// One of the ledgers of a shard.
@@ -47,7 +47,7 @@ pub struct ResourceUse {
     pub held: u64,
     pub capacity: u64,
     pub largest: Holder,
-    /// Requests that the shard has refused as overloaded since its start.
+    /// Requests that the shard has rejected due to overload since it started.
     pub refusals: u64,
 }
 
@@ -63,7 +63,7 @@ pub enum Holder {
         released: u64,
         main_use: Use,
     },
-    /// Many accounts at one address, as from a program that makes up a client id at each start.
+    /// Many accounts at one address, for example from a program that generates a new client id on every start.
     Address {
         address: Box<str>,
         held: u64,
@@ -77,7 +77,7 @@ impl ResourceUse {
         Self { shard, resource, held, capacity, largest: Holder::largest_of(ledger), refusals }
     }
 
-    /// Nearness to the first refusal, 0 to 100.
+    /// How close the resource is to the first rejection, from 0 to 100.
     pub fn fill_percent(&self) -> u8 {
         // The last eighth is only for small accounts.
         let of_ledger = percent(self.held, self.capacity - self.capacity / 8);
@@ -106,7 +106,7 @@ impl Holder {
         Self::Account { account, held: held as u64, room: room as u64, released, main_use }
     }
 
-    /// Whether this is the holder of `before`, and has since released less than `turnover` times its amount.
+    /// Whether this is the same holder as `before`, and it has since released less than `turnover` times its holding.
     fn stands_still(&self, before: &Self, turnover: u64) -> bool {
         match (self, before) {
             (
@@ -130,7 +130,7 @@ fn percent(part: u64, whole: u64) -> u8 {
     (part.saturating_mul(100) / whole.max(1)).min(100) as u8
 }
 
-/// Follows the resources of a broker's shards while they are nearly full.
+/// Tracks the resources of a broker's shards while they are nearly full.
 #[derive(Debug, Default)]
 pub(crate) struct Shortages {
     periods: BTreeMap<(ShardId, Resource), Period>,
@@ -145,7 +145,7 @@ struct Period {
 }
 
 impl Shortages {
-    /// Returns the fullest shard of each resource that is short.
+    /// Returns the fullest shard for each resource that is in short supply.
     pub fn update(&mut self, now: Monotonic, resources: &[ResourceUse]) -> Vec<ResourceUse> {
         let mut short: Vec<&ResourceUse> =
             resources.iter().filter(|used| self.is_short(now, used)).collect();
@@ -162,13 +162,13 @@ impl Shortages {
             return false;
         }
 
-        // Stored state does not go away by itself, so it is reported at once.
+        // Stored state does not go away by itself, so it is reported immediately.
         let begin = |is_short| Period { began_at: now, at_start: used.clone(), is_short };
         let period =
             self.periods.entry(key).or_insert_with(|| begin(used.resource == Resource::Stored));
 
         if now - period.began_at >= PERIOD {
-            // A bulk producer fills its share and is paced, which is no problem: its bytes keep moving.
+            // A bulk producer fills its share and is throttled, which is not a problem because its bytes keep moving.
             let turnover = if period.is_short { END_TURNOVER } else { 1 };
             let is_flowing = used.resource == Resource::Borrowed
                 && used.refusals == period.at_start.refusals

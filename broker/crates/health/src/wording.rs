@@ -1,4 +1,4 @@
-//! Parts of the findings' sentences.
+//! Helpers for building problem messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,8 +1,8 @@
-//! [`Bucket`]: turns the calls of futures into orders, and their results into return values.
+//! [`Bucket`] turns async calls into requests for the driver, and their results into return values.
 //!
-//! Reads of one object that wait together, and lie close to each other, become one request. Only a few requests are in
-//! flight, so the more reads there are, the more of them wait together. A consumer of all partitions of a lane thus
-//! causes few requests, and no caller has to plan for that.
+//! Reads of the same object that are waiting at the same time and are close together are merged into one request. Only
+//! a few requests are in flight, so the more reads there are, the more of them get merged. A consumer of all partitions
+//! in a lane therefore causes few requests, without any planning by the caller.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,15 +23,15 @@ use crate::pack::GIVEN_UP_BYTES;
 use crate::semaphore::{Permit, Semaphore};
 use crate::{ObjectRef, probe};
 
-/// Unwanted bytes between two reads that cost less than a second request.
+/// Reading up to this many unwanted bytes between two ranges is cheaper than a second request.
 const HOLE_BYTES_MAX: u32 = 64 << 10;
 /// Reads are not merged beyond this size, since several requests are faster than one large one.
 const MERGED_BYTES_MAX: u32 = 2 << 20;
-/// Reads of ranges wait while so many orders are in flight. In the driver's queue they could not be merged any more, and
-/// their time limit would run.
+/// Range reads wait while this many requests are in flight. In the driver's queue they could no longer be merged, and
+/// their timeout would be running.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// A shard's way to a bucket. Clones share their orders and bounds.
+/// A shard's handle to a bucket. Clones share their requests and limits.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     url: Arc<str>,
@@ -42,7 +42,7 @@ pub struct Bucket {
     read_memory: Rc<Semaphore>,
 }
 
-/// An order for the driver. [`Bucket::on_done`] takes its result.
+/// A request for the driver. Pass its result to [`Bucket::on_done`].
 #[derive(Debug)]
 pub struct PendingOrder {
     pub op: OpId,
@@ -50,7 +50,7 @@ pub struct PendingOrder {
     pub order: BucketOrder,
 }
 
-/// The orders that were given so far, without the retries of the driver.
+/// The requests issued so far, not counting the driver's retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BucketCounts {
     pub puts: u64,
@@ -65,7 +65,7 @@ pub struct BucketCounts {
 #[derive(Debug, Default)]
 struct Calls {
     queued: Vec<Call>,
-    /// The reads of ranges that wait, and their objects in the order of each one's first read.
+    /// The waiting range reads, and their objects in the order of each object's first read.
     waiting: BTreeMap<Object, Readers>,
     turns: VecDeque<Object>,
     in_flight: BTreeMap<OpId, Request>,
@@ -77,7 +77,7 @@ struct Calls {
 /// The URL of a bucket, and a name in it.
 type Object = (Arc<str>, Box<str>);
 
-/// Receives the result of a call. A caller that is dropped lets go of it.
+/// Receives the result of a call. A caller that is dropped releases its reference.
 type Answer = Rc<RefCell<Option<BucketResult>>>;
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ struct Call {
     answer: Answer,
 }
 
-/// An order in flight.
+/// A request in flight.
 #[derive(Debug)]
 enum Request {
     Single(Answer),
@@ -106,12 +106,12 @@ impl Bucket {
         }
     }
 
-    /// A clone whose orders go to this URL.
+    /// A clone whose requests go to this URL.
     pub fn at(&self, url: &str) -> Self {
         Self { url: url.into(), ..self.clone() }
     }
 
-    /// A clone whose work goes on without the packs that have these nonces.
+    /// A clone that carries on without the packs that have these nonces.
     pub fn without(&self, lost: &[u64]) -> Self {
         Self { lost: lost.into(), ..self.clone() }
     }
@@ -138,13 +138,13 @@ impl Bucket {
         self.calls.borrow().counts
     }
 
-    /// Bytes of all reads so far, before they are merged. A range counts when it is asked for, and a whole object when it
-    /// has arrived. Both happen while the reader is polled, so the owner of a job can tell its part.
+    /// The total bytes of all reads so far, before merging. A range is counted when it is requested, and a whole object
+    /// when it arrives. Both happen while the reader is being polled, so a job's owner can work out the job's part.
     pub fn wanted_bytes(&self) -> u64 {
         self.calls.borrow().wanted_bytes
     }
 
-    /// Waits until no other lane of the shard uploads. That bounds the memory of packs.
+    /// Waits until no other lane on the shard is uploading, which bounds the memory used by packs.
     pub fn upload_turn(&self) -> impl Future<Output = Permit> + use<> {
         Rc::clone(&self.uploads).acquire(1)
     }
@@ -171,18 +171,18 @@ impl Bucket {
         self.read_bytes_max() / 2
     }
 
-    /// Whether records that no reader needs yet may take so many bytes.
+    /// Whether this many bytes may be used for records that no reader needs yet.
     pub fn can_spare(&self, bytes: usize) -> bool {
         self.read_bytes() + bytes <= self.ahead_bytes_max() && !self.read_memory.is_awaited()
     }
 
-    /// Whether jobs that wait for a turn or for memory have to be polled again.
+    /// Whether jobs that are waiting to upload or for memory need to be polled again.
     #[inline]
     pub fn has_wake(&self) -> bool {
         self.uploads.has_change() || self.read_memory.has_change()
     }
 
-    /// As [`Self::has_wake`], but true only once.
+    /// Like [`Self::has_wake`], but also clears the flag.
     #[inline]
     pub fn take_wake(&self) -> bool {
         self.uploads.take_change() | self.read_memory.take_change()
@@ -206,8 +206,8 @@ impl Bucket {
 
     /// Creates an object. Returns false if another writer has taken the name.
     ///
-    /// Stores report a lost answer and a conflict in many ways, and a retry conflicts with its own first attempt. So only
-    /// the content of the object decides.
+    /// Object stores report lost responses and conflicts in many different ways, and a retry conflicts with its own
+    /// first attempt, so the result is decided only by comparing the object's content.
     pub(crate) async fn create_or_compare(
         &self,
         name: &str,
@@ -219,7 +219,7 @@ impl Bucket {
         Ok(stored == content)
     }
 
-    /// Reads a range of an object, or all of it. A range has its full length.
+    /// Reads a range of an object, or all of it. A range is always returned in full.
     pub(crate) async fn get(
         &self,
         name: &str,
@@ -253,7 +253,7 @@ impl Bucket {
         !calls.queued.is_empty() || !calls.turns.is_empty() && calls.has_room()
     }
 
-    /// Returns the orders for the calls since the last time, except the reads that have to wait.
+    /// Returns the requests for the calls made since this was last called, except for reads that have to wait.
     pub fn take_orders(&self) -> Vec<PendingOrder> {
         let calls = &mut *self.calls.borrow_mut();
         let mut orders = Vec::new();
@@ -288,7 +288,7 @@ impl Bucket {
         orders
     }
 
-    /// Takes the result of an order. The jobs see it at their next poll.
+    /// Called with the result of a request. The jobs see it at their next poll.
     pub fn on_done(&self, op: OpId, result: BucketResult) {
         let calls = &mut *self.calls.borrow_mut();
         match &result {
@@ -309,7 +309,7 @@ impl Bucket {
         }
     }
 
-    /// Runs a future to its end, outside a shard. `execute` returns the results of the orders, in their sequence.
+    /// Runs a future to completion outside a shard. `execute` returns the results of the requests, in the same order.
     ///
     /// # Panics
     /// If the future waits for anything but the bucket.
@@ -397,7 +397,7 @@ fn part_of(
     match result {
         Ok(BucketDone::Read(bytes)) if bytes.len() == whole.len() => {
             let start = (range.start - whole.start) as usize;
-            // A slice would keep the whole answer in memory.
+            // A slice would keep the whole response in memory.
             let part = if range == whole {
                 bytes.clone()
             } else {

@@ -1,10 +1,10 @@
-//! Catalogs: the index of consecutive packs.
+//! A catalog is the index for a run of consecutive packs.
 //!
 //! ```text
 //! │ table: the packs, and a part for each partition │ page of the first partition │ page of the second │ … │
 //! ```
-//! A table also lists the partitions that have batches only in earlier catalogs. So each value of a part that says "so far"
-//! grows from catalog to catalog, and a reader finds its catalog by bisection.
+//! A table also lists the partitions that have batches only in earlier catalogs. Each cumulative ("so far") value in a
+//! part therefore grows from catalog to catalog, and a reader finds its catalog by binary search.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::{
 const TABLE_TAG: u8 = 1;
 const PAGE_TAG: u8 = 2;
 
-/// The newest catalog is written again with each upload, until it has this many extents or packs. That is about 1.3 MB.
+/// The newest catalog is rewritten with each upload until it has this many extents or packs, which is about 1.3 MB.
 const EXTENTS_MAX: usize = 32_768;
 const PACKS_MAX: usize = 64;
 
@@ -35,7 +35,7 @@ pub struct CatalogRef {
     pub table_bytes: u32,
     /// Size of all its packs.
     pub pack_bytes: u64,
-    /// The catalog takes no further packs.
+    /// Whether the catalog accepts no more packs.
     pub is_full: bool,
 }
 
@@ -46,19 +46,19 @@ pub struct Table {
     pub parts: Vec<Part>,
 }
 
-/// A partition in a table.
+/// A partition's entry in a catalog's table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Part {
     pub partition: PartitionId,
-    /// Offset behind its last batch, in this catalog or an earlier one.
+    /// The offset after the partition's last batch, in this catalog or an earlier one.
     pub next: Offset,
-    /// Size of its batches in this catalog. It has a page only if that is not 0.
+    /// The size of the partition's batches in this catalog. It has a page only if this is not 0.
     pub bytes: u64,
-    /// The same with all earlier catalogs, also those that are gone.
+    /// Like `bytes`, but including all earlier catalogs, even deleted ones.
     pub bytes_so_far: u64,
     pub latest: Times,
     pub latest_so_far: Times,
-    /// Place of its page, counted from the end of the table.
+    /// The position of the partition's page, relative to the end of the table.
     pub(crate) page_position: u32,
     pub(crate) page_bytes: u32,
 }
@@ -66,7 +66,7 @@ pub struct Part {
 /// The batches of one partition in a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// In the order of offsets. Offsets between two extents were compacted, or are lost.
+    /// In offset order. Offsets between two extents were compacted away or are lost.
     pub extents: Vec<Extent>,
     /// The aborted transactions that may have batches in these extents, as far as the bucket has their markers.
     pub aborted: Vec<AbortedRange>,
@@ -103,7 +103,7 @@ impl CatalogRef {
 
 impl Table {
     /// # Errors
-    /// The bytes are not the table of this catalog.
+    /// If the bytes are not the table of this catalog.
     pub fn decode(id: ObjectId, bytes: &[u8]) -> Result<Self, DecodeError> {
         decode(TABLE_TAG, id.nonce, bytes)
     }
@@ -123,7 +123,7 @@ impl Table {
         self.parts.get(at)
     }
 
-    /// All batches of the catalog lie in this range.
+    /// All batches in the catalog are within this range.
     pub(crate) fn lsns(&self) -> Range<Lsn> {
         let first = self.packs.iter().map(|pack| pack.first_lsn).min();
         let end = self.packs.iter().map(|pack| pack.end_lsn).max();
@@ -145,7 +145,7 @@ impl Part {
         }
     }
 
-    /// The part of a catalog that has no batches of the partition yet.
+    /// This partition's entry for a catalog that has none of its batches yet.
     fn emptied(self) -> Self {
         Self { bytes: 0, latest: Times::NONE, ..self }
     }
@@ -157,7 +157,7 @@ impl Part {
 }
 
 impl Page {
-    /// Returns a page whose extents lie within the packs of the table.
+    /// Decodes a page, and checks that its extents are within the table's packs.
     pub(crate) fn decode(
         id: ObjectId,
         table: &Table,
@@ -195,14 +195,14 @@ impl Catalog {
         Self { packs: Vec::new(), parts }
     }
 
-    /// An empty catalog that takes the place of this one, once all its live batches are added again.
+    /// An empty catalog that replaces this one once all its live batches have been re-added.
     pub(crate) fn replacement(&self, starts: &LogStarts) -> Self {
         let before = |part: Part| Part { bytes_so_far: part.bytes_so_far - part.bytes, ..part };
         Self::after(self.parts().map(before), starts)
     }
 
     /// # Errors
-    /// The bytes are not those of this catalog.
+    /// If the bytes are not this catalog.
     pub fn decode(catalog: &CatalogRef, bytes: &[u8]) -> Result<Self, DecodeError> {
         let id = catalog.object.id;
         let table = bytes.get(..catalog.table_bytes as usize).ok_or(DecodeError)?;
@@ -222,7 +222,7 @@ impl Catalog {
     }
 
     /// # Errors
-    /// The catalog is missing or damaged, or the bucket fails.
+    /// If the catalog is missing or damaged, or a bucket request fails.
     pub async fn load(
         bucket: &Bucket,
         folder: LaneFolder,
@@ -240,7 +240,7 @@ impl Catalog {
         self.parts.values().map(|(part, _)| *part)
     }
 
-    /// The offset below which a partition's batches lie in earlier catalogs.
+    /// The offset below which a partition's batches are in earlier catalogs.
     pub(crate) fn start_of(&self, partition: PartitionId) -> Offset {
         let Some((part, page)) = self.parts.get(&partition) else { return Offset(0) };
         page.extents.first().map_or(part.next, |extent| extent.first)
@@ -266,7 +266,7 @@ impl Catalog {
         extents >= EXTENTS_MAX || self.packs.len() >= PACKS_MAX
     }
 
-    /// Adds a pack, whose batches follow those that their partitions have here.
+    /// Adds a pack. Its batches must follow the ones that their partitions already have here.
     pub(crate) fn add(&mut self, stored: StoredPack) {
         assert!(self.packs.len() < PACKS_MAX);
         let pack = self.packs.len() as u16;
@@ -286,14 +286,14 @@ impl Catalog {
         }
     }
 
-    /// Adds those of a partition's aborted ranges that touch its batches here. Returns whether any was new.
+    /// Adds the partition's aborted ranges that overlap its batches here. Returns whether any was new.
     pub(crate) fn add_aborted(&mut self, partition: PartitionId, ranges: &[AbortedRange]) -> bool {
         let Some((_, page)) = self.parts.get_mut(&partition) else { return false };
         let known_count = page.aborted.len();
 
         let touching: Vec<_> = ranges.iter().filter(|range| page.overlaps(range)).collect();
         page.aborted.extend(touching);
-        // A repair may have seen only the end of a transaction, so the longest range for a marker stays.
+        // A repair may have seen only the end of a transaction, so keep the longest range for each marker.
         page.aborted.sort_by_key(|range| (range.producer, range.last, range.first));
         page.aborted.dedup_by_key(|range| (range.producer, range.last));
         page.aborted.len() > known_count

@@ -1,7 +1,8 @@
-//! Claims: `claims/<generation>`. Only the cluster of the newest claim may write to the bucket and delete from it.
+//! Claims: `claims/<generation>`. Only the cluster that owns the newest claim may write to the bucket and delete from
+//! it.
 //!
-//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted.
-//! A store may lose one, so restore points also show who the owner is. `broker/testing/model/BUCKET.md` has the model.
+//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted. A
+//! store may lose one, so restore points also show who the owner is. `broker/testing/model/BUCKET.md` has the model.
 
 use corelog_base::codec::{DecodeError, fields};
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
@@ -21,17 +22,18 @@ pub struct Claim {
     /// Counts from 1.
     pub generation: u64,
     pub owner: ClusterId,
-    /// A random id from the first claim. All later ones descend from it, by restores or by copies of its disks.
+    /// A random id set by the first claim. The owners of all later claims descend from that cluster, through restores
+    /// or copies of its disks.
     pub founder: ClusterId,
-    /// Tells the claims of one owner apart, so that a repeated attempt recognizes its own.
+    /// Distinguishes claims by the same owner, so that a retry recognizes its own claim.
     pub attempt: u64,
 }
 
-/// The result of an owner's look at its bucket.
+/// The result of an owner checking its claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
     Owner,
-    /// Another cluster has a claim or a point of this generation.
+    /// Another cluster has a claim or a restore point with this generation.
     Superseded {
         generation: u64,
     },
@@ -47,16 +49,16 @@ fn name(generation: u64) -> String {
 
 impl Claim {
     /// # Errors
-    /// The bytes are not the claim of this generation.
+    /// If the bytes are not this generation's claim.
     pub fn decode(generation: u64, bytes: &[u8]) -> Result<Self, DecodeError> {
         let claim: Self = decode(CLAIM_TAG, generation, bytes)?;
         if claim.generation == generation { Ok(claim) } else { Err(DecodeError) }
     }
 
-    /// Looks whether the claim still holds. Also returns the newest restore point.
+    /// Checks whether the claim still holds. Also returns the newest restore point.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// If a bucket request fails.
     pub async fn check(&self, bucket: &Bucket) -> Result<(Standing, Option<PointId>), BucketError> {
         let newest_point = point::list(bucket).await?.last().map(|point| point.id);
         let generation =
@@ -75,11 +77,11 @@ impl Claim {
         Ok((standing, newest_point))
     }
 
-    /// Stores the claim again after [`Standing::Unclaimed`], if the bucket has the cluster's newest
-    /// point, with this number and time, and no object of a successor. Returns whether it has done so.
+    /// Stores the claim again after [`Standing::Unclaimed`], provided that the bucket has the cluster's newest restore
+    /// point, with this number and time, and no object from a successor. Returns whether it did so.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// If a bucket request fails.
     pub async fn rewrite(
         &self,
         bucket: &Bucket,
@@ -94,7 +96,8 @@ impl Claim {
             return Ok(false);
         }
 
-        // No other cluster takes the free name meanwhile: the point sends it to the next generation.
+        // No other cluster can take the free name in the meantime, because the restore point makes it use the next
+        // generation.
         let stored = confirmed(async || read(bucket, self.generation).await).await?;
         if stored.is_err_and(|error| error.kind == BucketErrorKind::Damaged) {
             bucket.delete(vec![name(self.generation).into()]).await?;
@@ -105,7 +108,7 @@ impl Claim {
     /// Stores the claim. Returns false if another cluster has claimed its generation.
     ///
     /// # Errors
-    /// The bucket fails. The claim may exist nevertheless.
+    /// If a bucket request fails. The claim may have been created anyway.
     pub async fn create(&self, bucket: &Bucket) -> Result<bool, BucketError> {
         let content = encode(CLAIM_TAG, self.generation, self);
         bucket.create_or_compare(&name(self.generation), content.into()).await
@@ -113,7 +116,7 @@ impl Claim {
 }
 
 /// # Errors
-/// The claim is missing or damaged, or the bucket fails.
+/// If the claim is missing or damaged, or a bucket request fails.
 pub async fn read(bucket: &Bucket, generation: u64) -> Result<Claim, BucketError> {
     let name = name(generation);
     let bytes = bucket.get(&name, None).await?;
@@ -123,7 +126,7 @@ pub async fn read(bucket: &Bucket, generation: u64) -> Result<Claim, BucketError
 /// The generation of the newest claim. 0 if the bucket was never used.
 ///
 /// # Errors
-/// The bucket fails.
+/// If a bucket request fails.
 pub async fn newest_generation(bucket: &Bucket) -> Result<u64, BucketError> {
     let listed = bucket.list(FOLDER).await?;
     Ok(listed.iter().filter_map(|object| object.name.parse().ok()).max().unwrap_or(0))
@@ -132,7 +135,7 @@ pub async fn newest_generation(bucket: &Bucket) -> Result<u64, BucketError> {
 /// `None` if the claim is missing or damaged.
 ///
 /// # Errors
-/// The bucket fails.
+/// If a bucket request fails.
 pub async fn find(bucket: &Bucket, generation: u64) -> Result<Option<Claim>, BucketError> {
     Ok(confirmed(async || read(bucket, generation).await).await?.ok())
 }

@@ -1,21 +1,23 @@
-//! The messages with which the controller cuts all lanes for a restore point.
+//! The messages that the controller uses to take a cut of every lane for a restore point.
 //!
-//! The controller begins a step when every lane has done the one before:
+//! The controller begins a step once every lane has finished the previous one:
 //!
 //! | step | the lane's leader |
 //! | --- | --- |
 //! | `Prepare` | uploads until little is left |
-//! | `Hold` | notes the ends of its journals of transactions, and holds their appends back for a moment |
-//! | `Take` | takes a checkpoint at the end of its log: the cut |
+//! | `Hold` | notes the ends of its transaction journals, and briefly holds back appends to them |
+//! | `Take` | takes a checkpoint at the end of its log, which is the cut |
 //! | `Store` | checks that the journals have not changed, uploads up to the cut, and commits the root |
 //!
-//! So no coordinator has decided anything between the first cut and the last. To the transactions, the point is then like
-//! a power loss with lost messages. Only the check makes it safe: holding just lets it pass more often.
+//! This guarantees that no coordinator decided anything between the first cut and the last, so to transactions the
+//! restore point looks like a power loss with lost messages. Safety comes from the check alone. Holding back appends
+//! only makes the check pass more often.
 //!
-//! One leadership must do all steps. Its commit of the root proves that no other leader had changed a journal meanwhile.
-//! Any message may be lost or repeated. `broker/testing/model/RESTORE.md` has the model.
+//! A leader must do all steps without losing leadership in between. Its commit of the root proves that no other leader
+//! changed a journal in the meantime. Any message may be lost or duplicated. `broker/testing/model/RESTORE.md` has the
+//! model.
 //!
-//! From cluster version 4 on, the controller also asks the lanes for their present roots in this way.
+//! From cluster version 4 on, the controller also uses these messages to ask the lanes for their current roots.
 
 use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
@@ -37,7 +39,7 @@ pub enum CutStep {
 /// Says which attempt and which lane a message is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CutAddress {
-    /// The broker that takes the point, and gets the answers.
+    /// The broker that takes the restore point and receives the replies.
     pub controller: BrokerId,
     /// Random.
     pub attempt: u64,
@@ -47,25 +49,25 @@ pub struct CutAddress {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutMessage {
-    /// A lane that has not finished the step does not answer, and is asked again.
+    /// A lane that has not finished the step does not reply, and is asked again.
     Do(CutStep),
-    /// Answers all steps but the last.
+    /// The reply to every step but the last.
     Done(CutStep),
     Stored(LanePoint),
     /// The attempt has failed in this lane.
     Void,
-    /// No part of a cut. The attempt only pairs this question with its answer.
+    /// Not part of a cut. The attempt number only matches this request with its reply.
     AskRoot,
     Root(RootReport),
 }
 
-/// The answer of a lane's leader to [`CutMessage::AskRoot`].
+/// A lane leader's reply to [`CutMessage::AskRoot`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RootReport {
     /// `None` until the first upload.
     pub root: Option<(LaneFolder, ObjectRef)>,
     pub alarm: Option<Alarm>,
-    /// The last round of repairs that this leader has done. 0: none.
+    /// The last repair round that this leader has completed, or 0 if none.
     pub repaired: u64,
 }
 
@@ -131,7 +133,7 @@ impl CutMessage {
     }
 
     /// # Errors
-    /// If `encode` cannot have written this.
+    /// If the bytes cannot have been produced by `encode`.
     pub fn decode(bytes: &[u8]) -> Result<(CutAddress, Self), DecodeError> {
         codec::decode(FORMAT, bytes)
     }

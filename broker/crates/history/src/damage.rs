@@ -1,5 +1,5 @@
-//! Reads objects that may be missing or damaged. A single wrong answer of the store proves nothing,
-//! so each read here is repeated before it counts as failed.
+//! Reads objects that may be missing or damaged. A single bad response from the object store proves nothing, so each
+//! read here is retried before it counts as failed.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const READS_MAX: usize = 3;
 /// The sizes of the objects in a folder. A listing may be stale, so it only raises suspicions.
 pub(crate) struct Listing(BTreeMap<(ObjectId, ObjectKind), u64>);
 
-/// A batch whose checksums hold.
+/// A batch whose checksums are valid.
 #[derive(Clone, Copy, Debug)]
 pub struct IntactEntry<'a> {
     pub header: EntryHeader,
@@ -46,10 +46,10 @@ impl Listing {
     }
 }
 
-/// Repeats a read that has met a defect.
+/// Retries a read that found the object missing or damaged.
 ///
 /// # Errors
-/// The outer error is a failure of the bucket, and the inner one a defect of the object.
+/// The outer error is a failed bucket request, and the inner one a defect in the object.
 pub async fn confirmed<T>(
     read: impl AsyncFn() -> Result<T, BucketError>,
 ) -> Result<Result<T, BucketError>, BucketError> {
@@ -90,8 +90,8 @@ pub(crate) async fn read_remains(
 /// The intact batches in these bytes of a pack, which must begin with an entry.
 ///
 /// Only an entry's header says where the next entry begins, so the batches end at a header with more than one wrong
-/// bit. Searching on would find the entries that a client has hidden in its values, for any partition (I34). The
-/// extents of a catalog are the only other way into a pack.
+/// bit. Scanning past it could find forged entries, for any partition, that a client has hidden in its record values
+/// (I34). A catalog's extents are the only other way to locate entries in a pack.
 pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
     let decode = |bytes: &[u8]| EntryHeader::decode(bytes).ok();
     let mut next = 0;

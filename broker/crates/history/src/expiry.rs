@@ -1,4 +1,5 @@
-//! Retention of the records that are only in the bucket: finds the log starts that their ages and sizes call for.
+//! Retention for records that exist only in the bucket. Finds the log start offsets that the age and size limits call
+//! for.
 
 use std::ops::Range;
 
@@ -8,26 +9,27 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use crate::catalog::Part;
 use crate::{Index, try_join_all};
 
-/// Partitions that are searched side by side. Their pages are neighbors, and so share their requests.
+/// How many partitions are searched concurrently. Their pages are adjacent, so they share requests.
 const PARTITIONS_AT_ONCE: usize = 256;
 
-/// A partition with a retention.
+/// A partition with a retention limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Expiring {
     pub partition: PartitionId,
     pub log_start: Offset,
     pub age_ms: Option<u64>,
-    /// Records expire only if the history has this many bytes behind them. Bytes that are not uploaded yet do not count.
+    /// Records expire only if the remote log has this many bytes after them. Bytes that have not been uploaded yet do
+    /// not count.
     pub bytes: Option<u64>,
 }
 
-/// Says whether all batches with these LSNs and this latest append time are older than so many ms.
+/// Returns whether all batches with these LSNs and this latest append time are older than the given number of ms.
 pub type AgeTest<'a> = &'a dyn Fn(Range<Lsn>, i64, u64) -> bool;
 
-/// Returns the log start of each partition, which may be its present one.
+/// Returns each partition's log start offset, which may be unchanged.
 ///
 /// # Errors
-/// An object is missing or damaged, or the bucket fails.
+/// If an object is missing or damaged, or a bucket request fails.
 pub async fn find_log_starts(
     index: &Index,
     partitions: &[Expiring],

@@ -1,6 +1,7 @@
-//! Finds batches in a lane's history: by offset, by append time or by timestamp.
+//! Looks up batches in a lane's remote log by offset, append time or timestamp.
 //!
-//! A search takes the root, a few tables for the bisection, and one page. No object changes, so all of them may be cached.
+//! A lookup reads the root, a few tables for the binary search, and one page. Objects are immutable, so all of them can
+//! be cached.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +18,7 @@ use crate::{
     Table, Times,
 };
 
-/// The history under one root. Clones share their cache.
+/// The remote log as listed by one root. Clones share a cache.
 #[derive(Clone, Debug)]
 pub struct Index {
     bucket: Bucket,
@@ -35,10 +36,10 @@ pub struct Found {
     at: usize,
 }
 
-/// An object, and the position of a part of it.
+/// Identifies part of an object by the object's id and a position within it.
 type Key = (ObjectId, u32);
 
-/// Drops its oldest item first.
+/// Evicts the oldest item first.
 #[derive(Debug, Default)]
 struct Cache {
     items: BTreeMap<Key, Item>,
@@ -68,7 +69,7 @@ impl Found {
     }
 
     fn pack_of(&self, extent: &Extent) -> &PackRef {
-        // `Page::decode` has checked the index.
+        // `Page::decode` has already validated this index.
         &self.table.packs[usize::from(extent.pack)]
     }
 }
@@ -79,7 +80,7 @@ impl Index {
         Self { bucket, folder, root, cache: Rc::new(RefCell::new(cache)) }
     }
 
-    /// The index under another root, with the same cache.
+    /// Returns an index for another root that shares this cache.
     pub fn with_root(&self, bucket: Bucket, folder: LaneFolder, root: ObjectRef) -> Self {
         Self { bucket, folder, root, cache: Rc::clone(&self.cache) }
     }
@@ -101,11 +102,11 @@ impl Index {
         )
     }
 
-    /// Finds the first extent of a partition that ends behind `from`, and whose times pass a test. `from` must not be
-    /// below the log start. If the test holds for some times, it must hold for all later ones.
+    /// Finds the partition's first extent that ends after `from` and whose times satisfy the predicate. `from` must not
+    /// be below the log start offset. The predicate must be monotonic: once true, it stays true for all later times.
     ///
     /// # Errors
-    /// An object is missing or damaged, or the bucket fails.
+    /// An object is missing or damaged, or a bucket request fails.
     pub async fn find(
         &self,
         partition: PartitionId,
@@ -116,7 +117,7 @@ impl Index {
         let has_reached = |part: &Part| part.next > from && is_late(part.latest_so_far);
         let first = self.first_catalog(&root, partition, has_reached).await?;
 
-        // The first catalog has the extent, unless its late time is that of a record below `from`.
+        // The extent is in the first catalog, unless the time that matched there belongs to a record below `from`.
         for catalog in &root.history[first..] {
             let table = self.table(catalog).await?;
             let may_have_it = |part: &&Part| part.bytes > 0 && is_late(part.latest);
@@ -131,7 +132,7 @@ impl Index {
         Ok(None)
     }
 
-    /// The latest times of all batches that the history has ever had of a partition.
+    /// Returns the latest times among all batches of the partition that were ever in the remote log.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -148,8 +149,8 @@ impl Index {
         Ok(self.table(last).await?.part(partition).copied())
     }
 
-    /// Bisects the history for the first catalog whose part passes a test. A table without the partition is from before
-    /// its live records.
+    /// Binary-searches the remote log for the first catalog whose entry for the partition satisfies the predicate. A
+    /// table that does not list the partition predates the partition's live records.
     pub(crate) async fn first_catalog(
         &self,
         root: &Root,
@@ -218,7 +219,7 @@ impl Index {
 
         let name = self.folder.name(id, kind);
         let bytes = self.bucket.get(&name, Some(range)).await?;
-        // The searches of many partitions wait for the same table. Only the first one decodes it.
+        // Lookups for many partitions may be waiting for the same table. Only the first one decodes it.
         if let Some(item) = cached() {
             return Ok(item);
         }

@@ -1,11 +1,11 @@
-//! Futures without a runtime. Their owner polls them whenever the bucket has answered, so they need no waker.
+//! Futures without a runtime. Their owner polls them whenever the bucket responds, so they need no waker.
 
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-/// Work on the bucket that is in progress. Dropping it cancels the orders that it has not given yet.
+/// A bucket operation in progress. Dropping it cancels the requests that it has not issued yet.
 pub struct Job<T>(Pin<Box<dyn Future<Output = T>>>);
 
 impl<T> Job<T> {
@@ -13,7 +13,7 @@ impl<T> Job<T> {
         Self(Box::pin(future))
     }
 
-    /// Continues the work. Must not be called again once it has returned the result.
+    /// Drives the job. Must not be called again after it has returned the result.
     pub fn poll(&mut self) -> Option<T> {
         match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => Some(result),
@@ -28,7 +28,7 @@ impl<T> fmt::Debug for Job<T> {
     }
 }
 
-/// Runs futures side by side, and returns their results in order.
+/// Runs futures concurrently and returns their results in order.
 ///
 /// # Errors
 /// The first error. The other futures are dropped.

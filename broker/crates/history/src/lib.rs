@@ -1,21 +1,17 @@
-//! The objects in the bucket, and the work on them. The bucket has a copy of every lane, and the only copy of old records.
+//! Tiered storage: the objects in the bucket and the operations on them. The bucket holds a copy of every lane, and the
+//! only copy of old records.
 //!
 //! ```text
 //! restore point ─▶ for each lane: state ─▶ root ─▶ catalogs ─▶ packs
 //! ```
-//! | word | meaning |
-//! | --- | --- |
-//! | pack | An object with batches of one lane, unchanged, sorted by partition. |
-//! | extent | Consecutive batches of one partition in a pack. It is the unit of reading. |
-//! | catalog | The index of some packs: a *table* of the partitions, and for each a *page* with its extents and aborted ranges. |
-//! | history | The catalogs of the partitions with the policy `delete`. Their records may leave the disks. |
-//! | backup | The catalogs of all other partitions. These stay on the disks, and only a restore reads them here. |
-//! | root | The list of a lane's catalogs. It counts once a committed lane checkpoint names it. |
-//! | restore point | The state of every lane at one *cut*, and the metadata. |
-//! | claim, generation | The cluster that may write to the bucket, and the number of its claim. |
+//! Packs are read in extents, which are runs of consecutive batches of one partition. A catalog consists of a table of
+//! partitions and, for each partition, a page listing its extents and aborted ranges. Partitions with the policy
+//! `delete` go to the remote log, and all others go to the backup. A root takes effect once a committed lane checkpoint
+//! references it. Claims on the bucket are numbered by generation.
 //!
-//! No object is ever changed. This crate does no I/O: its work is written as futures, which give orders through a [`Bucket`].
-//! `FORMAT.md` has the bytes. Read `pack.rs` and `catalog.rs` first, then `upload.rs` and `index.rs`. `repair` makes up for lost objects.
+//! Objects are immutable. This crate does no I/O: its operations are futures that issue requests through a [`Bucket`].
+//! `FORMAT.md` describes the formats. Read `pack.rs` and `catalog.rs` first, then `upload.rs` and `index.rs`. `repair`
+//! recovers from lost objects.
 
 #![forbid(unsafe_code)]
 

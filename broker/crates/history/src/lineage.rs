@@ -1,8 +1,8 @@
-//! Tells a lane's own objects from those of superseded clusters in the same folder.
+//! Distinguishes a lane's own objects from those that superseded clusters wrote to the same folder.
 //!
-//! Take a restore from root 40, whose former cluster has gone on to root 45. Both clusters give the
-//! same offsets to different records, so a repair must never list a pack of the other one. Therefore
-//! each generation has its own numbers, and the lane remembers that it has skipped 41 and above.
+//! Suppose a cluster is restored from root 40, while the original cluster went on to root 45. The two clusters assign
+//! the same offsets to different records, so a repair must never list one of the other cluster's packs. Each generation
+//! therefore has its own range of numbers, and the lane remembers that it skipped 41 and above.
 
 use corelog_base::io::bucket::BucketError;
 
@@ -12,7 +12,7 @@ use crate::{Bucket, LaneFolder, ObjectId};
 const NUMBERS_PER_GENERATION: u64 = 1_000_000_000;
 const SKIPS_MAX: usize = 256;
 
-/// The numbers that a lane has not used. Each pair has the first one, and the next used one.
+/// The number ranges that a lane has skipped, each as the first skipped number and the next used one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SkippedNumbers(pub Vec<(u64, u64)>);
 
@@ -34,7 +34,7 @@ impl SkippedNumbers {
         }
 
         self.0.push((last + 1, first));
-        // Joining two ranges only keeps a repair from the oldest packs.
+        // Merging two ranges only means that a repair cannot use the oldest packs.
         if self.0.len() > SKIPS_MAX {
             let (oldest, _) = self.0.remove(0);
             let (start, _) = &mut self.0[0];
@@ -51,10 +51,10 @@ impl Lineage {
     }
 }
 
-/// The latest generation that has written to these folders. Its claim and its points may be lost.
+/// Returns the latest generation that has written to these folders, even if its claim and restore points are lost.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn last_writer(
     bucket: &Bucket,
     folders: impl IntoIterator<Item = LaneFolder>,

@@ -7,15 +7,15 @@ use corelog_protocol::ids::LaneId;
 
 use crate::Bucket;
 
-/// The format of all encoded objects.
+/// Format version of all encoded objects.
 pub(crate) const FORMAT: u8 = 1;
 
-/// The folder with the objects of a lane.
+/// The folder that holds a lane's objects.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LaneFolder {
     pub lane: LaneId,
-    /// Random, and chosen before the lane's first upload. A lane that has lost all its files begins another chain. So it
-    /// never takes the objects of the former one for unused.
+    /// A random id chosen before the lane's first upload. A lane that has lost all its files starts a new chain, so it
+    /// never mistakes the previous chain's objects for unused ones.
     pub chain: u64,
 }
 
@@ -23,7 +23,7 @@ pub struct LaneFolder {
 pub struct ObjectId {
     /// Number of the root for which the object was written.
     pub number: u64,
-    /// Random. It tells the objects of one upload apart, and those of a failed upload from those of its repetition.
+    /// Random. Distinguishes the objects within one upload, and a failed upload's objects from those of its retry.
     pub nonce: u64,
 }
 
@@ -71,7 +71,7 @@ impl LaneFolder {
     /// Reads a whole object.
     ///
     /// # Errors
-    /// The object is missing, or shorter than its reference says, or the bucket fails.
+    /// The object is missing, or shorter than its reference says, or a bucket request fails.
     pub async fn get(
         self,
         bucket: &Bucket,
@@ -86,7 +86,7 @@ fn file_name(id: ObjectId, kind: ObjectKind) -> String {
     format!("{:012}-{:016x}.{}", id.number, id.nonce, kind.suffix())
 }
 
-/// `None` unless a lane can have given an object this name.
+/// Returns `None` if this is not a valid name for a lane's object.
 pub(crate) fn parse(name: &str) -> Option<(ObjectId, ObjectKind)> {
     let (stem, suffix) = name.split_once('.')?;
     let (number, nonce) = stem.split_once('-')?;
@@ -96,7 +96,7 @@ pub(crate) fn parse(name: &str) -> Option<(ObjectId, ObjectKind)> {
     (file_name(id, kind) == name).then_some((id, kind))
 }
 
-/// Encodes a value with a checksum. `tag` says what it is, and `nonce` to which object it belongs.
+/// Encodes a value with a checksum. `tag` identifies the value's type, and `nonce` the object it belongs to.
 pub(crate) fn encode(tag: u8, nonce: u64, value: &impl Field) -> Vec<u8> {
     let mut writer = Writer::new(FORMAT, tag);
     writer.u64(nonce);
@@ -104,7 +104,7 @@ pub(crate) fn encode(tag: u8, nonce: u64, value: &impl Field) -> Vec<u8> {
     writer.finish()
 }
 
-/// Reads the result of [`encode`]. Intact bytes of another object are refused too.
+/// Decodes the output of [`encode`]. Also rejects intact bytes that belong to another object.
 pub(crate) fn decode<T: Field>(tag: u8, nonce: u64, bytes: &[u8]) -> Result<T, DecodeError> {
     let (found, mut reader) = Reader::new(bytes, FORMAT)?;
     if found != tag || reader.u64()? != nonce {

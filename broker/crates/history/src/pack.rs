@@ -1,5 +1,5 @@
-//! Packs: batches of one lane as the log stores them, sorted by partition. A pack has no index and no header of its own.
-//! Its catalog lists its extents, and every entry has its checksums.
+//! Packs: one lane's batches in their log format, sorted by partition. A pack has no index or header, because its
+//! catalog lists its extents and every entry carries its own checksums.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,19 +14,20 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use crate::{Bucket, IntactEntry, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
-/// An extent takes no further batch beyond this size. A reader may have to skip so many bytes in front of its offset.
+/// No more batches are added to an extent beyond this size. A reader may have to skip this many bytes to reach its
+/// offset.
 const EXTENT_BYTES: usize = 128 << 10;
 /// An extent spans at most this many ms of append time, since its batches expire together.
 const EXTENT_MS: u64 = 60_000;
 /// A pack is full at this number of extents, whatever its size.
 const EXTENTS_MAX: usize = 16_384;
-/// The size of a placeholder. No stored pack is so small.
+/// Size that marks a placeholder. No stored pack is this small.
 const PLACEHOLDER_BYTES: u32 = 1;
-/// The size of a placeholder whose loss is accepted, whatever the metadata says.
+/// Size that marks a placeholder whose loss is accepted, regardless of the metadata.
 pub(crate) const GIVEN_UP_BYTES: u32 = 2;
 
-/// Consecutive batches of one partition in a pack, without a jump in their offsets.
-/// After a repair, its bytes may also have batches in front of these offsets and behind them.
+/// Consecutive batches of one partition in a pack, with contiguous offsets. After a repair, the extent's byte range may
+/// also contain batches before and after these offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
     pub first: Offset,
@@ -38,23 +39,23 @@ pub struct Extent {
     pub latest: Times,
 }
 
-/// The latest times of some batches, in ms since the Unix epoch.
+/// The latest times in a set of batches, in ms since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
     pub append_time: Wall,
-    /// The highest record timestamp, which the producers set.
+    /// The highest record timestamp, as set by the producers.
     pub timestamp: Wall,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PackRef {
     pub object: ObjectRef,
-    /// All batches of the pack lie from the first LSN up to the second.
+    /// All batches in the pack are in the LSN range given by this field and the next.
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
 }
 
-/// A pack that is in the bucket, and in no catalog yet.
+/// A pack that has been uploaded but is not in a catalog yet.
 #[derive(Debug)]
 pub struct StoredPack {
     pub(crate) pack: PackRef,
@@ -70,7 +71,7 @@ fields!(PackRef { object, first_lsn, end_lsn } if |pack| {
 });
 
 impl Times {
-    /// The times of no batch.
+    /// The times of an empty set of batches.
     pub const NONE: Self = Self { append_time: Wall(i64::MIN), timestamp: Wall(i64::MIN) };
 
     fn of(header: &EntryHeader, entry: &[u8]) -> Self {
@@ -99,7 +100,7 @@ impl Extent {
         }
     }
 
-    /// Takes in an extent of the same pack, if that follows directly and fits.
+    /// Merges another extent of the same pack into this one, if it follows directly and fits.
     pub(crate) fn join(&mut self, next: &Self) -> bool {
         let fits = self.next == next.first
             && self.position + self.bytes == next.position
@@ -115,7 +116,7 @@ impl Extent {
 }
 
 impl PackRef {
-    /// A pack that is never stored. A repair lists the offsets in it for which it has found no pack.
+    /// A pack that is never stored. A repair assigns to it the offsets for which it found no pack.
     pub(crate) fn placeholder(id: ObjectId, end_lsn: Lsn) -> Self {
         Self { object: ObjectRef { id, bytes: PLACEHOLDER_BYTES }, first_lsn: Lsn(0), end_lsn }
     }
@@ -128,7 +129,8 @@ impl PackRef {
         matches!(self.object.bytes, PLACEHOLDER_BYTES | GIVEN_UP_BYTES)
     }
 
-    /// The reference to a pack in which these batches were found. `None` if there is none.
+    /// Builds the reference to the pack in which these batches were found. Returns `None` if they yield no valid
+    /// reference.
     pub(crate) fn with_entries(
         id: ObjectId,
         bytes: usize,
@@ -147,10 +149,10 @@ impl PackRef {
         self.first_lsn..self.end_lsn
     }
 
-    /// Reads the entries of an extent of this pack, and verifies them.
+    /// Reads and verifies the entries of one of this pack's extents.
     ///
     /// # Errors
-    /// The bucket fails, or its bytes are not those of the extent.
+    /// A bucket request fails, or the returned bytes do not match the extent.
     pub async fn read(
         &self,
         bucket: &Bucket,
@@ -170,7 +172,7 @@ impl PackRef {
         found.map(|range| bytes.slice(range)).ok_or_else(|| BucketError::damaged(&name))
     }
 
-    /// Whether [`Self::read`] succeeds if the pack has this content.
+    /// Whether [`Self::read`] would succeed on a pack with this content.
     pub(crate) fn has_extent(
         &self,
         lane: LaneId,
@@ -195,7 +197,7 @@ impl PackRef {
             && self.lsns().contains(&header.lsn)
     }
 
-    /// The place of an extent's entries within its bytes. `None` unless all of them are intact.
+    /// Locates an extent's entries within its bytes. Returns `None` unless all of them are intact.
     fn find_entries(
         &self,
         lane: LaneId,
@@ -229,7 +231,8 @@ impl PackRef {
     }
 }
 
-/// Each entry in these bytes, with its header. Ends at the first one that is incomplete. Bodies are not checked.
+/// Iterates over the entries in these bytes and their headers, stopping at the first incomplete entry. Bodies are not
+/// verified.
 pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     std::iter::from_fn(move || {
         let header = EntryHeader::decode(bytes).ok()?;
@@ -237,7 +240,7 @@ pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     })
 }
 
-/// A pack that takes batches.
+/// A pack under construction.
 #[derive(Debug, Default)]
 pub struct PackBuilder {
     extents: BTreeMap<PartitionId, Vec<OpenExtent>>,
@@ -264,7 +267,7 @@ impl PackBuilder {
         self.bytes == 0
     }
 
-    /// The offset behind a partition's last batch.
+    /// The offset after a partition's last batch.
     pub fn end_of(&self, partition: PartitionId) -> Option<Offset> {
         Some(self.extents.get(&partition)?.last()?.offsets.end)
     }
@@ -273,7 +276,7 @@ impl PackBuilder {
         self.extent_count >= EXTENTS_MAX
     }
 
-    /// Copies a batch. The batches of each partition must come in the order of their offsets.
+    /// Copies a batch into the pack. Each partition's batches must be pushed in offset order.
     pub fn push(&mut self, header: &EntryHeader, entry: &[u8]) {
         let extents = self.extents.entry(header.partition).or_default();
         let continues = |last: &OpenExtent| {
@@ -301,7 +304,7 @@ impl PackBuilder {
         self.bytes += entry.len();
     }
 
-    /// Returns the pack as it is once it is stored as `object`, and its content.
+    /// Returns the description of the pack when stored as `object`, along with its content.
     pub(crate) fn finish(self, object: ObjectRef) -> (StoredPack, Vec<Bytes>) {
         let mut extents = Vec::with_capacity(self.extent_count);
         let mut parts = Vec::with_capacity(self.extent_count);

@@ -1,4 +1,5 @@
-//! Restore points: `points/<generation>-<number>`. One small object names the state of every lane, and has the metadata.
+//! Restore points: `points/<generation>-<number>`. Each is a small object that references every lane's state and
+//! contains the metadata.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +16,7 @@ use crate::{Bucket, LaneFolder, ObjectRef};
 const FOLDER: &str = "points";
 const POINT_TAG: u8 = 5;
 
-/// Within a generation, a point with a higher number has later roots.
+/// Within a generation, a restore point with a higher number has later roots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PointId {
     pub generation: u64,
@@ -25,11 +26,11 @@ pub struct PointId {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestorePoint {
     pub id: PointId,
-    /// When the cut began. The point has all that was acknowledged as durable before.
+    /// When the cut began. The restore point contains everything acknowledged as durable before then.
     pub time: Wall,
-    /// In the order of the lanes.
+    /// In lane order.
     pub lanes: Vec<LanePoint>,
-    /// An image of the metadata from after the cut.
+    /// A metadata snapshot taken after the cut.
     pub metadata: Bytes,
 }
 
@@ -40,14 +41,14 @@ pub struct LanePoint {
     pub root: ObjectRef,
     /// The lane's checkpoint.
     pub state: ObjectRef,
-    /// Number of the last erasure that the root has completed. 0: none.
+    /// Number of the last erasure completed in this root, or 0 if there is none.
     pub erased: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListedPoint {
     pub id: PointId,
-    /// Time at which the point's object was written, by the bucket's clock. Copying the bucket changes it.
+    /// When the restore point's object was written, by the bucket's clock. Copying the bucket changes this time.
     pub written_at: Wall,
 }
 
@@ -56,7 +57,7 @@ fields!(LanePoint { folder, root, state, erased });
 fields!(RestorePoint { id, time, lanes, metadata });
 
 impl PointId {
-    /// The name of the point's object.
+    /// The name of the restore point's object.
     pub fn name(self) -> String {
         format!("{FOLDER}/{:08}-{:012}", self.generation, self.number)
     }
@@ -86,16 +87,16 @@ impl FromStr for PointId {
 
 impl RestorePoint {
     /// # Errors
-    /// The bytes are not those of this point.
+    /// The bytes are not a valid encoding of this restore point.
     pub fn decode(id: PointId, bytes: &[u8]) -> Result<Self, DecodeError> {
         let point: Self = decode(POINT_TAG, id.number, bytes)?;
         if point.id == id { Ok(point) } else { Err(DecodeError) }
     }
 
-    /// Stores the point. Returns false if another writer has stored one under its id.
+    /// Stores the restore point. Returns false if another writer has already stored one with this id.
     ///
     /// # Errors
-    /// The bucket fails. The point may exist nevertheless.
+    /// A bucket request fails. The restore point may still have been stored.
     pub async fn create(&self, bucket: &Bucket) -> Result<bool, BucketError> {
         let content = encode(POINT_TAG, self.id.number, self);
         bucket.create_or_compare(&self.id.name(), content.into()).await
@@ -103,25 +104,25 @@ impl RestorePoint {
 }
 
 /// # Errors
-/// The point is missing or damaged, or the bucket fails.
+/// The restore point is missing or damaged, or a bucket request fails.
 pub async fn read(bucket: &Bucket, id: PointId) -> Result<RestorePoint, BucketError> {
     let name = id.name();
     let bytes = bucket.get(&name, None).await?;
     RestorePoint::decode(id, &bytes).map_err(|_| BucketError::damaged(&name))
 }
 
-/// `None` if the point is missing or damaged.
+/// Returns `None` if the restore point is missing or damaged.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn find(bucket: &Bucket, id: PointId) -> Result<Option<RestorePoint>, BucketError> {
     Ok(confirmed(async || read(bucket, id).await).await?.ok())
 }
 
-/// All points, the oldest first.
+/// Lists all restore points, oldest first.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn list(bucket: &Bucket) -> Result<Vec<ListedPoint>, BucketError> {
     let mut points = Vec::new();
     for object in bucket.list(FOLDER).await? {

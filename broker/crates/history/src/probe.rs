@@ -1,6 +1,6 @@
-//! Before a bucket is attached, each broker proves that it can use it, and leaves a marker:
-//! `probes/<cluster>-<attempt>/<broker>`.
-//! The controller waits until it sees the markers of all brokers. So they all have the same bucket.
+//! Before a bucket is attached, each broker proves that it has access and leaves a marker:
+//! `probes/<cluster>-<attempt>/<broker>`. The controller waits until it sees every broker's marker, which proves that
+//! they all use the same bucket.
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
@@ -20,10 +20,10 @@ impl Probe {
         Self { bucket, folder: format!("probes/{:032x}-{attempt}", cluster.0) }
     }
 
-    /// Tries every kind of order on an object of its own, and then leaves the broker's marker.
+    /// Tries every kind of request on a test object, then writes the broker's marker.
     ///
     /// # Errors
-    /// The first order that has failed, or whose effect was wrong.
+    /// The first request that failed or had the wrong effect.
     pub async fn run(self, broker: BrokerId, nonce: u64) -> Result<(), BucketError> {
         let Self { bucket, folder } = &self;
         let name = format!("{folder}/test-{nonce:016x}");
@@ -47,10 +47,10 @@ impl Probe {
         bucket.put(&format!("{folder}/{broker}"), vec![content]).await
     }
 
-    /// Returns the brokers that have left no marker yet.
+    /// Returns the brokers that have not written their marker yet.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn missing(&self, mut brokers: Vec<BrokerId>) -> Result<Vec<BrokerId>, BucketError> {
         let markers = self.bucket.list(&self.folder).await?;
         brokers.retain(|broker| markers.iter().all(|marker| *marker.name != broker.to_string()));
@@ -58,7 +58,7 @@ impl Probe {
     }
 
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn remove_markers(&self) -> Result<(), BucketError> {
         let markers = self.bucket.list(&self.folder).await?;
         let names = markers.iter().map(|marker| format!("{}/{}", self.folder, marker.name).into());
@@ -69,7 +69,7 @@ impl Probe {
 /// Checks that this broker can still read the claimed bucket, and write to it if its cluster is the owner.
 ///
 /// # Errors
-/// The first order that has failed.
+/// The first request that failed.
 pub async fn check_access(
     bucket: Bucket,
     generation: u64,
@@ -80,14 +80,15 @@ pub async fn check_access(
         return Ok(());
     }
 
-    // A store checks the right to write before the condition. So one object serves all checks.
+    // An object store checks write permission before it evaluates the condition, so every check can use the same
+    // object.
     match bucket.create("probes/access", Bytes::from_static(b"access")).await {
         Err(error) if error.kind != BucketErrorKind::Exists => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Whether this is a refusal that a probe provokes in a sound bucket.
+/// Whether a probe deliberately provokes this error in a healthy bucket.
 pub(crate) fn is_expected(error: &BucketError) -> bool {
     error.name.starts_with("probes/")
         && matches!(error.kind, BucketErrorKind::Exists | BucketErrorKind::Missing)

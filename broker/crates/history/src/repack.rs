@@ -1,8 +1,9 @@
-//! Gives back the space of dead records in a lane's history, wherever they lie.
+//! Reclaims the space of dead records anywhere in a lane's remote log.
 //!
-//! A catalog without live records leaves the root. One that is at most half alive is written again with new packs. So the
-//! history takes at most about twice its live bytes. A partition counts as alive in a catalog until its last record there
-//! is dead. Under a common retention a catalog thus dies at once, and nothing is copied.
+//! A catalog without live records is removed from the root, and one that is at most half live is rewritten with new
+//! packs. The remote log therefore takes at most about twice the size of its live data. A partition counts as live in a
+//! catalog until its last record there is dead, so if all partitions have the same retention, a catalog dies all at
+//! once and nothing is copied.
 
 use std::ops::Range;
 
@@ -16,24 +17,24 @@ use crate::{
     Upload, entries, try_join_all,
 };
 
-/// Tables that one call looks at, besides the oldest ones. An erasure looks at all.
+/// Maximum number of tables that one call examines in addition to the oldest ones. An erasure examines all tables.
 const TABLES_MAX: usize = 8;
-/// Bytes that are requested together, and then visited in one step, unless a single extent is larger.
-/// With 30 ms for a request, that bounds a repack, a verification and a restore at 140 MB/s.
+/// Bytes that are requested together and then processed in one step, unless a single extent is larger. At 30 ms per
+/// request, this limits repacks, verifications and restores to 140 MB/s.
 const STEP_BYTES: u32 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Repacked {
     pub has_changed: bool,
-    /// The catalog at which the next call goes on. `None`: this one has reached the end of the history.
+    /// The catalog at which the next call resumes, or `None` if this call reached the end of the remote log.
     pub next: Option<usize>,
 }
 
-/// Drops dead catalogs, and repacks at most one. Looks at the oldest catalogs, and at some from the index `from` on.
-/// `is_erasure`: a catalog with any batch of a deleted partition is repacked too.
+/// Drops dead catalogs and repacks at most one catalog. Examines the oldest catalogs, and a few starting at index
+/// `from`. If `is_erasure` is set, a catalog with any batch of a deleted partition is also repacked.
 ///
 /// # Errors
-/// An object is missing or damaged, or the bucket fails.
+/// An object is missing or damaged, or a bucket request fails.
 pub async fn repack(
     upload: &mut Upload,
     history: &mut Vec<CatalogRef>,
@@ -63,7 +64,7 @@ pub async fn repack(
             continue;
         }
 
-        // The sizes of unreadable extents say nothing about the remains of their pack.
+        // The sizes of unreadable extents say nothing about what is left of their pack.
         let has_lost_pack = table.packs.iter().any(|pack| bucket.is_given_up(pack.object));
         let is_erased =
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
@@ -79,7 +80,7 @@ pub async fn repack(
     Ok(Repacked { has_changed, next: (at < history.len()).then_some(at) })
 }
 
-/// After a repair, packs also have bytes that the table lists under no partition.
+/// After a repair, packs may also contain bytes that the table attributes to no partition.
 fn may_have_deleted_bytes(catalog: &CatalogRef, table: &Table, starts: &LogStarts) -> bool {
     let existing = table.parts.iter().filter(|part| !starts.is_deleted(part.partition));
     existing.fold(0u64, |sum, part| sum.saturating_add(part.bytes)) < catalog.pack_bytes
@@ -101,7 +102,7 @@ async fn rewrite(
     let mut new = old.replacement(starts);
     let live: Vec<PartitionId> = new.parts().map(|part| part.partition).collect();
 
-    // A new pack ends only with an old one. So the new catalog has no more packs than the old.
+    // A new pack ends only where an old one ends, so the new catalog has no more packs than the old one.
     let mut builder = PackBuilder::default();
     for (pack, mut extents) in old.packs().iter().zip(old.extents_by_pack()) {
         extents.retain(|(partition, _)| live.binary_search(partition).is_ok());

@@ -10,35 +10,37 @@ use crate::{Bucket, CatalogRef, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
 const ROOT_TAG: u8 = 3;
 
-/// Each list has its oldest catalog first.
+/// A lane's catalog lists, each ordered oldest first.
 ///
-/// A root lists every object with a lower number that a later root needs, since a lane has one upload at a time. The
-/// deletion of objects relies on that. Only a repair lists other objects, and no sweep runs until a point has its root.
+/// Because a lane runs one upload at a time, a root lists every lower-numbered object that a later root needs. Object
+/// deletion relies on this. Only a repair lists other objects, and no sweep runs until a restore point includes the
+/// repaired root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
     pub history: Vec<CatalogRef>,
     pub backup: Vec<CatalogRef>,
-    /// The part that is uploaded so far of a backup that will replace `backup`.
+    /// The part uploaded so far of the backup that will replace `backup`.
     pub next_backup: Vec<CatalogRef>,
-    /// The first offset of each partition whose transaction may have aborted without a range in the
-    /// catalogs. `None` before cluster version 4, whose roots end here.
+    /// For each partition, the first offset whose transaction may have aborted without an aborted range in the
+    /// catalogs. `None` before cluster version 4, where the encoding ends before this field.
     pub open: Option<Vec<(PartitionId, Offset)>>,
-    /// The nonces of the packs in the history that the last repair could not make up for.
+    /// Nonces of the packs in the remote log that the last repair could not recover.
     pub unreadable: Vec<u64>,
-    /// Catalogs that a repair has taken off the other lists. Until the renewal is complete, they may
-    /// have the last copy of a batch that is corrupt on the disks.
+    /// Catalogs that a repair removed from the other lists. Until the backup renewal is complete, they may hold the
+    /// last copy of a batch that is corrupt on disk.
     pub spare: Vec<CatalogRef>,
-    /// The roots whose loss, or that of their catalogs, has left placeholders. They may be put back.
+    /// Earlier roots that were lost, or had lost catalogs, and left placeholders behind. The lost objects may still be
+    /// put back.
     pub replaced: Vec<ObjectRef>,
-    /// Intact batches that count as lost, since their outcome is. No sweep takes their packs.
+    /// Intact batches that count as lost because their transaction outcome is lost. Their packs are never swept.
     pub withheld: Vec<PackOffsets>,
-    /// Lost records that have expired before an operator has accepted their loss.
+    /// Lost records that expired before an operator accepted their loss.
     pub expired_losses: Vec<PackOffsets>,
-    /// A repair may have listed erased bytes again, so repacks work as for an erasure.
+    /// Set if a repair may have listed erased data again. Repacks then behave as they do for an erasure.
     pub owes_erasure: bool,
 }
 
-/// Some offsets in a pack that no catalog lists there.
+/// A range of offsets in a pack that no catalog lists under that pack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PackOffsets {
     pub pack: ObjectRef,
@@ -87,7 +89,7 @@ impl Field for Root {
 
 impl Root {
     /// # Errors
-    /// The bytes are not those of this root.
+    /// The bytes are not a valid encoding of this root.
     pub fn decode(id: ObjectId, bytes: &[u8]) -> Result<Self, DecodeError> {
         decode(ROOT_TAG, id.nonce, bytes)
     }
@@ -96,10 +98,10 @@ impl Root {
         encode(ROOT_TAG, id.nonce, self)
     }
 
-    /// Reads a root. That of a lane which has uploaded nothing is empty.
+    /// Reads a root. Returns an empty root if the lane has not uploaded anything.
     ///
     /// # Errors
-    /// The root is missing or damaged, or the bucket fails.
+    /// The root is missing or damaged, or a bucket request fails.
     pub async fn load(
         bucket: &Bucket,
         folder: LaneFolder,
@@ -118,7 +120,7 @@ impl Root {
         self.history.iter().chain(&self.backup).chain(&self.next_backup)
     }
 
-    /// Reads a root of unknown size. `None` if it is missing or damaged.
+    /// Reads a root of unknown size. Returns `None` if it is missing or damaged.
     pub(crate) async fn find(
         bucket: &Bucket,
         folder: LaneFolder,

@@ -1,4 +1,4 @@
-//! Saves the intact batches of a pack that is cut or damaged. Every entry has its own checksums.
+//! Salvages the intact batches of a truncated or damaged pack, using the checksums that every entry carries.
 
 use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
@@ -9,10 +9,10 @@ use crate::damage::read_remains;
 use crate::{Bucket, Extent, LaneFolder, PackRef, intact_entries};
 
 impl PackRef {
-    /// Returns the intact entries of each extent, in the order of their offsets. A missing pack has none.
+    /// Returns the intact entries of each extent, in offset order. A missing pack has none.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn salvage(
         &self,
         bucket: &Bucket,
@@ -26,7 +26,7 @@ impl PackRef {
         Ok(extents.iter().map(intact_in).collect())
     }
 
-    /// The intact entries of one extent, if the pack has this content.
+    /// Returns the intact entries of one extent, given the pack's content.
     pub(crate) fn intact_in(
         &self,
         folder: LaneFolder,

@@ -1,4 +1,4 @@
-//! A bound that the jobs of one shard share. They are admitted in the order in which they have asked.
+//! A FIFO semaphore shared by the jobs of one shard.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -10,13 +10,13 @@ use std::task::Poll;
 pub struct Semaphore {
     amount_max: usize,
     used: Cell<usize>,
-    /// One ticket for each waiting job. That of a dropped job is dead.
+    /// One ticket per waiting job. A dropped job leaves a dead ticket.
     waiting: RefCell<VecDeque<Weak<()>>>,
-    /// A waiting job may be able to go on.
+    /// Set when a waiting job may be able to proceed.
     has_changed: Cell<bool>,
 }
 
-/// An amount of a shared bound. Dropping it gives the amount back.
+/// An amount acquired from the semaphore, released on drop.
 #[derive(Debug)]
 pub struct Permit {
     semaphore: Rc<Semaphore>,
@@ -46,17 +46,17 @@ impl Semaphore {
         self.has_changed.get() && self.is_awaited()
     }
 
-    /// As [`Self::has_change`], but true only once.
+    /// Like [`Self::has_change`], but also clears the flag.
     #[inline]
     pub fn take_change(&self) -> bool {
         self.has_changed.take() && self.is_awaited()
     }
 
-    /// Waits for an amount. One that exceeds the bound is granted when nothing else is in use.
+    /// Waits until the amount is available. An amount above the limit is granted when nothing else is in use.
     pub async fn acquire(self: Rc<Self>, amount: usize) -> Permit {
         let ticket = Rc::new(());
         self.waiting.borrow_mut().push_back(Rc::downgrade(&ticket));
-        // A holder may give its permit back once it sees that a job waits.
+        // A holder may release its permit once it sees that a job is waiting.
         self.has_changed.set(true);
 
         poll_fn(|_| {
@@ -77,12 +77,13 @@ impl Semaphore {
 }
 
 impl Permit {
-    /// Whether other jobs wait for the bound that this is a part of.
+    /// Whether other jobs are waiting on this permit's semaphore.
     pub fn is_awaited(&self) -> bool {
         self.semaphore.is_awaited()
     }
 
-    /// The holder would give this permit to a waiting job. If there is one, all jobs and holders are polled again.
+    /// Called when the holder is willing to release this permit to a waiting job. If a job is waiting, all jobs and
+    /// holders are polled again.
     pub fn on_dispensable(&self) {
         self.semaphore.has_changed.set(true);
     }

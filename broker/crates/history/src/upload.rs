@@ -15,7 +15,7 @@ use crate::{
 
 pub type AbortedRanges = BTreeMap<PartitionId, Vec<AbortedRange>>;
 
-/// Says which records a new root may leave out. A partition that is not listed is deleted.
+/// Determines which records a new root may omit. A partition that is not listed has been deleted.
 #[derive(Clone, Debug)]
 pub struct LogStarts(pub BTreeMap<PartitionId, Offset>);
 
@@ -30,7 +30,7 @@ impl LogStarts {
     }
 }
 
-/// One upload. All its objects have the number of the root with which it ends.
+/// One upload. All its objects share the number of the root that completes it.
 #[derive(Debug)]
 pub struct Upload {
     pub(crate) bucket: Bucket,
@@ -49,7 +49,7 @@ impl Upload {
         ObjectId { number: self.number, nonce: self.random.next_u64() }
     }
 
-    /// The history under an earlier root. Its cache has no bound, so it is only for a few lookups.
+    /// Returns the index of an earlier root's remote log. Its cache is unbounded, so use it only for a few lookups.
     pub fn index(&self, root: ObjectRef) -> Index {
         Index::new(self.bucket.clone(), self.folder, root, usize::MAX)
     }
@@ -57,8 +57,9 @@ impl Upload {
     /// Reads the previous root.
     ///
     /// # Errors
-    /// The root is unreadable, or the bucket lacks the cluster's claim. Without the claim, this broker sees a different
-    /// bucket than the other brokers, such as a directory that is not mounted. No root may then list its packs.
+    /// The root is unreadable, or the cluster's claim is missing from the bucket. A missing claim means that this
+    /// broker sees a different bucket than the other brokers, such as an unmounted directory. No root may list packs
+    /// written there.
     pub async fn load_root(
         &self,
         root: Option<ObjectRef>,
@@ -68,7 +69,7 @@ impl Upload {
         Root::load(&self.bucket, self.folder, root).await
     }
 
-    /// Stores a pack that is not empty.
+    /// Stores a pack, which must not be empty.
     pub fn put_pack(
         &mut self,
         pack: PackBuilder,
@@ -84,7 +85,7 @@ impl Upload {
     /// Adds packs and aborted ranges to a list of catalogs. Each catalog that changes is stored as a new object.
     ///
     /// # Errors
-    /// The bucket fails, or lacks a catalog.
+    /// A bucket request fails, or a catalog is missing.
     pub async fn extend(
         &mut self,
         catalogs: &mut Vec<CatalogRef>,
@@ -116,7 +117,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Takes the last catalog off the list if it has room. Otherwise begins the next one.
+    /// Removes and returns the last catalog if it still has space. Otherwise starts a new one.
     async fn take_open_catalog(
         &self,
         catalogs: &mut Vec<CatalogRef>,
@@ -131,7 +132,7 @@ impl Upload {
         Ok(Catalog::after(table.parts.into_iter(), starts))
     }
 
-    /// Tells stored catalogs of the transactions that were still open when they were written.
+    /// Adds aborted ranges to stored catalogs that were written while those transactions were still open.
     async fn add_to_earlier(
         &mut self,
         catalogs: &mut [CatalogRef],
@@ -165,17 +166,17 @@ impl Upload {
     }
 
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn put_root(&mut self, root: &Root) -> Result<ObjectRef, BucketError> {
         let id = self.next_id();
         self.put(id, ObjectKind::Root, root.encode(id).into()).await
     }
 
-    /// Checks that the store still has this upload's packs, and the previous root. It may have forgotten
-    /// its last seconds in the middle of the upload, which the new root alone would never show.
+    /// Checks that the object store still has this upload's packs and the previous root. The store may have lost its
+    /// last few seconds of writes in the middle of the upload, and checking only the new root would never reveal that.
     ///
     /// # Errors
-    /// One of them is missing, or the bucket fails.
+    /// One of the objects is missing, or a bucket request fails.
     pub async fn confirm(&self, previous: Option<ObjectRef>) -> Result<(), BucketError> {
         let packs = self.packs.iter().map(|pack| (*pack, ObjectKind::Pack));
         let objects = packs.chain(previous.map(|root| (root, ObjectKind::Root)));
@@ -188,7 +189,7 @@ impl Upload {
     /// Stores the body of a checkpoint.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn put_state(&mut self, body: Vec<u8>) -> Result<ObjectRef, BucketError> {
         let id = self.next_id();
         self.put(id, ObjectKind::State, body.into()).await

@@ -1,4 +1,4 @@
-//! Adds up the bytes of each partition under a root. It reads the table of every catalog, so it runs only on request.
+//! Sums the bytes of each partition under a root. This reads every catalog's table, so it runs only on demand.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use crate::{Bucket, LaneFolder, ObjectRef, Root, Table, try_join_all};
 
 const TABLES_AT_ONCE: usize = 8;
 
-/// Bytes in packs, with the dead records that no repack or renewal has dropped yet. The state of a
-/// partition's queues counts for that partition.
+/// Bytes in packs, including dead records that no repack or renewal has dropped yet. A partition's queue state counts
+/// toward that partition.
 pub type Usage = BTreeMap<PartitionId, u64>;
 
 /// # Errors
-/// The root or a catalog is unreadable, or the bucket fails.
+/// The root or a catalog is unreadable, or a bucket request fails.
 pub async fn count(
     bucket: Bucket,
     folder: LaneFolder,

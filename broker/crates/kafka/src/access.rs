@@ -1,7 +1,8 @@
-//! The rights of an exchange's client, in Kafka's terms.
+//! Authorization of an exchange's client, in Kafka's terms.
 //!
-//! `dispatch` checks every call of a translation. But a translation also looks names up in a view, and so could tell
-//! whether a forbidden topic exists. So each lookup names the operation that it is for, and asks the rules first (I20).
+//! `dispatch` checks every call that a translation makes. But a translation also looks up names in a metadata view,
+//! which could reveal whether a forbidden topic exists. So each lookup states the operation it is for and checks the
+//! ACL rules first (I20).
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use corelog_protocol::access::{Operation, ResourceKind};
 use crate::codec::Uuid;
 use crate::{Broker, KafkaError, ids};
 
-/// The operations that Kafka reports for each kind of resource, with the numbers of their bits.
+/// The operations that Kafka reports for each resource type, with their bit positions.
 const TOPIC_OPERATIONS: &[(Operation, u8)] = &[
     (Operation::Read, 3),
     (Operation::Write, 4),
@@ -41,7 +42,7 @@ const CLUSTER_OPERATIONS: &[(Operation, u8)] = &[
 ];
 
 impl Broker {
-    /// The client's rights under the rules of this view.
+    /// The client's permissions under this view's ACL rules.
     pub fn rights<'a>(&'a self, view: &'a View) -> Rights<'a> {
         Rights::new(self.subject(), view.state())
     }
@@ -91,21 +92,21 @@ impl Broker {
         self.noting(self.rights(&self.view()).require_cluster(operation))
     }
 
-    /// The field `authorized_operations` for a topic.
+    /// The `authorized_operations` field for a topic.
     pub fn topic_operations(&self, name: &str) -> i32 {
         operation_bits(TOPIC_OPERATIONS, |operation| {
             self.rights(&self.view()).on_topic(operation, name)
         })
     }
 
-    /// The field `authorized_operations` for a group.
+    /// The `authorized_operations` field for a group.
     pub fn group_operations(&self, name: &str) -> i32 {
         operation_bits(GROUP_OPERATIONS, |operation| {
             self.rights(&self.view()).on_group(operation, name)
         })
     }
 
-    /// The field `authorized_operations` for the cluster.
+    /// The `authorized_operations` field for the cluster.
     pub fn cluster_operations(&self) -> i32 {
         operation_bits(CLUSTER_OPERATIONS, |operation| {
             self.rights(&self.view()).on_cluster(operation)
@@ -119,7 +120,7 @@ fn operation_bits(all: &[(Operation, u8)], is_allowed: impl Fn(Operation) -> boo
 }
 
 impl KafkaError {
-    /// Kafka's error for a missing right on this kind of resource.
+    /// Kafka's authorization error for this resource type.
     pub(crate) fn denied(kind: ResourceKind) -> Self {
         match kind {
             ResourceKind::Topic => Self::TOPIC_AUTHORIZATION_FAILED,

@@ -1,7 +1,7 @@
 //! [`ClientFamily`]: the library that a connection's client is built on.
 //!
-//! The protocol often allows several true answers, and the libraries survive different ones. Each translation that asks
-//! for the family says which reaction it avoids.
+//! The protocol often allows several correct responses, and libraries differ in which ones they handle. Each
+//! translation that checks the family documents the client behavior it works around.
 
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
@@ -10,24 +10,24 @@ use corelog_protocol::ids::LaneId;
 /// The first release of librdkafka that accepts the leader epoch -1 after a real one.
 const NO_EPOCH_FROM: (u32, u32) = (2, 8);
 
-/// Taken from the name and version of the software in the connection's ApiVersions request (KIP-511).
+/// Derived from the client software name and version in the connection's ApiVersions request (KIP-511).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ClientFamily {
-    /// The client has sent no name: kafka-go, kafkajs, and all clients from before Kafka 2.4.
+    /// The client sent no name. This covers kafka-go, kafkajs, and all clients older than Kafka 2.4.
     #[default]
     Unnamed,
     Java,
-    /// librdkafka from release 2.8 on, or one of its wrappers.
+    /// librdkafka 2.8 or later, or one of its wrappers.
     Librdkafka,
-    /// An earlier release, or a wrapper that does not tell its release.
+    /// An earlier release, or a wrapper that does not report the release.
     OldLibrdkafka,
-    /// franz-go and Sarama, for example. Applications often replace the names of these libraries by their own.
+    /// For example franz-go and Sarama. Applications often replace these libraries' names with their own.
     Other,
 }
 
 impl ClientFamily {
     pub(crate) fn of(software_name: &str, software_version: &str) -> Self {
-        // A wrapper has a name of its own, and mentions librdkafka there or in its version.
+        // A wrapper sends its own name, and mentions librdkafka in either the name or the version.
         let is_librdkafka = software_name.starts_with("confluent-kafka")
             || software_name.contains("rdkafka")
             || software_version.contains("rdkafka");
@@ -47,21 +47,23 @@ impl ClientFamily {
         matches!(self, Self::Librdkafka | Self::OldLibrdkafka)
     }
 
-    /// The leader epoch that Metadata tells this client for the partitions of a lane.
+    /// The leader epoch that Metadata reports to this client for a lane's partitions.
     ///
-    /// No client needs epochs: a quorum confirms each response, and no record that a consumer has seen is truncated.
-    /// They harm Java and librdkafka. Both ignore leaders whose epoch has fallen, as it may for a topic that is created again.
-    /// If it has risen instead, they move a consumer to the new topic's end.
+    /// No client needs epochs, because a quorum confirms each response and a record that a consumer has seen is never
+    /// truncated. Epochs even harm Java and librdkafka. Both ignore a leader whose epoch has decreased, which can
+    /// happen when a topic is recreated. If the epoch has increased instead, they move the consumer to the end of the
+    /// new topic.
     pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
         match self {
             Self::Unnamed | Self::Java | Self::Librdkafka => NO_LEADER_EPOCH,
-            // franz-go and older librdkafka never accept -1 after an epoch, and librdkafka 2.6 follows only an epoch that rises.
+            // franz-go and older librdkafka never accept -1 after a real epoch, and librdkafka 2.6 follows a change
+            // only if the epoch increases.
             Self::OldLibrdkafka | Self::Other => view.kafka_leader_epoch(lane),
         }
     }
 }
 
-/// Major and minor number. Confluent's wrappers have those of their librdkafka, or lower ones.
+/// Returns the major and minor version. Confluent's wrappers have the same version as their librdkafka, or a lower one.
 fn librdkafka_release(software_name: &str, software_version: &str) -> Option<(u32, u32)> {
     let release = match software_version.rsplit_once("rdkafka-") {
         Some((_, release)) => release,

@@ -1,6 +1,7 @@
 //! [`KafkaError`]: the error codes of Kafka's protocol.
 //!
-//! Clients accept only certain codes in each response. So each translation maps a broker's refusals by itself.
+//! Clients accept only certain codes in each response, so each translation has its own mapping from the broker's
+//! errors.
 
 use crate::codec::{DecodeError, Field, Reader, Writer};
 

@@ -1,7 +1,8 @@
-//! An *exchange* is one request other than Produce, from its bytes to its response.
+//! An exchange handles one Kafka request other than Produce, from decoding to the response.
 //!
-//! One request of Kafka often takes several requests of the broker, in several rounds. So its translation is an
-//! `async fn`, from which the compiler makes the state machine. There is no runtime and no waker:
+//! One Kafka request often needs several native requests, some of which depend on earlier results. The handler that
+//! makes these calls, known as its translation, is therefore an `async fn`, so that the compiler generates the state
+//! machine. There is no runtime and no waker:
 //!
 //! ```text
 //! shard: Exchange::poll ─▶ translation ─ Broker::call ─▶ Exchange::take_call ─▶ dispatch
@@ -38,38 +39,39 @@ use crate::message::{
 use crate::translate::{EncodedTopics, TopicList};
 use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, translate};
 
-/// Calls of [`Broker::call_all`] that are open at once. A shard lets 84 deletions of one account wait.
+/// Maximum number of in-flight calls in [`Broker::call_all`]. A shard queues up to 84 deletions per account.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
 
-/// Estimate of the heap bytes of a translation that waits, besides its request.
+/// Estimated heap bytes of a waiting translation, excluding its request.
 const EXCHANGE_BYTES: usize = 2 << 10;
 
-/// A decoded request may always take this much memory, so that heartbeats and commits go on when memory is short.
+/// A decoded request may always use this much memory, so that heartbeats and offset commits keep working when memory is
+/// short.
 const SMALL_REQUEST_BYTES: usize = 16 << 10;
 
-/// Translations that wait for memory hold some themselves, and could wait for each other for ever.
+/// Translations hold some memory while they wait for more, so they could deadlock without this timeout.
 const ROOM_WAIT_MAX: Nanos = Nanos::from_secs(15);
 
 pub(crate) type Translating = Pin<Box<dyn Future<Output = Encoded>>>;
 
-/// The state of the shard at this moment.
+/// The shard's current state.
 #[derive(Clone, Copy)]
 pub struct Surroundings<'a> {
     pub identity: Identity,
     pub settings: Settings,
     pub view: &'a Arc<View>,
-    /// The rights of the connection's client.
+    /// The permissions of the connection's client.
     pub grants: &'a Grants,
     pub now: Now,
-    /// Bytes of the shard's memory that the connection may still take.
+    /// Bytes of shard memory still available to the connection.
     pub room_bytes: usize,
 }
 
-/// One request that is being answered.
+/// One request being handled.
 pub struct Exchange {
     translating: Translating,
     broker: Broker,
-    /// The stored entries that a fetch has returned, or a list of topics. The exchange owns their references.
+    /// The stored entries returned by a fetch, or a topic list. The exchange owns their references.
     pieces: Vec<Piece>,
     fetched_bytes: usize,
 }
@@ -77,24 +79,24 @@ pub struct Exchange {
 /// The state of an exchange after a poll.
 #[derive(Debug)]
 pub enum Progress {
-    /// The translation waits for the results of its calls, or until [`Exchange::wake_at`].
+    /// The translation is waiting for the results of its calls, or until [`Exchange::wake_at`].
     Waiting,
-    /// The batches of the response are valid until [`Exchange::release`].
+    /// The response's batches stay valid until [`Exchange::release`].
     Answered(Encoded),
     /// The connection must be closed without a response, for this reason.
     Disconnect(&'static str),
 }
 
-/// Long work for which a translation waits, until [`Exchange::resume`].
+/// Expensive work that a translation waits for, until [`Exchange::resume`] is called.
 #[derive(Debug)]
 pub enum Need {
-    /// A turn in which no other translation does long work.
+    /// A turn in which no other translation does expensive work.
     Turn,
-    /// This list, or a complete one that is the same.
+    /// This topic list, or an identical one that is already complete.
     TopicList(Box<TopicList>),
 }
 
-/// A translation's access to its shard.
+/// A translation's handle to its shard.
 #[derive(Clone)]
 pub(crate) struct Broker(Rc<Shared>);
 
@@ -121,10 +123,10 @@ struct Mailbox {
     results: BTreeMap<u64, Result<Reply, Refusal>>,
     fetched: Vec<FetchedEntry>,
     wake_at: Option<Monotonic>,
-    /// The latest poll has ended in [`Broker::reserve`].
+    /// Whether the latest poll stopped in [`Broker::reserve`].
     awaits_room: bool,
     need: Option<Need>,
-    /// Set when the need is met. Empty for a turn.
+    /// Set once the need is met. Empty if the need was a turn.
     resumed_with: Option<EncodedTopics>,
     disconnect_reason: Option<&'static str>,
     fetch_throttle_ms: i32,
@@ -135,17 +137,17 @@ struct Mailbox {
     fetch_session: Option<FetchSession>,
 }
 
-/// The first right that a translation has found missing. As for a native request, only that one is reported.
+/// The first permission that a translation found to be missing. As with a native request, only the first is reported.
 enum FirstDenial {
     None,
     Unreported(Denial),
     Reported,
 }
 
-/// One stored entry of a fetch's reply.
+/// One stored entry in a fetch reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchedEntry {
-    /// Size of the entry in the reply, with header and padding.
+    /// Size of the entry in the reply, including header and padding.
     pub entry_bytes: usize,
     /// The part of the entry that is Kafka's record batch. `None` for an entry of another kind.
     pub batch: Option<Piece>,
@@ -155,7 +157,7 @@ pub(crate) struct FetchedEntry {
 }
 
 impl Exchange {
-    /// Decodes a request without its length. Nothing runs before the first [`Self::poll`].
+    /// Decodes a request, given without its length prefix. Nothing runs until the first [`Self::poll`].
     pub fn new(
         bytes: &[u8],
         client_address: IpAddr,
@@ -163,7 +165,7 @@ impl Exchange {
         random: Random,
         shard: Surroundings<'_>,
     ) -> Result<Self, DecodeError> {
-        // A translation makes its own copy of a request's lists, and a response of about that size.
+        // A translation copies the request's arrays and builds a response of about the same size.
         let heap_bytes_max = (shard.room_bytes / 4).max(SMALL_REQUEST_BYTES);
         let (header, mut reader) = RequestHeader::read(bytes, heap_bytes_max)?;
 
@@ -202,8 +204,8 @@ impl Exchange {
         Ok(Self { translating, broker, pieces: Vec::new(), fetched_bytes: 0 })
     }
 
-    /// Gives the exchange the share session of its connection, which is created for the first request that needs one.
-    /// Call it before the first [`Self::poll`].
+    /// Attaches the connection's share session, creating it for the first request that needs one. Call this before the
+    /// first [`Self::poll`].
     pub fn attach(&mut self, share: &mut Option<ShareSession>) {
         if [ShareFetchRequest::KEY, ShareAcknowledgeRequest::KEY]
             .contains(&self.broker.header().key)
@@ -212,14 +214,15 @@ impl Exchange {
         }
     }
 
-    /// The same for the fetch session.
+    /// Attaches the connection's fetch session, in the same way as the share session.
     pub fn attach_fetch_session(&mut self, session: &mut Option<FetchSession>) {
         if self.broker.header().key == FetchRequest::KEY {
             self.broker.mailbox().fetch_session = Some(session.get_or_insert_default().clone());
         }
     }
 
-    /// Sets the family that the connection's earlier requests have shown. Call it before the first [`Self::poll`].
+    /// Sets the client family detected from the connection's earlier requests. Call this before the first
+    /// [`Self::poll`].
     pub fn set_client_family(&mut self, family: ClientFamily) {
         self.broker.set_client_family(family);
     }
@@ -229,30 +232,32 @@ impl Exchange {
         self.broker.client_family()
     }
 
-    /// Whether the request is ApiVersions, with which clients begin a connection.
+    /// Whether the request is ApiVersions, which clients send first on a connection.
     pub fn is_greeting(&self) -> bool {
         self.broker.header().key == ApiVersionsRequest::KEY
     }
 
-    /// Whether the client may hang after the response. If no request follows, the shard closes the connection, which wakes it.
+    /// Whether the client may hang after this response. If no request follows, the shard closes the connection, which
+    /// wakes the client up.
     ///
-    /// librdkafka sends the offsets to the group's coordinator next. After an outage it may wait for a connection that it has given up.
+    /// librdkafka's next step is to send the offsets to the group coordinator. After an outage, it may wait for a
+    /// connection that it has already abandoned.
     pub fn may_leave_client_hanging(&self) -> bool {
         self.broker.header().key == AddOffsetsToTxnRequest::KEY
             && self.client_family().is_librdkafka()
     }
 
-    /// Sets the bytes by which the fetch session may grow in the next poll.
+    /// Sets how many bytes the fetch session may grow by in the next poll.
     pub fn set_session_room(&mut self, bytes: usize) {
         self.broker.mailbox().session_room_bytes = bytes;
     }
 
-    /// Sets the time for which the response to a Fetch tells the client to wait, because of a quota.
+    /// Sets the quota throttle time to report in a Fetch response.
     pub fn set_fetch_throttle(&mut self, throttle_ms: i32) {
         self.broker.mailbox().fetch_throttle_ms = throttle_ms;
     }
 
-    /// Makes a Fetch answer with only its throttle time, because of a quota. Call it before the first [`Self::poll`].
+    /// Makes a Fetch return only its throttle time, to enforce a quota. Call this before the first [`Self::poll`].
     pub fn withhold_records(&mut self) {
         self.broker.mailbox().withholds_records = true;
     }
@@ -277,14 +282,14 @@ impl Exchange {
         }
     }
 
-    /// Takes the next request for `dispatch`, with the number that its result must have.
+    /// Takes the next request for `dispatch`, along with the number that identifies its result.
     pub fn take_call(&mut self) -> Option<(u64, Request)> {
         let Mailbox { calls, share, .. } = &mut *self.broker.mailbox();
         let mut calls = std::iter::from_fn(|| calls.pop_front());
         calls.find(|(number, _)| share.as_ref().is_none_or(|share| share.admit_call(*number)))
     }
 
-    /// Takes the denial that the translation has answered by itself, without `dispatch`.
+    /// Takes the authorization failure that the translation handled itself, without `dispatch`.
     pub fn take_denial(&mut self) -> Option<Denial> {
         let mut mailbox = self.broker.mailbox();
         let FirstDenial::Unreported(denial) = &mailbox.denial else { return None };
@@ -293,12 +298,13 @@ impl Exchange {
         Some(denial)
     }
 
-    /// Must follow each poll: a list refers to its exchange, so it would never be freed if it stayed there.
+    /// Must be called after each poll. A topic list refers to its exchange, so leaving it in the exchange would leak
+    /// both through a reference cycle.
     pub fn take_need(&mut self) -> Option<Need> {
         self.broker.mailbox().need.take()
     }
 
-    /// Meets the need, for the next poll.
+    /// Provides what the translation is waiting for, so that the next poll can continue.
     pub fn resume(&mut self, list: Option<&TopicList>, memory: &mut dyn Memory) {
         let encoded = list.map(TopicList::encoded).cloned().unwrap_or_default();
         for piece in &encoded.pieces {
@@ -308,7 +314,7 @@ impl Exchange {
         self.broker.mailbox().resumed_with = Some(encoded);
     }
 
-    /// Whether the translation has just found no room for its response.
+    /// Whether the translation is waiting for memory for its response.
     pub fn awaits_room(&self) -> bool {
         self.broker.mailbox().awaits_room
     }
@@ -317,7 +323,7 @@ impl Exchange {
         !self.broker.mailbox().calls.is_empty()
     }
 
-    /// The `client.id` in the header of the request.
+    /// The `client.id` from the request header.
     pub fn client_id(&self) -> &str {
         self.broker.client_id()
     }
@@ -330,7 +336,7 @@ impl Exchange {
         memory: &mut dyn Memory,
     ) {
         let mut mailbox = self.broker.mailbox();
-        // A translation can be dropped at any `await`, so it must own nothing in the pool.
+        // A translation can be dropped at any `await`, so it must not own anything in the buffer pool.
         if let Ok(Reply::Fetched { payload, .. }) = &mut result {
             for piece in std::mem::replace(payload, Payload::Pooled(Vec::new())).into_pieces(memory)
             {
@@ -342,22 +348,22 @@ impl Exchange {
         mailbox.results.insert(call, result);
     }
 
-    /// The time at which the translation wants the next poll, without a result.
+    /// When the translation should be polled next, even if no result arrives.
     pub fn wake_at(&self) -> Option<Monotonic> {
         self.broker.mailbox().wake_at
     }
 
-    /// Estimate of the heap bytes, for the shard's budget. It changes only during a poll.
+    /// Estimated heap bytes, for the shard's memory budget. Changes only during a poll.
     pub fn held_bytes(&self) -> usize {
         self.broker.mailbox().held_bytes
     }
 
-    /// Bytes of the pool that wait for the response. The client's account pays for them.
+    /// Buffer pool bytes held for the response. They are charged to the client's account.
     pub fn fetched_bytes(&self) -> usize {
         self.fetched_bytes
     }
 
-    /// Ends the exchange, answered or not.
+    /// Releases the exchange, whether or not it has responded.
     pub fn release(self, memory: &mut dyn Memory) {
         Payload::Pooled(self.pieces).release(memory);
     }
@@ -369,7 +375,7 @@ impl fmt::Debug for Exchange {
     }
 }
 
-/// Lists the entries in a piece from the log. The log returns whole entries, and has verified them.
+/// Lists the entries in a piece read from the log. The log returns only whole, verified entries.
 fn list_entries(memory: &dyn Memory, piece: Piece, entries: &mut Vec<FetchedEntry>) {
     let bytes = memory.piece(piece);
     let mut at = 0;
@@ -415,7 +421,7 @@ impl Broker {
         self.mailbox().client_family = family;
     }
 
-    /// The client's IP address as Kafka shows it for a member of a group, with a leading slash.
+    /// The client's IP address as Kafka shows it for a group member, with a leading slash.
     pub fn client_host(&self) -> String {
         format!("/{}", self.0.client_address)
     }
@@ -429,7 +435,7 @@ impl Broker {
         &self.0.subject
     }
 
-    /// Keeps a denial for the audit log, and returns the verdict.
+    /// Records any denial for the audit log, and returns the verdict unchanged.
     pub fn noting(&self, verdict: Result<(), Denial>) -> Result<(), Denial> {
         let mut mailbox = self.mailbox();
         if let (Err(denial), FirstDenial::None) = (&verdict, &mailbox.denial) {
@@ -472,7 +478,7 @@ impl Broker {
         self.result_of(self.begin_call(request.into())).await
     }
 
-    /// Makes many calls, a few at a time. Returns their results in the order of the requests.
+    /// Makes many calls with bounded concurrency. Returns the results in request order.
     pub async fn call_all(
         &self,
         requests: impl IntoIterator<Item = Request>,
@@ -506,7 +512,7 @@ impl Broker {
         let take = || self.mailbox().results.remove(&call);
         let result = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
 
-        // The reply exists already, so it counts while the translation waits for room to go on.
+        // The reply is already in memory, so it is counted while the translation waits for enough memory to continue.
         let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
         if !self.try_reserve(bytes) {
             self.mailbox().held_bytes += bytes;
@@ -516,7 +522,7 @@ impl Broker {
         result
     }
 
-    /// Takes the entries of the last fetch, in the order of its reply. That reply itself has no payload.
+    /// Takes the entries of the last fetch, in reply order. The reply itself carries no payload.
     pub(crate) fn take_fetched(&self) -> Vec<FetchedEntry> {
         std::mem::take(&mut self.mailbox().fetched)
     }
@@ -525,7 +531,7 @@ impl Broker {
         self.mailbox().fetch_session.get_or_insert_default().clone()
     }
 
-    /// Bytes of the shard's memory that the connection may still take.
+    /// Bytes of shard memory still available to the connection.
     pub(crate) fn room_bytes(&self) -> usize {
         self.mailbox().room_bytes
     }
@@ -534,12 +540,13 @@ impl Broker {
         self.mailbox().session_room_bytes
     }
 
-    /// Replaces the estimate of the heap bytes. For a translation that has dropped its request, and may wait for long.
+    /// Replaces the heap size estimate. Used by a translation that has dropped its request and may wait for a long
+    /// time.
     pub(crate) fn hold_only(&self, bytes: usize) {
         self.mailbox().held_bytes = EXCHANGE_BYTES + self.client_id().len() + bytes;
     }
 
-    /// Adds to the estimate of the heap bytes, without waiting for room.
+    /// Increases the heap size estimate without waiting for memory.
     pub(crate) fn hold_more(&self, bytes: usize) {
         self.mailbox().held_bytes += bytes;
     }
@@ -548,19 +555,21 @@ impl Broker {
         self.mailbox().share.get_or_insert_default().clone()
     }
 
-    /// Begins a watch whose result goes to the share session. It is dropped if the exchange ends without another wait.
+    /// Starts a watch whose result goes to the share session. The watch is dropped if the exchange finishes without
+    /// waiting again.
     pub(crate) fn begin_watch(&self, watch: QueueWatch) {
         let number = ShareSession::watch_number(watch.partition);
         let request = Request::Queue(Box::new(QueueRequest::Watch(watch)));
         self.mailbox().calls.push_back((number, request));
     }
 
-    /// Lets the shard serve its other clients. Call it before each millisecond of work that a small request can cause.
+    /// Yields so that the shard can serve its other clients. Call this before each millisecond of work that a small
+    /// request can cause.
     pub async fn take_turn(&self) {
         self.wait_for(Need::Turn).await;
     }
 
-    /// Waits until the shard has met the need. The pieces of a list stay valid until the exchange ends.
+    /// Waits until the shard has met the need. The pieces of a topic list stay valid until the exchange ends.
     pub(crate) async fn wait_for(&self, need: Need) -> EncodedTopics {
         self.mailbox().need = Some(need);
         poll_fn(|_| self.mailbox().resumed_with.take().map_or(Poll::Pending, Poll::Ready)).await
@@ -570,7 +579,7 @@ impl Broker {
         self.wait(self.now().monotonic + duration, || false).await;
     }
 
-    /// Waits until a time, or until a poll finds that the wait `is_over`.
+    /// Waits until the deadline, or until `is_over` returns true during a poll.
     pub async fn wait(&self, until: Monotonic, mut is_over: impl FnMut() -> bool) {
         poll_fn(|_| {
             let mut mailbox = self.mailbox();
@@ -583,10 +592,10 @@ impl Broker {
         .await;
     }
 
-    /// Counts heap bytes against the shard's budget until the exchange ends. Waits if there is no room, and closes the
-    /// connection if none comes.
+    /// Charges heap bytes to the shard's budget until the exchange ends. Waits if the budget is exhausted, and closes
+    /// the connection if no memory becomes available.
     ///
-    /// A translation calls this before it builds a response that is much larger than the request.
+    /// A translation calls this before building a response that is much larger than the request.
     pub async fn reserve(&self, bytes: usize) {
         let deadline = self.now().monotonic + ROOM_WAIT_MAX;
         while !self.try_reserve(bytes) {
@@ -611,7 +620,8 @@ impl Broker {
         has_room
     }
 
-    /// Closes the connection instead of answering, and never returns. A client then asks again, usually another node.
+    /// Closes the connection instead of responding, and never returns. The client then retries, usually on another
+    /// node.
     pub async fn disconnect<T>(&self, reason: &'static str) -> T {
         self.mailbox().disconnect_reason = Some(reason);
         pending().await

@@ -1,8 +1,9 @@
-//! A fetch session (KIP-227): the partitions and positions that a consumer need not send again.
+//! Fetch sessions (KIP-227), which remember a consumer's partitions and positions so that it does not have to resend
+//! them.
 //!
-//! A session belongs to its connection, and has only partitions that exist. Each is *due*, which means that the next
-//! request looks at it, or *watched*, which costs nothing until the shard reports a change.
-//! `translate/incremental_fetch.rs` has the steps of a request.
+//! A session belongs to its connection and contains only partitions that exist. Each partition is either due, so that
+//! the next request checks it, or watched, which costs nothing until the shard reports a change. See
+//! `translate/incremental_fetch.rs` for how a request is handled.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
@@ -17,29 +18,29 @@ use crate::KafkaError;
 use crate::codec::Records;
 use crate::message::{FetchRequestPartition, FetchResponsePartition};
 
-/// Heap bytes of a partition, with its place in the queue of due ones.
+/// Heap bytes per partition, including its slot in the due queue.
 const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<PartitionId>();
 
-/// After a refused watch, the session uses long polls for this time.
+/// After a watch is rejected, the session falls back to long polling for this long.
 const WATCH_PAUSE: Nanos = Nanos::from_secs(2);
 
-/// The place for the session of one connection, which it shares with its exchange.
+/// The slot for a connection's session, shared with the connection's exchange.
 #[derive(Clone, Debug, Default)]
 pub struct FetchSession(Rc<RefCell<Session>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Session {
-    /// `None`: the connection has no session.
+    /// `None` if the connection has no session.
     expected: Option<NextRequest>,
     /// Sorted by partition.
     entries: Vec<Entry>,
-    /// The partitions in the state `Due`, in the order in which they get room in a response.
+    /// The partitions in the `Due` state, in the order in which they get space in a response.
     due: VecDeque<PartitionId>,
     watches_paused_until: Option<Monotonic>,
     held_bytes: usize,
 }
 
-/// The fields by which a request continues a session.
+/// The fields that a request must carry to continue a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct NextRequest {
     pub id: i32,
@@ -48,7 +49,7 @@ pub(crate) struct NextRequest {
     pub read_committed: bool,
 }
 
-/// The fields of a request that concern one partition.
+/// The per-partition fields of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     pub index: i32,
@@ -62,7 +63,7 @@ struct Entry {
     position: Position,
     state: State,
     watch: WatchState,
-    /// The bounds that the client has last been told.
+    /// The offset bounds last sent to the client.
     bounds: Bounds,
 }
 
@@ -74,11 +75,12 @@ enum State {
     Forgotten,
 }
 
-/// The shard's watch of a partition. It may outlast the state `Watched`, since a long poll reads all partitions.
+/// The state of the shard's watch on a partition. The watch may outlive the `Watched` state, because a long poll reads
+/// all partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WatchState {
     None,
-    /// The shard will report the next change behind the current position.
+    /// The shard will report the next change after the current position.
     Added,
     /// A change was reported or may have been missed, so the partition stays due until it is read.
     Lost,
@@ -92,7 +94,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// Before the first answer, and after an error.
+    /// Used before the first response and after an error.
     const UNKNOWN: Self = Self { log_start: -1, stable_end: -1, committed_end: -1 };
 }
 
@@ -119,7 +121,7 @@ impl FetchSession {
 }
 
 impl Session {
-    /// Begins a session without partitions, in place of the previous one.
+    /// Starts an empty session, replacing the previous one.
     pub fn open(&mut self, expected: NextRequest) {
         self.close();
         self.expected = Some(expected);
@@ -143,8 +145,8 @@ impl Session {
         Ok(())
     }
 
-    /// Stores positions, and makes their partitions due. Returns those that had been forgotten.
-    /// `None` if new partitions find no room: the caller must then close the session.
+    /// Stores the positions and marks their partitions as due. Returns the partitions that had been forgotten, or
+    /// `None` if there is no memory for new partitions, in which case the caller must close the session.
     pub fn update(
         &mut self,
         positions: &[(PartitionId, Position)],
@@ -229,7 +231,7 @@ impl Session {
         finished
     }
 
-    /// The shard reports that it no longer watches these partitions.
+    /// Called when the shard reports that it no longer watches these partitions.
     pub fn on_changed(&mut self, partitions: &[PartitionId]) {
         for &partition in partitions {
             if let Some(entry) = find(&mut self.entries, partition) {
@@ -239,7 +241,7 @@ impl Session {
         }
     }
 
-    /// The shard has ended all watches.
+    /// Called when the shard has canceled all watches.
     pub fn on_watches_lost(&mut self, now: Monotonic) {
         self.watches_paused_until = Some(now + WATCH_PAUSE);
         for entry in &mut self.entries {
@@ -251,7 +253,7 @@ impl Session {
         self.watches_paused_until.is_none_or(|until| until <= now)
     }
 
-    /// Makes the next response name this partition, even if nothing has changed.
+    /// Makes the next response include this partition, even if nothing has changed.
     pub fn report_again(&mut self, partition: PartitionId) {
         if let Some(entry) = find(&mut self.entries, partition) {
             entry.bounds = Bounds::UNKNOWN;
@@ -279,16 +281,18 @@ impl Session {
         self.due.len()
     }
 
-    /// The first due partitions, for a read. [`Self::on_read`] takes its answers.
+    /// Returns the first due partitions to read. Pass the results to [`Self::on_read`].
     pub fn first_due(&mut self, count_max: usize) -> Vec<(PartitionId, Position)> {
         let position_of =
             |&partition| Some((partition, find(&mut self.entries, partition)?.position));
         self.due.iter().take(count_max).filter_map(position_of).collect()
     }
 
-    /// Takes the answers for the first due partitions, in their order. Returns for each whether the client needs it.
+    /// Processes the results for the first due partitions, in order. Returns, for each result, whether the client needs
+    /// it.
     ///
-    /// A partition with records goes to the end of the queue, so a full response starves no other one.
+    /// A partition that returned records moves to the back of the queue, so that full responses do not starve the other
+    /// partitions.
     pub fn on_read<'a>(
         &mut self,
         answers: impl Iterator<Item = &'a FetchResponsePartition>,
@@ -310,7 +314,7 @@ impl Session {
         are_needed
     }
 
-    /// Whether the next request would read again at once.
+    /// Whether the next request would read again immediately.
     pub fn has_unfinished(&mut self) -> bool {
         let read_committed = self.expected.is_some_and(|expected| expected.read_committed);
         self.due.iter().any(|&partition| {
@@ -337,7 +341,7 @@ impl Entry {
         self.bounds != Bounds::UNKNOWN && self.position.offset >= end
     }
 
-    /// Stores the bounds. Returns whether the answer tells the client anything, apart from its records.
+    /// Stores the offset bounds. Returns whether the result contains anything new for the client, apart from records.
     fn on_answer(&mut self, answer: &FetchResponsePartition) -> bool {
         if self.watch == WatchState::Lost {
             self.watch = WatchState::None;

@@ -24,20 +24,21 @@ pub fn cluster_name(cluster: ClusterId) -> String {
     URL_SAFE_NO_PAD.encode(cluster.0.to_be_bytes())
 }
 
-/// Returns 12 bytes of the cluster's id, followed by the topic's id. No later topic of this name has the same.
+/// Returns 12 bytes of the cluster id followed by the topic id. A later topic with the same name gets a different UUID.
 pub fn topic_uuid(cluster: ClusterId, topic: TopicId) -> Uuid {
     let bits = (cluster.0 & !u128::from(u32::MAX)) | u128::from(topic.0);
     // Kafka reserves the ids 0 and 1, and avoids a dash as the first character. The top bits 01 rule out all three.
     Uuid((bits & (u128::MAX >> 2) | 1 << 126).to_be_bytes())
 }
 
-/// Reverses [`topic_uuid`]. `None` for the id of another cluster's topic.
+/// The inverse of [`topic_uuid`]. Returns `None` if the id belongs to another cluster's topic.
 pub fn topic_id(cluster: ClusterId, uuid: Uuid) -> Option<TopicId> {
     let id = TopicId(u128::from_be_bytes(uuid.0) as u32);
     (topic_uuid(cluster, id) == uuid).then_some(id)
 }
 
-/// Finds a topic that Kafka's clients may see. A name that is not allowed gets the same error whether it exists or not.
+/// Finds a topic that is visible to Kafka clients. A forbidden name gets the same error whether or not the topic
+/// exists.
 pub fn topic_by_name<'v>(
     view: &'v View,
     name: &str,
@@ -50,7 +51,7 @@ pub fn topic_by_name<'v>(
     topic.ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
 }
 
-/// Finds a topic that Kafka's clients may see, if its name is allowed.
+/// Finds a topic that is visible to Kafka clients, provided that access to its name is allowed.
 pub fn topic_by_uuid(
     view: &View,
     cluster: ClusterId,

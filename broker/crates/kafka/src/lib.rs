@@ -1,7 +1,8 @@
-//! Kafka's protocol, translated into the [requests](corelog_api::Request) that native clients make too.
+//! Kafka's protocol, translated into the [requests](corelog_api::Request) that native clients also make.
 //!
-//! This crate owns Kafka's bytes, versions and error codes. It stores nothing, knows no connection and does no I/O. The
-//! shard's `wire/kafka/` gives it the bytes of a connection, and passes the resulting requests to `dispatch`.
+//! This crate owns Kafka's wire format, versions and error codes. It stores nothing, knows nothing about connections
+//! and does no I/O. The shard's `wire/kafka/` feeds it a connection's bytes and passes the resulting requests to
+//! `dispatch`.
 //!
 //! | module | subject |
 //! | --- | --- |
@@ -9,10 +10,10 @@
 //! | [`message`] | the request and the response of each API, in all versions |
 //! | `produce` | Produce: read as a stream, pipelined, and answered in order |
 //! | `exchange` | any other request: an `async fn` that the shard polls within its step |
-//! | `translate` | those functions, and the table of the APIs that the broker announces |
+//! | `translate` | those functions, and the table of the APIs that the broker advertises |
 //! | `fetch_session` | the partitions and positions that a consumer need not send again |
-//! | `share_session` | what a connection remembers between the fetches of a share group's member |
-//! | `client` | the library that a client is built on, where the answer that it survives depends on that |
+//! | `share_session` | what a connection remembers between a share group member's fetches |
+//! | `client` | client library detection, for responses that only some libraries handle |
 //! | `access` | what the client of an exchange may do |
 //! | [`ids`] | Kafka's names for the cluster, topics and partitions |
 

@@ -1,16 +1,16 @@
-//! The facts about a shard that never change while it runs.
+//! Shard settings and properties that never change at runtime.
 
 use corelog_base::io::connection::ListenerName;
 use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
 
-/// The operator's choices for Kafka's clients.
+/// The operator's settings for Kafka clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Metadata creates a missing topic, if the request allows that.
+    /// Whether Metadata creates a missing topic if the request allows it.
     pub auto_create_topics: bool,
-    /// Partitions of a topic whose creator names no number. At least 1.
+    /// Partition count for a topic created without one. At least 1.
     pub default_partitions: u32,
-    /// A compressed batch is decompressed and checked before it is appended.
+    /// Whether a compressed batch is decompressed and validated before it is appended.
     pub check_compressed: bool,
 }
 
@@ -20,26 +20,26 @@ impl Default for Settings {
     }
 }
 
-/// The shard that answers.
+/// Identifies the responding shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
     pub cluster: ClusterId,
     pub broker: BrokerId,
     pub shard: ShardId,
-    /// Number of shards of this broker.
+    /// Number of shards on this broker.
     pub shards: u16,
-    /// The listener through which the client has come.
+    /// The listener that the client connected to.
     pub listener: ListenerName,
-    /// Whether the broker has a cluster key, so that its clients log in.
+    /// Whether the broker has a cluster key, in which case its clients log in.
     pub has_logins: bool,
-    /// Retention of a new topic whose creator names none. `None`: unlimited.
+    /// Retention for a topic created without one. `None` means unlimited.
     pub default_retention_ms: Option<u64>,
-    /// The `max.message.bytes` of a topic that sets none. `None`: the built-in default.
+    /// The `max.message.bytes` for topics that do not set it. `None` means the built-in default.
     pub default_message_bytes_max: Option<u32>,
     pub groups: GroupTimes,
 }
 
-/// The broker's settings for consumer groups that DescribeConfigs reports.
+/// The broker's consumer group settings, as reported by DescribeConfigs.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupTimes {
     pub session_timeout_ms: u32,

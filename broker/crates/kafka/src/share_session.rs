@@ -1,13 +1,14 @@
-//! [`ShareSession`]: the state of a share group's member on one connection.
+//! [`ShareSession`]: the state of a share group member on one connection.
 //!
-//! As in Kafka, a session ends with its connection, and a client names a partition only when it begins or ends to fetch it.
-//! The leases are not here: the leader knows them by the member's id. The session makes the member look like a native worker:
+//! As in Kafka, a session ends with its connection, and a client lists a partition only when it starts or stops
+//! fetching it. Leases are not stored here, because the leader tracks them by member id. The session makes the member
+//! look like a native worker:
 //!
 //! | A native worker | The session |
 //! | --- | --- |
-//! | keeps a watch open for each empty partition | does so too. A watch outlasts the exchange that has begun it. |
-//! | reports the fetches whose replies it will never get | reports all fetches of earlier sessions and leaders, since Kafka's clients no longer answer their records |
-//! | takes only one isolated record at a time | remembers that record until its answer, or the end of its lease |
+//! | keeps a watch open for each empty partition | does the same. A watch outlives the exchange that started it. |
+//! | reports the fetches whose replies it will never get | reports all fetches from earlier sessions and leaders, since Kafka clients no longer acknowledge their records |
+//! | takes only one isolated record at a time | remembers that record until it is acknowledged or its lease expires |
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +29,11 @@ use crate::codec::Uuid;
 pub(crate) const OPEN: i32 = 0;
 pub(crate) const CLOSE: i32 = -1;
 
-/// The number of a watch has its partition in the high half, and this in the low half. No other call or batch has that.
+/// A watch's call number has the partition in the high half and this value in the low half, which no other call or
+/// batch uses.
 const WATCH_MARK: u32 = u32::MAX;
 const ALL_FETCHES: Range<u64> = 0..u64::MAX;
-/// Estimate of the heap bytes of a session without its partitions, and of an entry in one of its maps.
+/// Estimated heap bytes of a session without its partitions, and of one entry in its maps.
 const SESSION_BYTES: usize = 1 << 10;
 const ENTRY_BYTES: usize = 64;
 
@@ -48,21 +50,21 @@ pub(crate) struct TopicPartition {
 
 #[derive(Debug, Default)]
 pub(crate) struct Session {
-    /// `None`: no session is open.
+    /// `None` if no session is open.
     member: Option<Member>,
     /// The partitions that the client fetches.
     wanted: BTreeSet<TopicPartition>,
-    /// The partitions that the session has used, also those that the client no longer fetches.
+    /// The partitions that the session has used, including those that the client no longer fetches.
     used: BTreeMap<PartitionId, UsedPartition>,
-    /// The partitions with an open watch, also of an earlier session.
+    /// The partitions with an open watch, including watches from an earlier session.
     watched: BTreeSet<PartitionId>,
-    /// A watch has ended since the last [`Self::take_wake`].
+    /// Whether a watch has completed since the last [`Self::take_wake`].
     is_woken: bool,
     /// The partition that went first in the last fetch.
     first_fetched: PartitionId,
     fetch_count: u64,
     isolated: Option<IsolatedRecord>,
-    /// Length of the latest lease.
+    /// Duration of the latest lease.
     lease_ms: Option<u32>,
 }
 
@@ -75,9 +77,10 @@ struct Member {
 
 #[derive(Debug)]
 struct UsedPartition {
-    /// The last reply has said that no record is available.
+    /// Whether the last reply said that no record is available.
     is_empty: bool,
-    /// The numbers of the fetches whose records the client will never answer, until the leader has learned them.
+    /// Numbers of the fetches whose records the client will never acknowledge. Kept until they have been reported to
+    /// the leader.
     lost: Range<u64>,
     /// The last epoch in which another broker may have led the partition, as of the last fetch request.
     led_elsewhere: Option<Epoch>,
@@ -106,29 +109,29 @@ impl ShareSession {
         u64::from(partition.0) << 32 | u64::from(WATCH_MARK)
     }
 
-    /// Notes that a call goes to `dispatch`. Returns false for a watch of a partition that has one already.
+    /// Records that a call is going to `dispatch`. Returns false if it is a watch on a partition that already has one.
     pub(crate) fn admit_call(&self, number: u64) -> bool {
         watched_partition(number).is_none_or(|partition| self.lock().watched.insert(partition))
     }
 
-    /// Takes the result of a call if that was a watch. Returns whether it was.
+    /// Consumes the call's result if the call was a watch, and returns whether it was.
     pub fn take_watch_result(&self, number: u64, result: &Result<Reply, Refusal>) -> bool {
         let Some(partition) = watched_partition(number) else { return false };
         let mut session = self.lock();
         session.watched.remove(&partition);
-        // After an error, a fetch finds out its cause.
+        // After an error, the next fetch will find out the cause.
         let is_empty = matches!(result, Ok(Reply::Queue(reply))
             if matches!(**reply, QueueReply::Fetch(QueueFetchReply { more: false, .. })));
         if let Some(used) = session.used.get_mut(&partition) {
             used.is_empty &= is_empty;
         }
-        // Without room for a watch, the partition is fetched once per request.
+        // If there is no capacity for a watch, the partition is fetched once per request.
         session.is_woken |=
             !result.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::Overloaded);
         true
     }
 
-    /// Estimate of the heap bytes, for the shard's budget.
+    /// Estimated heap bytes, for the shard's memory budget.
     pub fn held_bytes(&self) -> usize {
         let session = self.lock();
         SESSION_BYTES
@@ -178,7 +181,8 @@ impl Session {
         let count_before = self.used.len();
         for (partition, epoch) in partitions {
             let used = self.used.entry(partition).or_default();
-            // The leadership may have left and returned between two requests. The client may then have dropped its answers.
+            // Leadership may have moved away and back between two requests, in which case the client may have dropped
+            // its acknowledgements.
             if used.led_elsewhere.replace(epoch).is_some_and(|before| before != epoch) {
                 used.lost = ALL_FETCHES;
             }
@@ -192,12 +196,12 @@ impl Session {
         self.used.keys().copied()
     }
 
-    /// The partitions whose leaders have to learn of lost fetches.
+    /// The partitions with lost fetches that have not been reported to the leader.
     pub fn unreported(&self) -> impl Iterator<Item = PartitionId> {
         self.used.iter().filter(|(_, used)| !used.lost.is_empty()).map(|(partition, _)| *partition)
     }
 
-    /// The partitions that may have records. They take turns at going first.
+    /// The partitions that may have records. Which one comes first rotates.
     pub fn fetchable(&self) -> impl Iterator<Item = PartitionId> {
         let turn = PartitionId(self.first_fetched.0 + 1);
         let all = self.used.range(turn..).chain(self.used.range(..turn));
@@ -214,7 +218,8 @@ impl Session {
         std::mem::take(&mut self.is_woken)
     }
 
-    /// Completes a fetch with its number and the lost fetches. Only the fetch that `goes_first` may get an isolated record.
+    /// Fills in the fetch's number and the lost fetches. Only the fetch with `goes_first` set may get an isolated
+    /// record.
     pub fn prepare(&mut self, now: Monotonic, fetch: &mut QueueFetch, goes_first: bool) {
         self.fetch_count += 1;
         fetch.number = self.fetch_count;
@@ -254,14 +259,15 @@ impl Session {
         let used = self.used.entry(fetch.partition).or_default();
         used.is_empty = false;
 
-        // Kafka's clients drop answers that fail during an election, so their records must return. A refused fetch without
-        // answers ends no lease: the same broker may lead the next epoch, and `use_partitions` notices if another one does.
+        // Kafka clients drop acknowledgements that fail during an election, so those records must be released. A
+        // rejected fetch without acknowledgements releases no lease: the same broker may lead the next epoch, and
+        // `use_partitions` notices if another one does.
         let may_be_election = matches!(refusal.code, ErrorCode::NotLeader | ErrorCode::Recovering)
             || !refusal.code.is_definite();
         if may_be_election && !fetch.acks.is_empty() {
             used.lost = ALL_FETCHES;
         } else if !refusal.code.is_definite() {
-            // Widening the range is safe: a successful fetch would have reported it, and emptied it.
+            // Widening the range is safe, because a successful fetch would have reported and cleared it.
             let start = if used.lost.is_empty() { fetch.number } else { used.lost.start };
             used.lost = start..used.lost.end.max(fetch.number + 1);
         }
@@ -278,7 +284,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the fetches that a session reports as lost, after its second fetch was refused.
+    /// Returns the fetches that a session reports as lost, after its second fetch was rejected.
     fn lost_after(code: ErrorCode, acks: &[QueueAck]) -> Range<u64> {
         let now = Monotonic(0);
         let mut session = Session::default();

@@ -1,12 +1,12 @@
-//! [`Authority`]: a certificate authority of the cluster, and the two kinds of certificates that it issues.
+//! [`Authority`]: a cluster's certificate authority (CA), and the two kinds of certificates that it issues.
 //!
-//! | Certificate | Shown to | Names | Valid | May log in |
+//! | Certificate | Presented to | Names | Valid | May log in |
 //! | --- | --- | --- | --- | --- |
-//! | of a server | clients and browsers | the cluster's server name, the broker's hosts | 90 days | no |
-//! | of a key holder | other holders of the key | its role; a broker also the server name and its link name | always | yes |
+//! | server | clients and browsers | the cluster's server name, the broker's hosts | 90 days | no |
+//! | key holder | other holders of the cluster key | the holder's role; for a broker, also the server name and its link name | always | yes |
 //!
-//! A key holder's certificate has no end, so that a wrong clock cannot stop replication. It never leaves the memory of a
-//! process that has the key anyway. A rotation of the key revokes it.
+//! A key holder's certificate never expires, so that a wrong clock cannot stop replication. It exists only in the
+//! memory of a process that has the key anyway. Rotating the key revokes it.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,7 +30,7 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 const SERVER_DAYS: u32 = 90;
 
-/// The public part of an authority.
+/// The public part of a CA.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Root {
     pub pem: String,
@@ -45,7 +45,7 @@ impl Root {
     }
 }
 
-/// An authority with its private key.
+/// A CA with its private key.
 pub(crate) struct Authority {
     root: Root,
     issuer: Issuer<'static, KeyPair>,
@@ -83,7 +83,7 @@ impl Authority {
         self.issuer.key().serialize_pem().into()
     }
 
-    /// Issues the certificate that clients see. It begins a day ago, for clients whose clock is behind.
+    /// Issues the certificate that clients see. It is backdated by a day, for clients whose clock is behind.
     pub(crate) fn issue_for_server(
         &self,
         broker: BrokerId,
@@ -131,7 +131,7 @@ impl Issued {
     }
 }
 
-/// The name that a dialing broker verifies. Only the certificate of this `broker` has it.
+/// The name that a dialing broker verifies. Only this `broker`'s certificate has it.
 pub(crate) fn link_name(broker: BrokerId, server_name: &str) -> String {
     format!("broker-{}.{server_name}", broker.0)
 }
@@ -154,12 +154,12 @@ pub(crate) fn holder_named(name: &str) -> Option<KeyHolder> {
     }
 }
 
-/// The name follows from the key, so that it is the same after a load, and differs after a rotation.
+/// The name is derived from the key, so that it stays the same after a load and changes with a rotation.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id: Vec<u8> = params.key_identifier(key).into_iter().take(8).collect();
     params.distinguished_name = common_name(&format!("Corelog authority {}", hex(&id)));
-    // No certificate below it can be an authority itself.
+    // No certificate that it issues can be a CA.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

@@ -16,7 +16,7 @@ use crate::{KeyError, subject};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// Why a handshake has proved nothing.
+/// Why the peer could not be identified from the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentifyError {
     #[error("the TLS handshake is not complete")]
@@ -27,14 +27,14 @@ pub enum IdentifyError {
     UnknownHolder,
 }
 
-/// The life of a certificate that the operator must replace in time.
+/// The validity period of a certificate that the operator must replace before it expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
     /// The setting that names its file, such as `tls.certificate`.
     pub setting: &'static str,
-    /// Start of its validity.
+    /// Start of the validity period.
     pub not_before: SystemTime,
-    /// End of its validity.
+    /// End of the validity period.
     pub not_after: SystemTime,
 }
 
@@ -46,7 +46,7 @@ impl Parsed {
         Certificate::from_der(der).map(Self).map_err(|_| IdentifyError::Malformed)
     }
 
-    /// The only common name of the subject. With two, different programs would pick different ones.
+    /// The subject's common name, if there is exactly one. With two, different programs would pick different ones.
     pub(crate) fn common_name(&self) -> Option<String> {
         let subject = self.0.tbs_certificate().subject();
         let name = only(subject.iter().filter(|attribute| attribute.oid == COMMON_NAME))?;
@@ -54,7 +54,7 @@ impl Parsed {
         Some(name.value().into_owned())
     }
 
-    /// The only URI among the alternative names.
+    /// The URI among the subject alternative names, if there is exactly one.
     fn uri(&self) -> Option<String> {
         let extension = self.0.tbs_certificate().get_extension::<SubjectAltName>();
         let (_is_critical, names) = extension.ok()??;
@@ -88,7 +88,7 @@ impl Parsed {
     }
 }
 
-/// The life of the certificate that ends first.
+/// The validity period of the certificate that expires first.
 pub(crate) fn first_expiry<'a>(
     setting: &'static str,
     certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>,

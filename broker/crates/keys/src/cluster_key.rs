@@ -1,4 +1,4 @@
-//! [`ClusterKey`]: the one secret of a cluster, and the three steps of its rotation. `key_file.rs` has its format.
+//! [`ClusterKey`]: a cluster's only secret, and its three-step rotation. The file format is in `key_file.rs`.
 
 use std::fmt;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::{KeyError, files, hex, key_file, random_bytes};
 /// The content of `cluster.key`. Every holder is fully trusted: it can act as any broker, and as the superuser.
 pub struct ClusterKey {
     pub(crate) server_name: String,
-    /// 32 bytes. They survive a rotation.
+    /// 32 bytes, unchanged by rotation.
     pub(crate) secret: SecretSlice<u8>,
     pub(crate) first_admin: AdminVerifiers,
     /// Signs all certificates.
@@ -23,27 +23,27 @@ pub struct ClusterKey {
     pub(crate) rotation: Rotation,
 }
 
-/// The second authority that is trusted during a rotation.
+/// The second CA that is trusted during a rotation.
 pub(crate) enum Rotation {
     None,
-    /// The new authority signs nothing yet, since some brokers and clients may not know it.
+    /// The new CA does not sign anything yet, because some brokers and clients may not know it.
     Next(Box<Authority>),
-    /// The old authority signs nothing any more, but some brokers may still show its certificates.
+    /// The old CA no longer signs anything, but some brokers may still present its certificates.
     Previous(Root),
 }
 
-/// The step that [`ClusterKey::rotate`] has made. All brokers must have the result before the next step.
+/// The step that [`ClusterKey::rotate`] performed. All brokers must have the resulting key before the next step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RotationStep {
-    /// A new authority is trusted beside the old one.
+    /// A new CA is trusted alongside the old one.
     TrustNew,
-    /// The new authority signs, and the old one is still trusted.
+    /// The new CA signs, and the old one is still trusted.
     SignWithNew,
-    /// The old authority is gone.
+    /// The old CA has been removed.
     DropOld,
 }
 
-/// The first admin of a cluster. The key holds its verifiers, and never its password.
+/// A cluster's first admin user. The key stores the user's password verifiers, never the password.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdminVerifiers {
     /// The name, without `User:`.
@@ -52,12 +52,12 @@ pub struct AdminVerifiers {
     pub sha512: Verifier,
 }
 
-/// A certificate of a key holder, with all that it needs to connect to a broker.
+/// A key holder's certificate, with everything needed to connect to a broker.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub certificate_pem: String,
     pub key_pem: SecretString,
-    /// The authorities that verify the brokers.
+    /// The CAs used to verify the brokers.
     pub authorities_pem: String,
     /// The name in the certificate of every broker.
     pub server_name: String,
@@ -79,7 +79,7 @@ impl ClusterKey {
             )
         };
         Ok(Self {
-            // No name server knows the name: `.internal` is reserved.
+            // `.internal` is reserved, so no DNS server resolves this name.
             server_name: format!("c{}.corelog.internal", hex(&random_bytes::<8>())),
             secret: random_bytes::<32>().to_vec().into(),
             first_admin: AdminVerifiers {
@@ -95,7 +95,7 @@ impl ClusterKey {
     /// Reads a key from its file.
     ///
     /// # Errors
-    /// If the file cannot be read, or is no cluster key.
+    /// If the file cannot be read, or is not a cluster key.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
         Self::parse(path, files::read(path)?.expose_secret())
     }
@@ -103,7 +103,7 @@ impl ClusterKey {
     /// Parses the `content` of a file. `path` is for the error only.
     ///
     /// # Errors
-    /// If the content is no cluster key.
+    /// If the content is not a cluster key.
     pub fn parse(path: &Path, content: &[u8]) -> Result<Self, KeyError> {
         key_file::decode(content).map_err(|reason| {
             let fix = "copy the file that `corelogd init` wrote";
@@ -119,12 +119,12 @@ impl ClusterKey {
         files::replace_file(path, key_file::encode(self).expose_secret().as_bytes())
     }
 
-    /// The name that clients verify. It is the same for all brokers, whatever their addresses are.
+    /// The name that clients verify. It is the same for all brokers, regardless of their addresses.
     pub fn server_name(&self) -> &str {
         &self.server_name
     }
 
-    /// The certificates of the trusted authorities: one, or two during a rotation. They are not secret.
+    /// The certificates of the trusted CAs: one, or two during a rotation. They are not secret.
     pub fn authorities_pem(&self) -> String {
         self.roots().map(|root| root.pem.as_str()).collect()
     }
@@ -134,7 +134,7 @@ impl ClusterKey {
         &self.first_admin
     }
 
-    /// A secret that all brokers share, also after a rotation.
+    /// A secret shared by all brokers. Rotation does not change it.
     pub fn cluster_secret(&self) -> Secret {
         Secret::new(self.secret.expose_secret().try_into().expect("checked when the key is parsed"))
     }
@@ -153,7 +153,7 @@ impl ClusterKey {
         })
     }
 
-    /// Makes the next step of a rotation. Brokers whose keys are at most one step apart trust each other.
+    /// Performs the next step of a rotation. Brokers whose keys are at most one step apart trust each other.
     ///
     /// # Errors
     /// If the cryptographic library fails.
@@ -172,13 +172,13 @@ impl ClusterKey {
         }
     }
 
-    /// SHA-256 of the trusted authorities, in hexadecimal digits. It is public, and changes with each step of a rotation.
+    /// The hex-encoded SHA-256 of the trusted CAs. It is public, and changes with each rotation step.
     pub fn fingerprint(&self) -> String {
         let hash = digest::digest(&digest::SHA256, self.authorities_pem().as_bytes());
         hex(hash.as_ref())
     }
 
-    /// The trusted authorities. The one that signs comes first.
+    /// The trusted CAs, starting with the one that signs.
     pub(crate) fn roots(&self) -> impl Iterator<Item = &Root> {
         let second = match &self.rotation {
             Rotation::None => None,

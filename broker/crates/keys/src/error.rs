@@ -3,12 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a key or a certificate cannot be used. Each message includes the fix, and never a part of a secret.
+/// Why a key or a certificate cannot be used. Each message includes the fix, and never any part of a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("Cannot {action} {path} ({error}): check the path, its owner and its permissions.")]
     File { path: PathBuf, action: &'static str, error: io::Error },
-    /// The file was read, and its content is wrong.
+    /// The file was read, but its content is invalid.
     #[error("{path} {problem}.")]
     Content { path: PathBuf, problem: String },
     #[error("Cannot issue a certificate ({0}): check the host names in the configuration.")]

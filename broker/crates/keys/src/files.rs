@@ -9,7 +9,7 @@ use corelog_protocol::secret::SecretSlice;
 
 use crate::{KeyError, hex, random_bytes};
 
-/// Largest file that is read. Revocation lists are the only large ones.
+/// Maximum file size. Only revocation lists get large.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads a whole file. Its content may be secret.
@@ -24,14 +24,14 @@ pub(crate) fn read(path: &Path) -> Result<SecretSlice<u8>, KeyError> {
     Ok(bytes.into())
 }
 
-/// Writes a file durably and in one step: a reader finds the old or the new content, never a part of it.
+/// Writes a file durably and atomically: a reader sees either the old or the new content, never a partial file.
 ///
-/// A file that exists keeps its owner and its mode. Only its owner may read a new one.
+/// An existing file keeps its owner and mode. A new file is readable only by its owner.
 ///
 /// # Errors
-/// If the file's folder does not allow it.
+/// If the file cannot be written in its directory.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), KeyError> {
-    // A symbolic link stays, and its target is replaced.
+    // Keep a symbolic link, and replace its target.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let temporary = target.with_added_extension(hex(&random_bytes::<4>()));
     let write = || -> io::Result<()> {

@@ -76,7 +76,7 @@ pub(crate) fn encode(key: &ClusterKey) -> SecretString {
     format!("{HEADING}{text}").into()
 }
 
-/// The error is a fixed text. The parser's own would quote a line of the secret.
+/// The error is a fixed string, because the parser's own error would quote a line of the secret.
 pub(crate) fn decode(content: &[u8]) -> Result<ClusterKey, &'static str> {
     let table: toml::Table = toml::from_slice(content).map_err(|_| "it is not valid TOML")?;
     match table.get("format").and_then(toml::Value::as_integer) {

@@ -1,7 +1,8 @@
-//! [`KeySource`]: keeps the keys for tokens current, from a file or from an HTTPS address.
+//! [`KeySource`]: keeps the token signing keys up to date, from a file or an HTTPS URL.
 //!
-//! A verification never fetches. A token with an unknown key only asks for a fetch, which another thread makes. So an
-//! attacker can cause at most one request a minute to the identity provider, and cannot delay another login.
+//! Verification never fetches keys. A token with an unknown key only requests a fetch, which another thread performs.
+//! An attacker can therefore cause at most one request per minute to the identity provider, and cannot delay other
+//! logins.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,16 +18,16 @@ use crate::tls::PROVIDER;
 use crate::watched::{Content, Watched};
 use crate::{KeyError, KeySet, TokenError, VerifiedToken, files};
 
-/// Pause between two fetches, so that a key that the provider has withdrawn is dropped.
+/// Interval between fetches, which ensures that a key withdrawn by the provider is dropped.
 const FETCH_INTERVAL: Duration = Duration::from_secs(300);
-/// Shortest pause before a fetch that a token with an unknown key has asked for.
+/// Minimum interval before a fetch triggered by a token with an unknown key.
 const ASKED_FETCH_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after a fetch that has failed.
+/// Backoff after a failed fetch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
 const KEY_SET_BYTES_MAX: usize = 1 << 20;
 
-/// Where Linux distributions keep the public authorities.
+/// Where Linux distributions keep the public CA certificates.
 const SYSTEM_AUTHORITIES: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -36,9 +37,9 @@ const SYSTEM_AUTHORITIES: [&str; 3] = [
 /// Which tokens a broker accepts.
 #[derive(Clone, Debug)]
 pub struct TokenSettings {
-    /// The required claim `iss`.
+    /// The required `iss` claim.
     pub issuer: String,
-    /// A value that the claim `aud` must include.
+    /// A value that the `aud` claim must include.
     pub audience: String,
     pub keys: KeySetLocation,
 }
@@ -49,14 +50,14 @@ pub enum KeySetLocation {
     File(PathBuf),
     Https {
         url: String,
-        /// The authorities that verify the server. `None`: those of the operating system.
+        /// The CAs used to verify the server. `None` means the operating system's CAs.
         authorities: Option<PathBuf>,
         download: Download,
     },
 }
 
-/// Gets the body at an address, and must follow no redirect. The driver supplies this function, so that the command
-/// line uses this crate without an HTTP client.
+/// Downloads the body at a URL, and must not follow redirects. The driver supplies this function, so that the CLI can
+/// use this crate without an HTTP client.
 pub type Download =
     fn(url: &str, tls: ClientConfig, time_max: Duration, bytes_max: usize) -> io::Result<Vec<u8>>;
 
@@ -72,11 +73,11 @@ struct State {
     keys: Arc<KeySet>,
     /// Start of the last fetch.
     fetched_at: Option<Instant>,
-    /// Why the last fetch or reload has failed.
+    /// Why the last fetch or reload failed.
     problem: Option<String>,
-    /// A token had an unknown key since the last fetch.
+    /// Whether a token with an unknown key has been seen since the last fetch.
     is_fetch_asked: bool,
-    /// Start of the last fetch that a token has asked for.
+    /// Start of the last fetch triggered by a token.
     asked_fetch_at: Option<Instant>,
 }
 
@@ -96,7 +97,7 @@ impl KeySource {
                 Some(Mutex::new(file))
             }
             KeySetLocation::Https { authorities, .. } => {
-                // Unreadable authorities are a wrong setting, and prevent the start. A provider that is down does not.
+                // Unreadable CAs are a configuration error and prevent startup. A provider outage does not.
                 read_authorities(authorities.as_deref())?;
                 None
             }
@@ -137,7 +138,8 @@ impl KeySource {
         (state.keys, state.problem) = (Arc::clone(file.value()), file.problem().map(str::to_owned));
     }
 
-    /// Fetches the keys if the interval has passed, or a token has asked for it. A failed fetch keeps the former keys.
+    /// Fetches the keys if the interval has elapsed or a token has triggered a fetch. If the fetch fails, the previous
+    /// keys are kept.
     pub(crate) fn fetch_if_due(&self, now: Instant) {
         let KeySetLocation::Https { url, authorities, download } = &self.settings.keys else {
             return;

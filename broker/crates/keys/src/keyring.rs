@@ -1,7 +1,7 @@
 //! [`Keyring`]: the keys and certificates of a running broker.
 //!
-//! A reload reads files, which may block. It works on `Files`, and then publishes a new `Current`. A handshake only clones
-//! the pointer to that, so it never waits for a disk.
+//! A reload reads files, which may block. It works on `Files`, and then publishes a new `Current`. A handshake only
+//! clones the pointer to it, and so never waits for disk I/O.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
@@ -29,39 +29,39 @@ use crate::{
 /// The files and names from which a [`Keyring`] is made.
 #[derive(Clone, Debug)]
 pub struct KeyringSettings {
-    /// The file of the cluster key.
+    /// The cluster key file.
     pub key: PathBuf,
-    /// The number of this broker.
+    /// This broker's id.
     pub broker: BrokerId,
-    /// Host names and IP addresses under which clients reach this broker.
+    /// Host names and IP addresses that clients use to reach this broker.
     pub hosts: Vec<String>,
     pub own_certificate: Option<OwnCertificate>,
     pub client_authority: Option<ClientAuthority>,
     pub tokens: Option<TokenSettings>,
 }
 
-/// The operator's server certificate, which clients and browsers get in place of the issued one.
+/// The operator's server certificate, presented to clients and browsers instead of the issued one.
 #[derive(Clone, Debug)]
 pub struct OwnCertificate {
-    /// The certificate, followed by its intermediate authorities.
+    /// The certificate, followed by its intermediate CAs.
     pub chain: PathBuf,
     pub key: PathBuf,
 }
 
-/// The operator's authorities for the certificates of clients.
+/// The operator's CAs for client certificates.
 #[derive(Clone, Debug)]
 pub struct ClientAuthority {
     pub certificates: PathBuf,
-    /// With this file, each authority of a client's chain needs a list in it.
+    /// If this file is set, it must contain a revocation list for every CA in a client's chain.
     pub revocation_lists: Option<PathBuf>,
 }
 
-/// Counters that grow when an open connection may have lost its trust. See [`Keyring::still_trusts`].
+/// Counters that increase whenever an open connection may no longer be trusted. See [`Keyring::still_trusts`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrustVersions {
-    /// Changes of the authorities for clients, and of their revocation lists.
+    /// Counts changes to the client CAs and their revocation lists.
     pub client_ca: u64,
-    /// Authorities that were dropped from the cluster key.
+    /// Counts CAs dropped from the cluster key.
     pub cluster_key: u64,
 }
 
@@ -70,7 +70,7 @@ pub struct Keyring {
     settings: KeyringSettings,
     files: Mutex<Files>,
     current: RwLock<Arc<Current>>,
-    /// The problems of `files` after the last reload. A reader must not wait for the next one.
+    /// The problems found in `files` by the last reload, kept separately so that readers never wait for a reload.
     problems: Mutex<Vec<String>>,
     tokens: Option<KeySource>,
 }
@@ -80,11 +80,11 @@ struct Files {
     key: Watched<Arc<ClusterKey>>,
     own: Option<Watched<Arc<CertifiedKey>>>,
     clients: Option<Watched<ClientTrust>>,
-    /// The verdicts on the authorities of `clients` at the last reload. Time alone can change them.
+    /// The trust status of the CAs in `clients` at the last reload. It can change just through the passage of time.
     distrust: Vec<Option<Distrust>>,
     key_version: u64,
     trust_versions: TrustVersions,
-    /// When the certificates in use were issued. `None`: the files have changed since then.
+    /// When the certificates in use were issued. `None` if the files have changed since then.
     issued_at: Option<SystemTime>,
 }
 
@@ -100,7 +100,7 @@ impl Keyring {
     /// Reads all files, and issues the broker's certificates.
     ///
     /// # Errors
-    /// If a file is missing or wrong. An identity provider that does not answer is no error.
+    /// If a file is missing or invalid. An unresponsive identity provider is not an error.
     pub fn open(settings: KeyringSettings, now: SystemTime) -> Result<Self, KeyError> {
         let key = Watched::open("security.key", vec![settings.key.clone()], parse_key)?;
         if std::fs::metadata(&settings.key).is_ok_and(|file| file.permissions().mode() & 0o007 != 0)
@@ -132,9 +132,10 @@ impl Keyring {
         Ok(Self { settings, files: Mutex::new(files), current, problems, tokens })
     }
 
-    /// Applies the files that have changed, and renews the issued certificates once a day. Open connections are not touched.
+    /// Applies the files that have changed, and renews the issued certificates once a day. Open connections are not
+    /// touched.
     ///
-    /// A wrong file is logged, and its former content stays in use. Blocks while it reads.
+    /// An invalid file is logged, and its previous content stays in use. Blocks while reading the files.
     pub fn reload(&self, now: SystemTime) {
         if let Some(tokens) = &self.tokens {
             tokens.reload_file();
@@ -156,7 +157,7 @@ impl Keyring {
         }
     }
 
-    /// Fetches the keys for tokens if that is due, which blocks for up to 5 s. Should be called every second if
+    /// Fetches the token signing keys if a fetch is due, which blocks for up to 5 s. Should be called every second if
     /// [`Self::fetches_token_keys`].
     pub fn fetch_token_keys(&self, now: Instant) {
         if let Some(tokens) = &self.tokens {
@@ -164,12 +165,12 @@ impl Keyring {
         }
     }
 
-    /// Whether the keys for tokens come from an HTTPS address.
+    /// Whether the token signing keys come from an HTTPS URL.
     pub fn fetches_token_keys(&self) -> bool {
         self.tokens.as_ref().is_some_and(KeySource::is_remote)
     }
 
-    /// Returns the configuration for a connection whose ClientHello has offered these application protocols.
+    /// Returns the configuration for a connection whose ClientHello offered these application protocols.
     pub fn server_config<'a>(
         &self,
         port: Port,
@@ -185,24 +186,24 @@ impl Keyring {
         })
     }
 
-    /// Returns the configuration for a link, and the name to verify. No other broker than `to` passes the handshake.
+    /// Returns the configuration for a link, and the name to verify. Only broker `to` can pass the handshake.
     pub fn link_config(&self, to: BrokerId) -> (Arc<ClientConfig>, ServerName<'static>) {
         let current = self.current();
         let name = ServerName::try_from(link_name(to, current.key.server_name()));
         (Arc::clone(&current.configs.link), name.expect("checked when the key is parsed"))
     }
 
-    /// Returns what the complete handshake of an accepted connection has proved.
+    /// Returns the peer identity established by an accepted connection's completed handshake.
     ///
     /// # Errors
-    /// If its certificate is malformed. The connection must be closed then.
+    /// If the peer's certificate is malformed. The connection must then be closed.
     pub fn identify(&self, connection: &ServerConnection) -> Result<Transport, IdentifyError> {
         if connection.is_handshaking() {
             return Err(IdentifyError::Incomplete);
         }
         let certificate = connection.peer_certificates().and_then(<[_]>::first);
         let certificate = certificate.map(Parsed::new).transpose()?;
-        // Only one configuration selects this protocol, and it trusts the cluster's authorities alone.
+        // Only one configuration selects this protocol, and it trusts only the cluster's CAs.
         if connection.alpn_protocol() == Some(ALPN_KEY) {
             let name = certificate.and_then(|certificate| certificate.common_name());
             let holder = name.and_then(|name| holder_named(&name));
@@ -219,12 +220,13 @@ impl Keyring {
         })
     }
 
-    /// Tells when open connections must be checked again.
+    /// Returns the counters that indicate when open connections must be rechecked.
     pub fn trust_versions(&self) -> TrustVersions {
         self.current().trust_versions
     }
 
-    /// Whether the certificate of an accepted connection would still be accepted. True if it has shown none.
+    /// Whether the certificate of an accepted connection would still be accepted. Returns true if the peer presented no
+    /// certificate.
     pub fn still_trusts(&self, connection: &ServerConnection) -> bool {
         let Some((leaf, chain)) = connection.peer_certificates().and_then(<[_]>::split_first)
         else {
@@ -236,7 +238,7 @@ impl Keyring {
         verifier.verify_client_cert(leaf, chain, UnixTime::now()).is_ok()
     }
 
-    /// Whether the certificate of a broker that this one has dialed would still be accepted.
+    /// Whether the certificate of a broker that we dialed would still be accepted.
     pub fn still_trusts_link(&self, connection: &ClientConnection) -> bool {
         let current = self.current();
         let certificates = connection.peer_certificates().and_then(<[_]>::split_first);
@@ -265,7 +267,7 @@ impl Keyring {
         Arc::clone(&self.current().key)
     }
 
-    /// Grows with each change of the cluster key. An [`Identity`] from before should then be issued again.
+    /// Increases with each change of the cluster key. Any earlier [`Identity`] should then be reissued.
     pub fn key_version(&self) -> u64 {
         self.current().key_version
     }
@@ -278,13 +280,13 @@ impl Keyring {
         self.current().key.issue(holder)
     }
 
-    /// For each setting with certificates that the broker cannot renew: the one that ends first.
+    /// For each setting with certificates that the broker cannot renew, returns the earliest expiry.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.current().expiries.clone()
     }
 
-    /// One sentence for each wrong file, failed fetch, authority that is not trusted, and revocation list that is out of date.
-    /// Never waits for a file.
+    /// Returns one sentence for each invalid file, failed fetch, untrusted CA and outdated revocation list. Never
+    /// blocks on file I/O.
     pub fn problems(&self) -> Vec<String> {
         let mut problems = self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
         problems.extend(self.tokens.as_ref().and_then(KeySource::problem));
@@ -371,7 +373,7 @@ fn parse_key(contents: &[Content]) -> Result<Arc<ClusterKey>, KeyError> {
     ClusterKey::parse(&contents[0].path, contents[0].bytes()).map(Arc::new)
 }
 
-/// `contents`: the chain, then the private key.
+/// `contents` holds the chain, followed by the private key.
 fn parse_own_certificate(contents: &[Content]) -> Result<Arc<CertifiedKey>, KeyError> {
     let (chain_file, key_file) = (&contents[0], &contents[1]);
     let chain = pem_sections(&chain_file.path, chain_file.bytes(), "certificate")?;

@@ -1,17 +1,17 @@
-//! The cluster key, and everything that a broker derives from it or checks beside it.
+//! The cluster key, and everything that a broker derives from it, plus the other credentials that a broker checks.
 //!
-//! A [`ClusterKey`] is the one secret file of a cluster. It holds a certificate *authority*, with which each broker issues
-//! its own certificates in memory. A [`Keyring`] holds these for a running broker, as configurations of rustls.
-//! This crate accepts no connection and runs no thread: the driver does both.
+//! A [`ClusterKey`] is a cluster's only secret file. It contains a certificate authority (CA), which each broker uses
+//! to issue its own certificates in memory. A [`Keyring`] holds these certificates for a running broker, as rustls
+//! configurations. This crate accepts no connections and runs no threads: the driver does both.
 //!
 //! | To read about | see |
 //! | --- | --- |
-//! | the key's file and its rotation | `cluster_key`, `key_file` |
+//! | the key file and its rotation | `cluster_key`, `key_file` |
 //! | the certificates that are issued | `authority` |
 //! | what each port offers and accepts | `tls` |
-//! | the authorities and revocation lists for clients | `client_trust` |
+//! | the CAs and revocation lists for clients | `client_trust` |
 //! | renewal, and files that change | `keyring`, `watched` |
-//! | tokens of an identity provider | `token`, `key_source` |
+//! | tokens from an identity provider | `token`, `key_source` |
 
 mod authority;
 mod certificate;
@@ -40,7 +40,7 @@ pub use keyring::{ClientAuthority, Keyring, KeyringSettings, OwnCertificate, Tru
 pub use tls::{ALPN_CLIENT, ALPN_KEY, Port};
 pub use token::{KeySet, TokenError, VerifiedToken};
 
-/// Returns bytes from the operating system's generator.
+/// Returns bytes from the operating system's random number generator.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("the operating system has random bytes");

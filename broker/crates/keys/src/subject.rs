@@ -1,4 +1,5 @@
-//! Prints a certificate's subject by RFC 2253, with the choices that Java makes. Kafka's rules name certificates by that text.
+//! Formats a certificate's subject according to RFC 2253, exactly as Java does. Kafka ACLs identify certificates by
+//! that string.
 
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::{Encode, Tag, Tagged};
@@ -6,7 +7,8 @@ use x509_cert::name::Name;
 
 use crate::hex;
 
-/// The attributes that RFC 2253 prints by a keyword. Any other attribute gets its number, and its value in hexadecimal.
+/// The attributes that RFC 2253 prints as a keyword. Any other attribute is printed as its OID, with the value in
+/// hexadecimal.
 const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
@@ -19,7 +21,8 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.25", "DC"),
 ];
 
-/// Returns a text like `CN=shop,OU=prod,O=acme`: the certificate's last part comes first. `None` if a value is malformed.
+/// Returns a string like `CN=shop,OU=prod,O=acme`, with the subject's last component first, or `None` if a value is
+/// malformed.
 pub(crate) fn print(subject: &Name) -> Option<String> {
     let mut parts = Vec::new();
     for part in subject.iter_rdn() {
@@ -37,7 +40,7 @@ fn print_attribute(attribute: &AttributeTypeAndValue) -> Option<String> {
         return Some(format!("{number}=#{encoded}"));
     };
 
-    // A malformed text is never repaired: two subjects would then get the same name.
+    // Never repair malformed text, because two subjects could then map to the same name.
     let bytes = attribute.value.value();
     let text: String = match attribute.value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => {
@@ -54,7 +57,8 @@ fn print_attribute(attribute: &AttributeTypeAndValue) -> Option<String> {
     Some(format!("{keyword}={}", escape(&text)))
 }
 
-/// Escapes the separators, so that no value passes for several attributes, and the blanks at both ends.
+/// Escapes leading and trailing spaces, as well as the separators, so that one value cannot pass for several
+/// attributes.
 fn escape(value: &str) -> String {
     let inner =
         value.len() - value.trim_start_matches(' ').len()..value.trim_end_matches(' ').len();
@@ -72,7 +76,7 @@ fn escape(value: &str) -> String {
 mod tests {
     use super::*;
 
-    /// The expected texts are those of `X500Principal.getName()`.
+    /// The expected strings come from `X500Principal.getName()`.
     #[test]
     fn subject_is_printed_as_java_prints_it() {
         for (given, printed) in [

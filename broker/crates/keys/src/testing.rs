@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use crate::authority::{DAY, common_name, leaf_params, set_validity};
 use crate::{hex, random_bytes};
 
-/// An authority that has nothing to do with a cluster key.
+/// A CA unrelated to any cluster key.
 pub struct TestAuthority(CertifiedIssuer<'static, KeyPair>, SerialNumber);
 
-/// A certificate of a [`TestAuthority`].
+/// A certificate issued by a [`TestAuthority`].
 #[derive(Clone)]
 pub struct TestCertificate {
     pub certificate_pem: String,
@@ -27,13 +27,13 @@ pub struct TestCertificate {
 }
 
 impl TestAuthority {
-    /// Creates an authority with a random name.
+    /// Creates a CA with a random name.
     pub fn generate() -> Self {
         let name = format!("Test {}", hex(&random_bytes::<4>()));
         Self::named(&name, None, SystemTime::now() + DAY * 36_500)
     }
 
-    /// Creates a root, or an intermediate authority below `issuer`.
+    /// Creates a root CA, or an intermediate CA signed by `issuer`.
     pub(crate) fn named(name: &str, issuer: Option<&Self>, until: SystemTime) -> Self {
         let serial = SerialNumber::from(u64::from_le_bytes(random_bytes()));
         let mut params = CertificateParams::default();
@@ -50,17 +50,17 @@ impl TestAuthority {
         Self(certified.expect("a certificate"), serial)
     }
 
-    /// The serial number of the authority's own certificate.
+    /// The serial number of the CA's own certificate.
     pub fn serial(&self) -> SerialNumber {
         self.1.clone()
     }
 
-    /// The authority's own certificate.
+    /// The CA's own certificate.
     pub fn pem(&self) -> String {
         self.0.pem()
     }
 
-    /// Issues a server's certificate for these host names or IP addresses. It lasts 90 days.
+    /// Issues a server certificate for these host names or IP addresses, valid for 90 days.
     pub fn server(&self, hosts: &[&str]) -> TestCertificate {
         let hosts = hosts.iter().map(|host| host.to_string()).collect();
         let mut params = leaf_params("server", hosts).expect("valid names");
@@ -68,7 +68,7 @@ impl TestAuthority {
         self.sign(params, SystemTime::now() + DAY * 90)
     }
 
-    /// Issues a client's certificate with this common name and these URIs.
+    /// Issues a client certificate with this common name and these URIs.
     pub fn client(&self, name: &str, uris: &[&str], until: SystemTime) -> TestCertificate {
         let mut params = leaf_params(name, Vec::new()).expect("no names");
         let uri = |uri: &&str| SanType::URI((*uri).try_into().expect("ASCII"));
@@ -77,7 +77,7 @@ impl TestAuthority {
         self.sign(params, until)
     }
 
-    /// Issues a client's certificate with the subject `CN=name,OU=unit,O=acme`. It lasts 90 days.
+    /// Issues a client certificate with the subject `CN=name,OU=unit,O=acme`, valid for 90 days.
     pub fn client_in_unit(&self, name: &str, unit: &str) -> TestCertificate {
         let mut params = leaf_params(name, Vec::new()).expect("no names");
         params.distinguished_name = DistinguishedName::new();
@@ -132,9 +132,9 @@ pub struct TestIssuer {
 }
 
 impl TestIssuer {
-    /// The claim `iss` of [`Self::token`].
+    /// The `iss` claim of [`Self::token`].
     pub const ISSUER: &str = "https://login.example.org";
-    /// The claim `aud` of [`Self::token`].
+    /// The `aud` claim of [`Self::token`].
     pub const AUDIENCE: &str = "corelog";
 
     /// Creates a provider whose key has this `kid`.
@@ -147,7 +147,7 @@ impl TestIssuer {
 
     /// The content for `oauth.keys`.
     pub fn key_set(&self) -> String {
-        // The first byte names the encoding of the point.
+        // The first byte identifies the encoding of the curve point.
         let (x, y) = self.key.public_key_raw()[1..].split_at(32);
         let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
         json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": self.key_id, "x": x, "y": y }] })
@@ -162,13 +162,13 @@ impl TestIssuer {
         )
     }
 
-    /// Returns a token with any claims.
+    /// Returns a token with arbitrary claims.
     pub fn sign(&self, claims: &Value) -> String {
         let header = json!({ "alg": "ES256", "typ": "JWT", "kid": self.key_id });
         self.sign_bytes(header.to_string().as_bytes(), claims.to_string().as_bytes())
     }
 
-    /// Returns a token with a right signature over any bytes.
+    /// Returns a token with a valid signature over arbitrary bytes.
     pub fn sign_bytes(&self, header: &[u8], claims: &[u8]) -> String {
         let message =
             format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));

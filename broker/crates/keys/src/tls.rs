@@ -1,13 +1,13 @@
 //! [`Configs`]: what each port offers and accepts.
 //!
-//! | Connection | Versions | The broker shows | The other side shows |
+//! | Connection | Versions | The broker presents | The peer presents |
 //! | --- | --- | --- | --- |
-//! | native, with [`ALPN_KEY`]; links | 1.3 | its certificate as a key holder | the certificate of a key holder |
-//! | native | 1.3 | its server certificate | nothing, or a certificate of `tls.client_ca` |
+//! | native, with [`ALPN_KEY`]; links | 1.3 | its key holder certificate | a key holder certificate |
+//! | native | 1.3 | its server certificate | nothing, or a certificate issued by `tls.client_ca` |
 //! | Kafka | 1.2, 1.3 | its server certificate | the same |
 //! | admin | 1.2, 1.3 | its server certificate | nothing |
 //!
-//! No session is resumed: a ticket would outlive a revoked certificate.
+//! Session resumption is disabled, because a ticket would outlive a revoked certificate.
 
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
@@ -45,7 +45,7 @@ pub enum Port {
     Admin,
 }
 
-/// The algorithms. AES-128-GCM comes first, since it costs the least processor time.
+/// The crypto algorithms. AES-128-GCM comes first, since it uses the least CPU time.
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -65,11 +65,11 @@ pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 pub(crate) struct Sources<'a> {
     pub key: &'a ClusterKey,
     pub broker: BrokerId,
-    /// The hosts under which clients reach this broker.
+    /// The hosts that clients use to reach this broker.
     pub hosts: &'a [String],
     /// The operator's own server certificate.
     pub own: Option<Arc<CertifiedKey>>,
-    /// Verifies the certificates of clients.
+    /// Verifies client certificates.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Configs {
     pub kafka: Arc<ServerConfig>,
     pub admin: Arc<ServerConfig>,
     pub link: Arc<ClientConfig>,
-    // The verifiers in these, for connections that are open already.
+    // The verifiers used by these configurations, kept for rechecking connections that are already open.
     pub holder_verifier: Arc<dyn ClientCertVerifier>,
     pub client_verifier: Arc<dyn ClientCertVerifier>,
     pub link_verifier: Arc<dyn ServerCertVerifier>,
@@ -158,7 +158,8 @@ struct ServerCertificates {
 
 impl ResolvesServerCert for ServerCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // No other authority certifies the cluster's server name. So profiles keep working beside an own certificate.
+        // No other CA certifies the cluster's server name, so profiles keep working when the operator supplies a
+        // certificate.
         let wants_issued = hello.server_name() == Some(self.server_name.as_str());
         let own = self.own.as_ref().filter(|_| !wants_issued);
         Some(Arc::clone(own.unwrap_or(&self.issued)))

@@ -1,6 +1,6 @@
 //! [`KeySet`]: the public keys of an identity provider, and the verification of its JSON Web Tokens.
 //!
-//! The key decides which algorithms are possible, and the token only chooses among those. A key or an address inside a
+//! The key decides which algorithms are possible, and the token only chooses among those. A key or URL embedded in a
 //! token is never used.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,25 +10,25 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, P
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
 
-/// Most keys that are tried for one token. Only a token or a key without an id can have several.
+/// Maximum number of keys tried for one token. There can be several only if the token or a key has no id.
 const CANDIDATES_MAX: usize = 4;
 
-/// How far the issuer's clock may be ahead, in seconds. It does not prolong a token.
+/// How far the issuer's clock may be ahead, in seconds. This does not extend a token's lifetime.
 const CLOCK_LEEWAY_SECONDS: f64 = 60.0;
 
-/// The end of the year 9999. A later expiry is cut to it.
+/// The end of the year 9999. A later expiry is clamped to this.
 const EXPIRY_SECONDS_MAX: f64 = 253_402_300_799.0;
 
 /// A token that the identity provider has issued for this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedToken {
-    /// The claim `sub`.
+    /// The `sub` claim.
     pub subject: String,
-    /// The claim `exp`.
+    /// The `exp` claim.
     pub expires_at: SystemTime,
 }
 
-/// Why a token is refused. No message has a part of the token.
+/// Why a token was rejected. No message contains any part of the token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
     #[error("this broker accepts no tokens: set `oauth.keys`")]
@@ -83,10 +83,10 @@ struct Claims {
 }
 
 impl KeySet {
-    /// Parses a key set. Skips keys for encryption, shared secrets, and keys of other algorithms.
+    /// Parses a key set. Skips encryption keys, shared secrets, and keys for other algorithms.
     ///
     /// # Errors
-    /// If `json` is no key set, or no key remains.
+    /// If `json` is not a key set, or no usable key remains.
     pub fn parse(json: &[u8]) -> Result<Self, &'static str> {
         #[derive(Deserialize)]
         struct Document {
@@ -102,10 +102,10 @@ impl KeySet {
         Ok(Self(keys))
     }
 
-    /// Verifies that one of these keys has signed `token`, and that its claims fit.
+    /// Verifies that `token` is signed by one of these keys and that its claims are acceptable.
     ///
     /// # Errors
-    /// If not.
+    /// If either check fails.
     pub fn verify(
         &self,
         token: &[u8],

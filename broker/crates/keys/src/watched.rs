@@ -1,6 +1,7 @@
-//! [`Watched`]: a value that is parsed from files, and follows their changes.
+//! [`Watched`]: a value that is parsed from files and updated when they change.
 //!
-//! It compares contents, and never times or inodes. Tools that renew certificates swap symbolic links, and may keep both.
+//! Changes are detected by comparing contents, not timestamps or inodes, because certificate renewal tools swap
+//! symbolic links and may preserve both.
 
 use std::path::PathBuf;
 
@@ -28,7 +29,7 @@ pub(crate) struct Watched<T> {
     value: T,
     /// Hash of the contents from which `value` was parsed.
     digest: Vec<u8>,
-    /// Why the present contents are not in use.
+    /// Why the current file contents are not in use.
     problem: Option<String>,
 }
 
@@ -51,7 +52,8 @@ impl<T> Watched<T> {
         self.problem.as_deref()
     }
 
-    /// Reads the files again. Returns the former value if there is a new one. A problem keeps the value, and is logged once.
+    /// Rereads the files. Returns the previous value if it was replaced. On an error, the value is kept and the problem
+    /// is logged once.
     pub(crate) fn reload(
         &mut self,
         parse: impl FnOnce(&[Content]) -> Result<T, KeyError>,

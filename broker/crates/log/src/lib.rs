@@ -1,26 +1,27 @@
-//! The log of one lane on one broker. A *lane* is a replicated log that many partitions share, so that one write and one
-//! flush make the records of all of them durable.
+//! The log of one lane on one broker. Many partitions share a lane, so that one write and one fsync make all their
+//! records durable.
 //!
 //! ```text
-//! append ─► open commit ─► write ─► flush ─► durable ─► committed ─► served to consumers
-//!                                                  (replicated lane: by a quorum)
+//! append ─► open write group ─► write ─► fsync ─► durable ─► committed ─► served to consumers
+//!                                                       (replicated lane: by a quorum)
 //! ```
-//! An *open commit* gathers entries that are written together. An entry is *committed* when a quorum has flushed it.
+//! The open write group accumulates entries that will be written together. An entry is committed once a quorum has
+//! fsynced it.
 //!
 //! On disk the log is a series of segment files. Writes go to the last one, the active segment. All older segments are
 //! sealed. The cleaner drops or rewrites them when their entries are dead.
 //!
-//! The log never opens a file, sends a message or reads a clock. It returns disk orders, and [`Log::on_disk`] is told
-//! of their completion. The shard learns everything else from [`LogEvent`].
+//! The log never opens a file, sends a message or reads a clock. It returns disk requests, and their completions are
+//! passed to [`Log::on_disk`]. The shard learns everything else from [`LogEvent`].
 //!
 //! Invariants:
-//! - A flush covers only those writes whose completion was reported before the flush was ordered.
+//! - An fsync covers only the writes whose completion was reported before the fsync was issued.
 //! - Durable blocks of a segment are never overwritten, except by `repair`, which restores damaged entries.
-//! - The contents of a record are never taken for an entry or a commit, whatever is damaged around them.
-//! - A start never continues an old segment. It begins a new one.
+//! - Record contents are never mistaken for an entry or a write group, regardless of any damage around them.
+//! - Startup never continues an old segment. It always begins a new one.
 //!
-//! [`Log`] only connects its parts. A folder imports only from the folders below it, and its
-//! `mod.rs` defines its words. Those of `step`, `state` and `store` are used everywhere.
+//! [`Log`] only connects its parts. A folder imports only from the folders below it in this table, and its `mod.rs`
+//! gives an overview. The concepts in `step`, `state` and `store` are used everywhere.
 //!
 //! | folder | subject |
 //! | --- | --- |
@@ -34,10 +35,10 @@
 //! | `recover` | restores the state from the files |
 //! | `disk_copy` | copies the log to another disk |
 //! | `read` | reads from memory, the disk and the bucket |
-//! | `write` | appends, commits and flushes |
+//! | `write` | appends, write groups and fsyncs |
 //! | `store` | segment files, their index, and the manifest |
 //! | `state` | partitions, epochs, producers and transactions |
-//! | `step` | settings, events, and disk orders in flight |
+//! | `step` | settings, events, and disk requests in flight |
 //! | `format` | the bytes on disk, as `FORMAT.md` describes them |
 
 #![forbid(unsafe_code)]
@@ -99,7 +100,7 @@ use write::last_segment::LastSegment;
 use write::refused::RefusedAppends;
 use write::writer::Writer;
 
-/// The log of one lane on one broker. The module's documentation is the overview.
+/// The log of one lane on one broker. See the module documentation for an overview.
 pub struct Log {
     common: Common,
     lifecycle: Lifecycle,
@@ -124,7 +125,7 @@ pub struct Log {
     // Background work.
     /// The recovery in progress, or the one that has failed.
     recovery: Option<Box<Recovery>>,
-    /// The last copy to another disk that was begun.
+    /// The most recently started copy to another disk.
     copy: Option<Box<DiskCopy>>,
     damage: Damage,
     retention: Retainer,
@@ -137,7 +138,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// `secret`: the source of the segments' nonces. Outside of tests it must come from the operating system.
+    /// `secret` is the source of the segment nonces. Outside of tests, it must come from the operating system.
     pub fn new(config: LogConfig, random: Random, secret: Secret) -> Self {
         config.check();
         let producers = Producers::new(config.producers_max, config.producer_idle_ms_max);

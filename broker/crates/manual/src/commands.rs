@@ -1,4 +1,4 @@
-//! All commands of a program as Markdown, for the reference of the book.
+//! Renders all of a program's commands as Markdown, for the book's reference section.
 
 use clap::{Arg, ArgAction, Command};
 
@@ -11,7 +11,7 @@ pub fn render(program: Command) -> String {
     section(&program, None)
 }
 
-/// Describes a command, and all commands below it.
+/// Describes a command and all its subcommands.
 fn section(command: &Command, parent: Option<&Command>) -> String {
     let level = "#".repeat(full_name(command).split(' ').count() + 1);
     let mut text = format!("{level} {}\n\n", full_name(command));
@@ -22,7 +22,7 @@ fn section(command: &Command, parent: Option<&Command>) -> String {
     let usage: Vec<_> = usage.lines().map(str::trim).collect();
     text += &format!("```text\n{}\n```\n\n", usage.join("\n"));
 
-    // A global option is listed once, at the command that defines it.
+    // A global option is listed once, under the command that defines it.
     let is_listed = |argument: &&Arg| {
         let mut of_parent = parent.into_iter().flat_map(Command::get_arguments);
         let is_inherited = argument.is_global_set() && of_parent.any(|other| other == *argument);

@@ -1,9 +1,9 @@
-//! Writes the manual pages and shell completions of a program, from the definition of its command line.
+//! Generates a program's man pages and shell completions from its command-line definition.
 //!
-//! `broker/deploy/package` runs each program with `--write-manual FOLDER DATE`. The option is no part of that definition,
-//! so help texts and completions do not offer it.
+//! `broker/deploy/package` runs each program with `--write-manual FOLDER DATE`. The option is not part of that
+//! definition, so help texts and completions do not offer it.
 //!
-//! With [`mod@reference`], tests keep the reference pages of the book current.
+//! Tests use [`mod@reference`] to keep the book's reference pages up to date.
 
 mod commands;
 mod page;
@@ -67,8 +67,8 @@ fn completion(program: &Command, shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut without_hidden_commands(program), name, &mut script);
     let script = String::from_utf8_lossy(&script);
-    // The bash script of clap_complete 4.6 encodes a hyphen in the program's name in two ways, and so recognizes no
-    // subcommand. The replacement makes both encodings the same.
+    // The bash script from clap_complete 4.6 encodes a hyphen in the program's name in two different ways, so it
+    // recognizes no subcommands. This replacement makes both encodings the same.
     match shell {
         Shell::Bash => script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__")),
         _ => script.into_owned(),

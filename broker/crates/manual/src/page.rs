@@ -17,12 +17,12 @@ pub struct Page {
     date: String,
 }
 
-/// Returns the page of the program, and those of all its visible commands at any depth.
+/// Returns the program's page, and the pages of all its visible subcommands at any depth.
 pub fn pages(program: Command, date: &str) -> Vec<Page> {
     let mut program = program.disable_help_subcommand(true).mut_args(|argument| {
         if argument.is_global_set() { argument.help_heading("Global options") } else { argument }
     });
-    // Passes names and global options on to the commands.
+    // Propagates names and global options to the subcommands.
     program.build();
     let others = PROGRAMS.into_iter().filter(|name| *name != program.get_name());
     let related = others.map(String::from).collect();
@@ -102,8 +102,8 @@ fn add_section(roff: &mut Roff, paragraph: &str) {
     }
 }
 
-/// Restores the periods that clap drops from short help texts. Also sets clap's own usage line as the synopsis, since that of
-/// clap_mangen lists every option, and none of their values.
+/// Restores the periods that clap drops from short help texts. Also uses clap's own usage line as the synopsis, since
+/// clap_mangen's lists every option but none of their values.
 fn with_whole_sentences(mut command: Command) -> Command {
     let usage = command.render_usage().to_string().replace("Usage:", "");
     let description = command.get_long_about().map_or_else(|| about(&command), ToString::to_string);
@@ -119,7 +119,8 @@ fn set_positional_apart(argument: Arg) -> Arg {
     if argument.is_positional() { argument.help_heading("Arguments") } else { argument }
 }
 
-/// Ends a text with a period. A text of several paragraphs keeps its end: clap has dropped nothing, and it may be an example.
+/// Ends a text with a period. A text with several paragraphs is left unchanged, because clap has dropped nothing from
+/// it, and it may end with an example.
 pub fn sentence(text: &str) -> String {
     if text.ends_with('.') || text.contains('\n') { text.to_owned() } else { format!("{text}.") }
 }

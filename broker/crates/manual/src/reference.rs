@@ -1,6 +1,8 @@
-//! Lets tests compare the generated parts of `broker/docs` with their sources. With `UPDATE_DOCS=1` they write them.
+//! Lets tests compare the generated parts of `broker/docs` with their sources. With `UPDATE_DOCS=1`, the tests rewrite
+//! those parts instead.
 //!
-//! A page has handwritten text around its parts. Each part lies between `<!-- generated: NAME -->` and `<!-- end -->`.
+//! A page has handwritten text around its generated parts. Each part is enclosed by `<!-- generated: NAME -->` and
+//! `<!-- end -->`.
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -23,13 +25,13 @@ pub fn assert_file(file: &str, text: &str) {
     assert_unchanged(file, |_| text.to_owned());
 }
 
-/// Checks a program's part of the page of commands.
+/// Checks a program's part of the commands page.
 pub fn assert_commands(program: Command) {
     let name = program.get_name().to_owned();
     assert_part("commands.md", &name, &commands::render(program));
 }
 
-/// Checks a program's part of the page of errors. `help` ends with a line for each exit code.
+/// Checks a program's part of the errors page. `help` ends with a line for each exit code.
 pub fn assert_exit_codes(program: &str, help: &str) {
     let (_, codes) = help.split_once("Exit codes:\n").expect("a list of exit codes");
     let rows = codes.lines().map(|line| {
@@ -64,7 +66,7 @@ fn with_part(page: &str, part: &str, text: &str) -> Option<String> {
     Some(format!("{before}{start}\n\n{}\n\n{END}{after}", text.trim()))
 }
 
-/// Returns a table and an empty line, or nothing without rows. A column without any text is left out.
+/// Returns a table followed by an empty line, or nothing if there are no rows. A column without any text is left out.
 pub fn table<const N: usize>(
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
@@ -87,7 +89,7 @@ pub fn table<const N: usize>(
     text + "\n"
 }
 
-/// Escapes the characters that Markdown would take for a tag, an emphasis or an escape, except between backticks.
+/// Escapes the characters that Markdown would interpret as a tag, emphasis or an escape, except between backticks.
 pub fn prose(text: &str) -> String {
     let mut escaped = String::new();
     let mut is_code = false;

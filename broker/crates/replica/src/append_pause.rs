@@ -1,7 +1,8 @@
-//! The pause of appends at the end of a replica reassignment, in which the new replicas get the last entries.
+//! Pauses appends at the end of a replica reassignment, so that the new replicas can receive the last entries.
 //!
 //! A pause ends after `APPENDS_PAUSED_NS_MAX`, whether or not that was enough. The next one begins no earlier than
-//! `APPENDS_PAUSE_RETRY_NS` after its start, so producers are held up for a small part of the time only.
+//! `APPENDS_PAUSE_RETRY_NS` after the previous one started, so producers are blocked for only a small fraction of the
+//! time.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{APPENDS_PAUSE_RETRY_NS, APPENDS_PAUSED_NS_MAX};
@@ -24,7 +25,8 @@ impl AppendPause {
         matches!(self, Self::Active { .. })
     }
 
-    /// On a tick during a reassignment. `are_caught_up`: the new replicas lack only the latest entries.
+    /// Called on each tick during a reassignment. `are_caught_up` means that the new replicas lack only the latest
+    /// entries.
     pub fn on_tick(&mut self, are_caught_up: bool, now: Monotonic) {
         *self = match *self {
             Self::Active { since } if now >= since + Nanos(APPENDS_PAUSED_NS_MAX) => {

@@ -1,8 +1,8 @@
-//! Confirms that a leader still leads, as Raft does for a read (ReadIndex, Ongaro 2014, section 6.4).
+//! Confirms that a leader is still the leader, as Raft does for a read (ReadIndex, Ongaro 2014, section 6.4).
 //!
-//! A deposed leader cannot tell by itself that it has a successor, and no timeout can tell it: its process may have been
-//! paused. So it sends a numbered *round* to its followers, and a follower answers only if it still follows this epoch.
-//! If a quorum answers, no successor had been elected when the round began.
+//! A deposed leader cannot detect by itself that it has a successor, and timeouts do not help because its process may
+//! have been paused. So it sends a numbered round of messages to its followers, and a follower responds only if it
+//! still follows this epoch. If a quorum responds, no successor had been elected when the round began.
 //!
 //! One round is open at a time. Requests that arrive meanwhile share the next one.
 
@@ -16,7 +16,7 @@ pub struct ConfirmationTicket {
     pub(crate) round: u64,
 }
 
-/// The rounds of one leader.
+/// A leader's confirmation rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmation {
     /// Last round that is complete. The open round has the next number.
@@ -28,7 +28,7 @@ pub(crate) struct Confirmation {
 
 #[derive(Debug)]
 struct OpenRound {
-    /// The committed LSN when the round began. Readers see only entries that the leader has flushed too.
+    /// The commit index when the round began. Readers see only entries that the leader has fsynced too.
     committed: Lsn,
     answered_by: Vec<BrokerId>,
 }
@@ -40,7 +40,7 @@ impl Confirmation {
         self.wanted
     }
 
-    /// Begins the next round if a request waits for it. True if it has begun now.
+    /// Starts the next round if a request is waiting for it. Returns true if it started a round.
     pub fn begin_if_wanted(&mut self, committed: Lsn) -> bool {
         let is_due = self.open.is_none() && self.wanted > self.completed;
         if is_due {
@@ -54,7 +54,7 @@ impl Confirmation {
         self.open.as_ref().map(|_| self.completed + 1)
     }
 
-    /// A voting follower has answered this round.
+    /// Called when a voting follower responds to this round.
     pub fn on_answer(&mut self, from: BrokerId, round: u64) {
         if let Some(open) = self.open.as_mut().filter(|_| round == self.completed + 1)
             && !open.answered_by.contains(&from)
@@ -63,8 +63,8 @@ impl Confirmation {
         }
     }
 
-    /// Completes the open round if enough followers have answered, and the leader has flushed the entries that were
-    /// committed at its beginning. True if it is complete now.
+    /// Completes the open round if enough followers have responded, and the leader has fsynced the entries that were
+    /// committed when the round began. Returns true if it completed the round.
     pub fn try_complete(&mut self, followers_needed: usize, durable: Lsn) -> bool {
         let is_complete = |open: &mut OpenRound| {
             open.answered_by.len() >= followers_needed && durable >= open.committed

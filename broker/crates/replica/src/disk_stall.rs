@@ -1,7 +1,7 @@
-//! Detects that a leader's disk makes no progress while a follower's disk does.
+//! Detects when a leader's disk makes no progress while a follower's disk does.
 //!
-//! Such a leader still hears every acknowledgment, but serves none of the new entries: it must have flushed them
-//! itself. Time is counted in ticks, so that a process that was paused does not blame its disk.
+//! Such a leader still receives every acknowledgment, but cannot serve the new entries, because it must fsync them
+//! itself first. Time is counted in ticks, so that a process that was paused does not blame its disk.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::DISK_STALL_TICKS;
@@ -9,7 +9,7 @@ use corelog_protocol::ids::Lsn;
 
 use super::follower_progress::Progress;
 
-/// Number of ticks in a row at which a disk had work and finished none of it.
+/// Number of consecutive ticks in which a disk had work and finished none of it.
 #[derive(Default, Debug)]
 pub struct IdleTicks(u32);
 
@@ -23,21 +23,21 @@ impl IdleTicks {
     }
 }
 
-/// The detector of one leader.
+/// A leader's disk stall detector.
 #[derive(Default, Debug)]
 pub struct DiskStall {
     /// Durable LSN of the leader's log at the last tick.
     durable: Lsn,
-    /// Disk order that was preparing an awaited segment at the last tick.
+    /// The disk request that was preparing an awaited segment at the last tick.
     awaited_segment: Option<OpId>,
     idle_ticks: IdleTicks,
-    /// The disk is stalled, and that of a follower is not: another replica should lead.
+    /// Whether this disk is stalled while a follower's is not, so that another replica should lead.
     pub is_detected: bool,
 }
 
 impl DiskStall {
-    /// `durable` and `end`: of the leader's log. `awaited_segment`: the disk order for a new segment that appends wait
-    /// for. While they wait, nothing is written, and a stall does not show in the durable LSN.
+    /// `durable` and `end` refer to the leader's log. `awaited_segment` is the disk request for a new segment that
+    /// appends are waiting for. While they wait, nothing is written, so a stall does not show in the durable LSN.
     pub fn on_tick<'a>(
         &mut self,
         durable: Lsn,
@@ -50,8 +50,8 @@ impl DiskStall {
         self.idle_ticks.on_tick(is_idle);
         self.durable = durable;
         self.awaited_segment = awaited_segment;
-        // Entries are sent when their commit is handed to the disk. So a stalled disk also holds back the followers:
-        // one that has flushed everything sent to it counts as ahead.
+        // Entries are sent when their write group is submitted to the disk, so a stalled disk also holds back the
+        // followers. A follower that has fsynced everything sent to it therefore counts as ahead.
         let waits_for_entries = |follower: &Progress| {
             let has_more_to_send =
                 follower.sent < end || is_segment_late && !follower.disk.is_full();
@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// A follower that replicates, with these positions.
+    /// A replicating follower with these positions.
     fn follower(sent: u64, durable: u64) -> Progress {
         let mut follower = Progress::new(BrokerId(2), false, Monotonic(0));
         follower.become_replicating(Lsn(sent), Lsn(durable), DiskState::HasRoom, Monotonic(0));

@@ -17,20 +17,21 @@ pub struct Follower {
     pub epoch: Epoch,
     /// Durable LSN that was last acknowledged to the leader.
     pub acked: Lsn,
-    /// LSN from which the leader was last asked to send, until entries arrive that fit. Prevents repeated requests.
+    /// The LSN from which the leader was last asked to send, until matching entries arrive. Prevents duplicate
+    /// requests.
     pub requested_from: Option<Lsn>,
-    /// Highest committed LSN that the leader has sent. May lie above the end of this log.
+    /// Highest commit index that the leader has sent. May be beyond the end of this log.
     pub committed: Lsn,
     /// End of the entries in memory that was last acknowledged to the leader.
     pub acked_received: Lsn,
-    /// The leader wants acknowledgments of entries that are in memory and not flushed yet, for the level
-    /// `quorum_memory`.
+    /// Whether the leader wants acknowledgments for entries that are in memory but not fsynced yet, for the
+    /// `quorum_memory` durability level.
     pub wants_memory_acks: bool,
     /// State of this disk in the last message to the leader.
     pub reported_disk: DiskState,
-    /// A committed LSN of the leader, and the time at which it arrived. Not all entries below it are readable here yet.
+    /// A commit index from the leader, and when it arrived. Not all entries below it are readable here yet.
     awaited_commit: Option<(Lsn, Monotonic)>,
-    /// Arrival time of the last committed LSN whose entries are all readable here. Reads are at least as fresh as that.
+    /// Arrival time of the last commit index whose entries are all readable here. Reads are at least that fresh.
     fresh_as_of: Option<Monotonic>,
 }
 
@@ -50,7 +51,7 @@ impl Follower {
         }
     }
 
-    /// The leader has sent its committed LSN. It is 0 until the leader's epoch start is committed.
+    /// Called when the leader sends its commit index, which is 0 until the leader's epoch start is committed.
     pub fn on_committed(&mut self, committed: Lsn, now: Monotonic) {
         self.committed = self.committed.max(committed);
         if committed > Lsn(0) && self.awaited_commit.is_none() {
@@ -58,14 +59,15 @@ impl Follower {
         }
     }
 
-    /// A gap has arrived. The entries that justify it lie below the leader's committed LSN, so reads wait for those.
+    /// Called when a gap entry arrives. The entries that justify the gap are below the leader's commit index, so reads
+    /// wait for them.
     pub fn on_gap(&mut self, now: Monotonic) {
         self.fresh_as_of = None;
         self.awaited_commit = None;
         self.on_committed(self.committed, now);
     }
 
-    /// Committed entries below `end` are readable on this replica.
+    /// Called when the committed entries below `end` are readable on this replica.
     pub fn on_readable(&mut self, end: Lsn) {
         if let Some((_, arrived_at)) =
             self.awaited_commit.take_if(|(committed, _)| *committed <= end)

@@ -1,4 +1,4 @@
-//! The leader's view of one follower: how much of the log the follower has, and whether it gets more entries.
+//! The leader's view of one follower: how much of the log the follower has, and whether it is sent more entries.
 
 use std::collections::VecDeque;
 
@@ -14,45 +14,48 @@ use corelog_protocol::ids::{BrokerId, Lsn};
 ///
 /// ```text
 /// entries  …  durable  …  received  …  sent  …  end of the log
-///          flushed   in its memory   in flight   not sent yet
+///          fsynced   in its memory   in flight   not sent yet
 /// ```
 #[derive(Debug)]
 pub struct Progress {
     pub broker: BrokerId,
-    /// The follower is a learner: it gets all entries, but counts towards no quorum.
+    /// Whether the follower is a learner, which receives all entries but does not count towards a quorum.
     pub is_learner: bool,
     state: ProgressState,
     /// LSN of the next entry to send.
     pub sent: Lsn,
     /// The follower has every entry below this LSN in memory. May be behind `durable`.
     pub received: Lsn,
-    /// The follower has flushed every entry below this LSN.
+    /// The follower has fsynced every entry below this LSN.
     pub durable: Lsn,
-    /// Round of compaction in the last `Purged` message since the follower confirmed its position.
+    /// The compaction cycle in the last `Purged` message since the follower confirmed its position.
     pub purged_round: Lsn,
     in_flight: InFlight,
-    /// Bytes that a learner may get until the next tick. Negative after an entry that was larger. `None`: no limit.
+    /// Bytes that may be sent to a learner until the next tick. Negative after an entry that exceeded the allowance.
+    /// `None` means no limit.
     allowance: Option<i64>,
-    /// Which batches the follower's disk has room for, by its last message.
+    /// Which batches the follower's disk has space for, according to its last message.
     pub disk: DiskState,
     /// Fields of the last `Append` message to the follower.
     pub last_append: LastAppend,
-    /// Time of the follower's last message. Not updated while it probes: it may have promised a later epoch.
+    /// Time of the follower's last message. Not updated while probing, because the follower may have promised a later
+    /// epoch.
     pub last_contact: Monotonic,
-    /// Start of the wait before the leader announces itself to this follower again. `None`: it does so at once.
+    /// When the wait before the leader's next announcement to this follower began. If `None`, the leader announces
+    /// itself immediately.
     announced_at: Option<Monotonic>,
-    /// Start of the time in which the follower has kept up: at each tick it had all entries of the tick before.
+    /// Since when the follower has kept up, meaning that at each tick it had all entries from the previous tick.
     pub caught_up_since: Option<Monotonic>,
-    /// The follower had flushed, at the last tick, all entries of the tick before.
+    /// Whether, at the last tick, the follower had fsynced all entries from the previous tick.
     pub is_durably_caught_up: bool,
 }
 
-/// Whether a follower gets entries. The states are those of other implementations of Raft.
+/// Whether a follower is sent entries. The states are the same as in other Raft implementations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProgressState {
-    /// The follower has not confirmed yet up to where its log equals the leader's.
+    /// The follower has not yet confirmed how far its log matches the leader's.
     Probing,
-    /// The follower's log equals the leader's below `sent`. Only in this state it gets entries.
+    /// The follower's log matches the leader's below `sent`. Entries are sent only in this state.
     Replicating,
     /// The follower needs entries that the leader's log no longer has, or cannot read. In the first case the leader
     /// reads a snapshot for it.
@@ -63,7 +66,7 @@ enum ProgressState {
 #[derive(Clone, Copy, Debug)]
 pub struct LastAppend {
     pub committed: Lsn,
-    /// The follower may use its reserved disk space for the next entries, since they lead to space being freed.
+    /// Whether the follower may use its disk reserve for the next entries, since they lead to space being freed.
     pub may_use_reserve: bool,
     pub sent_at: Monotonic,
 }
@@ -96,8 +99,8 @@ impl Progress {
         }
     }
 
-    /// The follower has asked for entries from `next` on: whatever was in flight is void. `next` may be lower than
-    /// before, since a follower truncates its log at an entry that it cannot read or repair.
+    /// Called when the follower asks for entries from `next` on, which invalidates whatever was in flight. `next` may
+    /// be lower than before, since a follower truncates its log at an entry that it cannot read or repair.
     pub fn become_replicating(&mut self, next: Lsn, durable: Lsn, disk: DiskState, now: Monotonic) {
         self.state = ProgressState::Replicating;
         self.sent = next;
@@ -107,12 +110,12 @@ impl Progress {
         self.in_flight.clear();
         self.disk = disk;
         self.last_contact = now;
-        // A follower with a full disk is asked again later: the message that tells of new room may be lost.
+        // A follower with a full disk is polled again later, because the message that reports free space may be lost.
         self.announced_at = disk.is_full().then_some(now);
     }
 
-    /// The link to the follower broke, or it does not answer. It gets no entries until it has confirmed its position
-    /// again.
+    /// Called when the link to the follower breaks, or the follower does not respond. No entries are sent until it has
+    /// confirmed its position again.
     pub fn become_probing(&mut self) {
         self.state = ProgressState::Probing;
         self.in_flight.clear();
@@ -121,12 +124,13 @@ impl Progress {
         self.caught_up_since = None;
     }
 
-    /// The follower needs entries that this leader cannot send. It gets none until it has confirmed its position again.
+    /// Called when the follower needs entries that this leader cannot send. No entries are sent until it has confirmed
+    /// its position again.
     pub fn require_snapshot(&mut self) {
         self.state = ProgressState::NeedsSnapshot;
     }
 
-    /// The follower has not confirmed yet up to where its log equals the leader's.
+    /// Whether the follower has yet to confirm how far its log matches the leader's.
     pub fn is_probing(&self) -> bool {
         self.state == ProgressState::Probing
     }
@@ -145,13 +149,14 @@ impl Progress {
         }
     }
 
-    /// Limits the follower to this many more bytes. Unused bytes of the tick before are kept, older ones are not.
+    /// Limits the follower to this many more bytes. The unused allowance from the previous tick carries over, but older
+    /// allowances do not.
     pub(crate) fn allow(&mut self, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.allowance = Some(self.allowance.unwrap_or(0).min(bytes).saturating_add(bytes));
     }
 
-    /// A message with the entries below `end` was sent.
+    /// Called when a message with the entries below `end` was sent.
     pub fn on_sent(&mut self, end: Lsn, bytes: u32, now: Monotonic) {
         self.sent = end;
         if let Some(allowance) = &mut self.allowance {
@@ -160,7 +165,7 @@ impl Progress {
         self.in_flight.push(end, bytes, now);
     }
 
-    /// The follower has acknowledged entries.
+    /// Called when the follower acknowledges entries.
     pub fn on_ack(&mut self, received: Lsn, durable: Lsn, disk: DiskState, now: Monotonic) {
         if received > self.received {
             self.received = received;
@@ -171,21 +176,21 @@ impl Progress {
         self.disk = disk;
     }
 
-    /// A message of any kind has come from the follower's shard.
+    /// Called when any message arrives from the follower's shard.
     pub fn on_contact(&mut self, now: Monotonic) {
         if !self.is_probing() {
             self.last_contact = now;
         }
     }
 
-    /// Whether entries are in flight and none was acknowledged for as long as `patience`.
+    /// Whether entries are in flight and none has been acknowledged for `patience`.
     pub fn is_stalled(&self, patience: Nanos, now: Monotonic) -> bool {
         !self.in_flight.is_empty() && self.in_flight.advanced_at + patience <= now
     }
 
-    /// Whether the leader has to announce itself to this follower now, and if so, notes that it does. That is due while
-    /// the follower probes. It is also due if the follower's disk was full at last contact, and no message is in flight
-    /// whose answer would tell of new room.
+    /// Returns whether the leader has to announce itself to this follower now, and if so, records the announcement.
+    /// Announcements are due while the follower is being probed. They are also due if the follower's disk was full at
+    /// last contact, and no message is in flight whose response would report free space.
     pub fn take_announcement(&mut self, now: Monotonic) -> bool {
         let retry = match self.state {
             ProgressState::Probing => Nanos(LEADER_ANNOUNCE_RETRY_NS),
@@ -199,8 +204,8 @@ impl Progress {
         is_due
     }
 
-    /// Purpose of a completed disk read for this follower that starts at `first`. `None`: the follower no longer needs
-    /// it.
+    /// The purpose of a completed disk read for this follower that starts at `first`. Returns `None` if the follower no
+    /// longer needs it.
     pub fn expected_read(&self, first: Lsn) -> Option<ExpectedRead> {
         match self.state {
             ProgressState::Probing => None,
@@ -210,8 +215,8 @@ impl Progress {
         }
     }
 
-    /// On a tick: notes whether the follower keeps up. `target`: end of the leader's log at the tick before.
-    /// `contact_since`: a follower without contact since then does not keep up.
+    /// Called on each tick to record whether the follower is keeping up. `target` is the end of the leader's log at the
+    /// previous tick. A follower without contact since `contact_since` is not keeping up.
     pub fn update_caught_up(&mut self, target: Lsn, contact_since: Monotonic, now: Monotonic) {
         let is_in_contact = !self.is_probing() && self.last_contact >= contact_since;
         let has_entries = target > Lsn(0) && self.received.max(self.durable) >= target;
@@ -226,7 +231,7 @@ impl Progress {
 /// Messages with entries that were sent to a follower and are not acknowledged.
 #[derive(Debug)]
 struct InFlight {
-    /// Oldest first: LSN after the last entry, bytes of entries.
+    /// For each message, oldest first, the LSN after its last entry and the size of its entries.
     messages: VecDeque<(Lsn, u32)>,
     bytes: usize,
     /// Time of the last progress: an acknowledgment of something new, or the first message after a pause.
@@ -242,7 +247,7 @@ impl InFlight {
         self.messages.is_empty()
     }
 
-    /// Bytes that fit the window besides those in flight.
+    /// Bytes that fit in the window in addition to those in flight.
     fn room(&self) -> usize {
         REPLICATION_WINDOW_BYTES.saturating_sub(self.bytes)
     }

@@ -1,23 +1,23 @@
-//! Finds the point at which two logs diverge, from their epoch histories alone.
+//! Finds the point at which two logs diverge, from their epoch lists alone.
 //!
 //! An entry is identified by its epoch and LSN, and each epoch has one leader with one log. So if two logs have the
-//! same epoch at an LSN, they are equal up to there. A history is a step function: (epoch, LSN of its first entry).
-//! Kafka's leader epoch cache serves the same purpose.
+//! same epoch at an LSN, they are equal up to there. An epoch list is a step function, given as pairs of an epoch and
+//! the LSN of its first entry. Kafka's leader epoch cache serves the same purpose.
 
 use corelog_base::lane_log::History;
 use corelog_protocol::ids::{Epoch, Lsn};
 
-/// Returns the epoch of the entry at this LSN. `None` below the start of the history.
+/// Returns the epoch of the entry at this LSN, or `None` if the LSN is below the start of the epoch list.
 pub fn epoch_at(history: &History, lsn: Lsn) -> Option<Epoch> {
     let after = history.partition_point(|(_, first)| *first <= lsn);
     after.checked_sub(1).and_then(|at| history.get(at)).map(|(epoch, _)| *epoch)
 }
 
 /// Returns the LSN below which the log `ours`, which ends at `end`, equals `theirs`. The last epoch of `theirs` is
-/// taken to have no end.
+/// treated as open-ended.
 ///
-/// Retention shortens histories. Entries below the start of either one count as equal only if a later entry is shared.
-/// Otherwise the result is 0: they may be an uncommitted tail of any length.
+/// Retention shortens epoch lists. Entries below the start of either list count as equal only if the logs share a later
+/// entry. Otherwise the result is 0, because those entries may be an uncommitted tail of any length.
 pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
     let Some(their_start) = theirs.first().map(|(_, first)| *first) else { return Lsn(0) };
     let Some(our_start) = ours.first().map(|(_, first)| *first) else { return Lsn(0) };
@@ -30,7 +30,7 @@ pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
         if epoch_at(ours, at) != epoch_at(theirs, at) {
             return at;
         }
-        // The epochs stay the same until the next step of either history.
+        // The epochs stay the same until the next step in either list.
         let next = |history: &History| {
             let after = history.partition_point(|(_, first)| *first <= at);
             history.get(after).map_or(Lsn(u64::MAX), |(_, first)| *first)

@@ -1,18 +1,17 @@
-//! Progress of a lane and of its followers, as its leader sees it: how much of the log each follower has, and which
-//! entries are committed. A *lane* is a replicated log that many partitions share.
+//! A leader's view of its lane and followers: how much of the log each follower has, and which entries are committed.
 //!
-//! The commit rule is that of Raft (Ongaro and Ousterhout, 2014, section 5.4.2). With three replicas, entries are committed
+//! The commit rule is Raft's (Ongaro and Ousterhout, 2014, section 5.4.2). With three replicas, entries are committed
 //! up to the second largest durable LSN:
 //!
 //! ```text
-//! leader      has flushed entries 0 to 8
-//! follower B  has flushed entries 0 to 6   → 0 to 6 are committed, if entry 6 is of the leader's own epoch
-//! follower C  has flushed entries 0 to 3
+//! leader      has fsynced entries 0 to 8
+//! follower B  has fsynced entries 0 to 6   → 0 to 6 are committed, if entry 6 is from the leader's own epoch
+//! follower C  has fsynced entries 0 to 3
 //! ```
 //! `is_planted` marks deliberate bugs for the simulator to catch. It is always false in a real broker.
 //!
 //! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
-//! and turns its answers into orders. What the leader knows of each follower is in `follower_progress.rs`.
+//! and turns its results into actions. The leader's per-follower state is in `follower_progress.rs`, and
 //! `shard/src/lanes/replication/sending.rs` sends the entries.
 
 use corelog_base::io::disk::OpId;
@@ -40,9 +39,9 @@ pub struct Leader {
     pub followers: Vec<Progress>,
     /// Every entry below this LSN is committed. 0 until the epoch start is committed.
     pub committed: Lsn,
-    /// Every entry below this LSN is in the memory of a quorum, for producers that ask for the durability level
-    /// `quorum_memory`. Without such producers, followers acknowledge only after their flush, and this LSN is lower than it
-    /// could be.
+    /// Every entry below this LSN is in memory on a quorum. Used for producers that ask for the `quorum_memory`
+    /// durability level. Without such producers, followers acknowledge only after their fsync, and this LSN is lower
+    /// than it could be.
     pub quorum_memory_end: Lsn,
     /// Producers wait for `quorum_memory` acknowledgments of entries below this LSN.
     pub awaited_memory_end: Lsn,
@@ -53,9 +52,9 @@ pub struct Leader {
     /// End of the log at the last tick.
     end_at_tick: Lsn,
     disk_stall: DiskStall,
-    /// This leader's disk has refused records, as of the last tick.
+    /// Whether this leader's disk was rejecting records at the last tick.
     pub is_disk_full: bool,
-    /// Whether batches are refused for a moment, so that new replicas can catch up at the end of a reassignment.
+    /// Whether batches are briefly rejected, so that new replicas can catch up at the end of a reassignment.
     pub append_pause: AppendPause,
     pub(crate) confirmation: Confirmation,
 }
@@ -66,8 +65,8 @@ enum Service {
     /// The epoch start is not committed yet, or no quorum is in contact.
     Waiting,
     Serving,
-    /// The leader has asked the controller for a successor, since its log is damaged, its disk is stalled, or it is deposed.
-    /// It goes on replicating, but does not serve again in this epoch.
+    /// The leader has asked the controller for a successor, because its log is damaged, its disk is stalled, or it is
+    /// deposed. It keeps replicating, but does not serve again in this epoch.
     SteppedDown,
 }
 
@@ -107,7 +106,8 @@ impl Leader {
         self.service == Service::SteppedDown
     }
 
-    /// Serves producers and consumers from now on, if the epoch start is committed. True if this call started it.
+    /// Starts serving producers and consumers, if the epoch start is committed. Returns true if this call started
+    /// serving.
     pub fn start_serving(&mut self) -> bool {
         let may_start = self.service == Service::Waiting && self.committed > Lsn(0);
         if may_start {
@@ -116,7 +116,7 @@ impl Leader {
         may_start
     }
 
-    /// Stops serving until [`Self::start_serving`]. True if this leader was serving.
+    /// Stops serving until [`Self::start_serving`]. Returns true if this leader was serving.
     pub fn stop_serving(&mut self) -> bool {
         let was_serving = self.is_serving();
         if was_serving {
@@ -125,12 +125,12 @@ impl Leader {
         was_serving
     }
 
-    /// Stops serving for the rest of the epoch. True if this leader was serving.
+    /// Stops serving for the rest of the epoch. Returns true if this leader was serving.
     pub fn step_down(&mut self) -> bool {
         std::mem::replace(&mut self.service, Service::SteppedDown) == Service::Serving
     }
 
-    /// Replaces the learners: replicas that get all entries but do not count towards a quorum. None are left when a
+    /// Replaces the learners, which receive all entries but do not count towards a quorum. None are left after a
     /// reassignment has ended.
     pub fn set_learners(&mut self, learners: &[BrokerId], now: Monotonic) {
         self.followers
@@ -142,7 +142,7 @@ impl Leader {
         }
     }
 
-    /// On a tick: lets each learner get this many more bytes.
+    /// Called on each tick to allow each learner this many more bytes.
     pub fn allow_learners(&mut self, bytes: u64) {
         for learner in self.followers.iter_mut().filter(|follower| follower.is_learner) {
             learner.allow(bytes);
@@ -154,7 +154,7 @@ impl Leader {
         self.followers.iter().filter(|follower| !follower.is_learner)
     }
 
-    /// Number of followers that are a quorum together with this leader.
+    /// Number of followers that form a quorum together with this leader.
     pub fn followers_for_quorum(&self) -> usize {
         self.voter_count / 2
     }
@@ -173,16 +173,16 @@ impl Leader {
         ends.get(place).copied().unwrap_or(Lsn(0))
     }
 
-    /// Advances `quorum_memory_end` and `committed` as far as a quorum allows. True if `committed` has advanced. `durable`
-    /// and `end`: the leader's own durable LSN and the end of its log.
+    /// Advances `quorum_memory_end` and `committed` as far as a quorum allows. Returns true if `committed` advanced.
+    /// `durable` and `end` are the leader's own durable LSN and the end of its log.
     pub fn advance_commit(&mut self, durable: Lsn, end: Lsn) -> bool {
         let Some(epoch_start) = self.epoch_start else { return false };
 
         let in_memory = self.quorum_lsn(end, |follower| follower.received.max(follower.durable));
         self.quorum_memory_end = self.quorum_memory_end.max(in_memory);
 
-        // An entry of an earlier epoch may still be replaced, even if a quorum has it. So it is committed only together
-        // with this leader's epoch start.
+        // An entry from an earlier epoch may still be replaced, even if a quorum has it, so it is committed only
+        // together with this leader's epoch start.
         let flushed = self.quorum_lsn(durable, |follower| follower.durable);
         let has_own_entry = flushed > epoch_start;
         if !has_own_entry || flushed <= self.committed {
@@ -193,21 +193,20 @@ impl Leader {
         true
     }
 
-    /// Every entry below this LSN was sent to enough followers for a quorum. Only for the breakdown of latency that
-    /// a producer can ask for.
-    /// `end`: the end of the leader's log.
+    /// Every entry below this LSN was sent to enough followers for a quorum. Used only for the latency breakdown that a
+    /// producer can request. `end` is the end of the leader's log.
     pub fn quorum_sent_end(&self, end: Lsn) -> Lsn {
         self.quorum_lsn(end, |follower| follower.sent)
     }
 
-    /// Whether this leader and the followers with contact at `time` or later are a quorum.
+    /// Whether this leader and the followers that were in contact at `time` or later form a quorum.
     pub fn has_quorum_since(&self, time: Monotonic) -> bool {
         let in_contact =
             self.voting_followers().filter(|follower| follower.last_contact >= time).count();
         in_contact + 1 > self.voter_count / 2
     }
 
-    /// Whether full disks leave too few followers to commit a batch, although this leader's own disk has room.
+    /// Whether full disks leave too few followers to commit a batch, although this leader's own disk has space.
     pub fn quorum_lacks_disk_space(&self) -> bool {
         let reachable = || self.voting_followers().filter(|follower| !follower.is_probing());
         let with_room = reachable().filter(|follower| !follower.disk.is_full()).count();
@@ -218,7 +217,7 @@ impl Leader {
         self.followers.iter().any(|follower| follower.disk.is_full())
     }
 
-    /// Whether too few followers are left to commit the state of groups and queues, even with their reserves.
+    /// Whether too few followers are left to commit group and queue state, even using their disk reserves.
     pub fn quorum_lacks_reserve(&self) -> bool {
         let takes_state = |follower: &&Progress| match follower.disk {
             DiskState::HasRoom => !follower.is_probing(),
@@ -229,15 +228,17 @@ impl Leader {
             && self.voting_followers().filter(takes_state).count() < self.voter_count / 2
     }
 
-    /// Whether this follower may store the next entries in its disk reserve. The reserve lets a full cluster commit the
-    /// state of groups and queues, the entry that frees space, and the batches in front of these. New records never use it.
-    /// `is_disk_full`: the leader's own disk has no room for records now; the field of that name is from the last tick.
+    /// Whether this follower may store the next entries in its disk reserve. The reserve lets a full cluster commit
+    /// group and queue state, the entry that frees space, and the batches before these. New records never use it.
+    ///
+    /// `is_disk_full` says whether the leader's own disk is out of space for records right now, whereas the field of
+    /// that name dates from the last tick.
     pub fn may_use_reserve(&self, broker: BrokerId, is_disk_full: bool) -> bool {
         (is_disk_full || self.quorum_lacks_disk_space()) && self.is_in_most_advanced_quorum(broker)
     }
 
     /// Whether this follower and the leader belong to the quorum with the most entries. These followers need the least
-    /// space to reach the entry that frees some.
+    /// space to reach the entry that frees space.
     fn is_in_most_advanced_quorum(&self, broker: BrokerId) -> bool {
         let rank = |follower: &Progress| {
             (follower.received.max(follower.durable), std::cmp::Reverse(follower.broker))
@@ -249,13 +250,13 @@ impl Leader {
         reachable().filter(|follower| rank(follower) > own).count() < self.voter_count / 2
     }
 
-    /// Followers that are due a message with the committed LSN, each with the LSN of the next entry to send. A follower
-    /// is due if
+    /// The followers that should be sent the commit index, each with the LSN of the next entry to send. An update is
+    /// due for a follower if:
     ///
-    /// - the committed LSN has advanced since its last message,
-    /// - that message is older than `COMMITTED_REPEAT_NS`, and this leader serves: a follower that serves readers must know
-    ///   that it is up to date,
-    /// - or its permission to use reserved disk space changes. `is_disk_full`: see [`Self::may_use_reserve`].
+    /// - the commit index has advanced since the last message to it,
+    /// - that message is older than `COMMITTED_REPEAT_NS` and this leader is serving, because a follower that serves
+    ///   readers must know that it is up to date, or
+    /// - its permission to use the disk reserve changes. For `is_disk_full`, see [`Self::may_use_reserve`].
     pub fn due_commit_updates(&self, is_disk_full: bool, now: Monotonic) -> Vec<(BrokerId, Lsn)> {
         let is_old = |at: Monotonic| self.is_serving() && at + Nanos(COMMITTED_REPEAT_NS) <= now;
         let is_due = |follower: &&Progress| {
@@ -268,20 +269,21 @@ impl Leader {
         reachable.filter(is_due).map(|follower| (follower.broker, follower.sent)).collect()
     }
 
-    /// On a tick: looks for a stalled disk. `durable` and `end` are those of this leader's log. `awaited_segment`: see
-    /// `DiskStall::on_tick`.
+    /// Called on each tick to check for a stalled disk. `durable` and `end` refer to this leader's log. For
+    /// `awaited_segment`, see `DiskStall::on_tick`.
     pub fn detect_disk_stall(&mut self, durable: Lsn, end: Lsn, awaited_segment: Option<OpId>) {
         let voting_followers = self.followers.iter().filter(|follower| !follower.is_learner);
         self.disk_stall.on_tick(durable, end, awaited_segment, voting_followers);
     }
 
-    /// This leader's disk is stalled while that of a follower is not: another replica should lead.
+    /// Whether this leader's disk is stalled while a follower's is not, so that another replica should lead.
     pub fn is_disk_stalled(&self) -> bool {
         self.disk_stall.is_detected
     }
 
-    /// On a tick: notes which followers keep up, that is, have the entries which the log had at the previous tick. A
-    /// follower without contact since `contact_since` does not keep up. `end`: the current end of this leader's log.
+    /// Called on each tick to record which followers are keeping up, that is, have the entries that the log had at the
+    /// previous tick. A follower without contact since `contact_since` is not keeping up. `end` is the current end of
+    /// this leader's log.
     pub fn update_caught_up(&mut self, end: Lsn, contact_since: Monotonic, now: Monotonic) {
         for follower in &mut self.followers {
             follower.update_caught_up(self.end_at_tick, contact_since, now);

@@ -1,11 +1,11 @@
-//! Replication of a lane: the decisions of one replica, as a pure state machine. A replica promises epochs, answers
-//! fences, leads or follows, and knows which entries are committed.
+//! Lane replication: one replica's decisions, as a pure state machine. A replica promises epochs, responds to fences,
+//! leads or follows, and knows which entries are committed.
 //!
-//! Invariants: nothing here knows a disk, a socket or a shard. A message is ordered only after the state that it
+//! Invariants: nothing here knows about disks, sockets or shards, and a message is emitted only after the state that it
 //! promises is durable.
 //!
 //! Read `message.rs` first, then [`Replica`] in `member.rs`, then `leader.rs`. The protocol and its rules are in
-//! `model/README.md`. `shard/src/parts/replication.rs` executes the orders.
+//! `model/README.md`. `shard/src/parts/replication.rs` executes the replica's actions.
 
 #![forbid(unsafe_code)]
 

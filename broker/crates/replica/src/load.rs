@@ -1,5 +1,5 @@
-//! The load of leading a lane: smoothed rates of its traffic, and one number derived from them. The balancer compares
-//! brokers by that number (`controller/src/balance.rs`).
+//! The load of leading a lane: smoothed traffic rates, and one number derived from them. The balancer compares brokers
+//! by that number (`controller/src/balance.rs`).
 //!
 //! ```text
 //! bytes produced × followers  each byte is sent to every follower, which also has to store it
@@ -26,7 +26,7 @@ pub struct Traffic {
     pub bytes_in: u64,
     pub records_in: u64,
     pub bytes_out: u64,
-    /// Batches appended, plus partitions with data in answers to a fetch.
+    /// Batches appended, plus partitions with data in fetch responses.
     pub requests: u64,
 }
 
@@ -44,7 +44,7 @@ impl Traffic {
         self.requests += 1;
     }
 
-    /// Divides the counts by the time in which they were collected.
+    /// Divides the counts by the time over which they were collected.
     pub fn per_second(self, elapsed: Nanos) -> Self {
         let ms = elapsed.as_millis().max(1);
         let [bytes_in, records_in, bytes_out, requests] =
@@ -76,7 +76,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// Load in bytes per second of a leader with this many followers. The formula is at the top of this file.
+    /// A leader's load in bytes per second, given this many followers. The formula is at the top of this file.
     pub fn load(&self, followers: usize) -> u64 {
         let replicated = self.bytes_in.saturating_mul(followers as u64);
         let request_cost = self.requests.saturating_mul(REQUEST_BYTES);
@@ -108,7 +108,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// `total`: the traffic so far, which does not count towards the rates.
+    /// `total` is the traffic so far, which does not count towards the rates.
     pub fn new(total: Traffic, now: Monotonic) -> Self {
         Self { started_at: now, updated_at: now, total, means: [0; 4] }
     }
@@ -130,13 +130,13 @@ impl Meter {
         self.total = total;
     }
 
-    /// The smoothed rates. `None` until `LOAD_WARMUP_NS` have been measured.
+    /// The smoothed rates. Returns `None` until traffic has been measured for `LOAD_WARMUP_NS`.
     pub fn rates(&self) -> Option<Rates> {
         let age = self.updated_at.0.saturating_sub(self.started_at.0);
         if age < LOAD_WARMUP_NS {
             return None;
         }
-        // Rounded to the nearest.
+        // Round to nearest.
         let rate =
             |mean: u128| u64::try_from((mean + RATE_SCALE / 2) / RATE_SCALE).unwrap_or(u64::MAX);
         let [bytes_in, records_in, bytes_out, requests] = self.means.map(rate);
@@ -222,7 +222,7 @@ mod tests {
         meter.update(all, Monotonic(1));
         meter.update(all, Monotonic(LOAD_WARMUP_NS));
         assert!(meter.rates().expect("measured").load(6) == u64::MAX);
-        // Totals that go back count as no traffic.
+        // Totals that decrease count as no traffic.
         meter.update(Traffic::default(), Monotonic(u64::MAX));
         assert!(meter.rates().is_some());
     }

@@ -1,5 +1,4 @@
-//! Comparison of a replica's log with that of a new leader. It decides which entries are truncated before the replica
-//! follows.
+//! Compares a replica's log with a new leader's, to decide which entries are truncated before the replica follows.
 
 use corelog_base::lane_log::{LaneLog, Resume};
 use corelog_base::planted::{Bug, is_planted};
@@ -7,7 +6,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, Lsn, Position};
 
 use super::history::{common_end, epoch_at};
 
-/// A leader's announcement of itself, as received.
+/// A leader's announcement, as received by another replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderAnnounce {
     pub from: BrokerId,
@@ -28,7 +27,7 @@ impl LeaderAnnounce {
 /// The change that a replica has to make to its log before it follows a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogMatch {
-    /// None: the log equals the leader's as far as it goes.
+    /// No change, because the log is a prefix of the leader's.
     Equal,
     /// Continue the recovered log at its end, without truncation.
     ResumeLog(Resume),
@@ -36,7 +35,8 @@ pub enum LogMatch {
     TruncateLog(Resume),
 }
 
-/// Compares this log with the leader's. `accepted`: the last epoch in which this replica took entries, or led.
+/// Compares this log with the leader's. `accepted` is the last epoch in which this replica accepted entries or was the
+/// leader.
 ///
 /// Implements rules 15 to 18 of the model:
 ///
@@ -44,11 +44,11 @@ pub enum LogMatch {
 /// - At the first match in the leader's epoch, also truncate everything from its epoch start on.
 /// - Keep the upper bound of unreadable entries until they are replaced.
 ///
-/// A log that shares no entry with the leader's shortened history is truncated to nothing. No election needs such a log:
-/// the first entry of that history is committed, so a quorum has a later log.
+/// A log that shares no entry with the leader's shortened epoch list is truncated to nothing. No election needs such a
+/// log, because the first entry in that list is committed, so a quorum has a later log.
 pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> LogMatch {
     let unreadable_end = log.unreadable_end();
-    // Entries above an unreadable one are fetched again.
+    // Entries after an unreadable one are fetched again.
     let is_intact = !log.is_dormant() && !log.is_damaged();
     let end = if is_intact { log.next_lsn() } else { log.readable_end().end };
     let is_first_match = accepted < leader.epoch;
@@ -56,7 +56,7 @@ pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -
     if is_first_match || is_planted(Bug::AckedEntriesTruncated) {
         keep = keep.min(leader.epoch_start());
     }
-    // All entries committed before this epoch lie below its start. All entries acknowledged in this epoch lie below the
+    // All entries committed before this epoch are below its start. All entries acknowledged in this epoch are below the
     // leader's end.
     let needed_end = if is_first_match { leader.epoch_start() } else { leader.end };
     let unreplaced_end = unreadable_end.map(|unreadable| unreadable.min(needed_end));
@@ -69,10 +69,11 @@ pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -
     }
 }
 
-/// Whether the log is being repaired, and the leader has or had the missing entries, too. Truncating now would discard
-/// intact entries above the gap. `accepted`: as for [`match_log`].
+/// Whether the log is being repaired, and the leader also has or had the missing entries. Truncating now would discard
+/// intact entries after the missing range. `accepted` is the same as for [`match_log`].
 pub fn waits_for_repair(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> bool {
-    // Entries accepted in this epoch are the leader's. Of older entries, only those below its epoch start are.
+    // Entries accepted in this epoch are the leader's. Older entries are the leader's only if they are below its epoch
+    // start.
     let end = if accepted == leader.epoch { leader.end } else { leader.epoch_start() };
     let readable = log.readable_end();
     let last = readable.end.0.checked_sub(1).map(Lsn);

@@ -1,4 +1,4 @@
-//! One replica of a lane: its role, and the steps from one role to the next.
+//! One replica of a lane: its role, and the transitions between roles.
 //!
 //! ```text
 //! Fenced ──────► Transitioning ──────► Leading or Following
@@ -6,16 +6,16 @@
 //!   │  the epoch   fit the leader's        │
 //!   └──────────── a higher epoch ──────────┘
 //! ```
-//! A fenced replica tells the controller how much of the log it has. The controller appoints a leader by these answers,
-//! and the leader announces itself to the other replicas.
+//! A fenced replica tells the controller how much of the log it has. The controller appoints a leader based on these
+//! responses, and the leader announces itself to the other replicas.
 //!
-//! An input (a view, a message, a flush, the end of a recovery) is recorded first. Then [`Replica::advance`] takes the
-//! next step that the state allows. So inputs may come in any order.
+//! An input (a view, a message, an fsync, the end of a recovery) is recorded first. Then [`Replica::advance`] takes the
+//! next step that the state allows, so inputs may arrive in any order.
 //!
-//! Invariant: from the moment at which a replica decides to promise an epoch, it sends nothing of a lower one.
+//! Invariant: once a replica decides to promise an epoch, it sends no message for a lower epoch.
 //!
-//! Read next: `leader.rs` and `follower.rs` for the state of the roles, `order.rs` for the replica's orders to its
-//! shard. The protocol and its rules are in `model/README.md`.
+//! Read next: `leader.rs` and `follower.rs` for each role's state, and `order.rs` for the actions that the replica's
+//! shard executes. The protocol and its rules are in `model/README.md`.
 
 mod confirming;
 mod damage;
@@ -52,12 +52,13 @@ pub struct LaneView {
     pub leader: Option<(BrokerId, Position)>,
     /// Replicas that count towards a quorum.
     pub members: Vec<BrokerId>,
-    /// The replica set before the last reassignment still counts in a fence. Ends when this epoch's start is committed.
+    /// Whether the replica set from before the last reassignment still counts in a fence. This ends when this epoch's
+    /// start is committed.
     pub previous_set_counts: bool,
     /// Leadership transfer in progress.
     pub transfer: Option<Transfer>,
-    /// The lane's replicas after a reassignment in progress, which is a transfer from the leader to itself. Otherwise
-    /// empty.
+    /// The lane's target replicas while a reassignment is in progress, and otherwise empty. A reassignment is a
+    /// transfer from the leader to itself.
     pub target_replicas: Vec<BrokerId>,
 }
 
@@ -71,13 +72,13 @@ pub struct Transfer {
 /// Role of a replica in the epoch that it has promised.
 #[derive(Debug)]
 enum ReplicaRole {
-    /// Has promised an epoch, and waits until a leader of it is known.
+    /// Has promised an epoch, and is waiting to learn who leads it.
     Fenced,
-    /// Is about to lead or to follow: the durable record of that is being written.
+    /// Is about to lead or follow, and is writing the durable record of that decision.
     Transitioning(NextRole),
     Leading(Leader),
     Following(Follower),
-    /// The data directory failed, or the replica was removed from this broker. It sends nothing any more.
+    /// The data directory failed, or the replica was removed from this broker. It sends no more messages.
     Failed,
 }
 
@@ -87,38 +88,39 @@ enum NextRole {
     Follow(LeaderAnnounce),
 }
 
-/// A replica of one lane, on this broker. It decides; the shard executes its [`Order`]s.
+/// This broker's replica of one lane. It makes the decisions, and the shard executes its [`Order`]s.
 #[derive(Debug)]
 pub struct Replica {
     lane: LaneId,
     me: BrokerId,
     view: LaneView,
-    /// The vote as the disk has it.
+    /// The vote as stored on disk.
     vote: Vote,
-    /// The vote that is being written, one at a time.
+    /// The vote that is being written. Only one write is in flight at a time.
     pending_vote: Option<Vote>,
     role: ReplicaRole,
     /// The log is recovered and not being reopened.
     is_log_open: bool,
     orders: VecDeque<Order>,
-    /// The last leader that announced itself and is not followed yet.
+    /// The last leader that announced itself, if this replica is not following it yet.
     announced: Option<LeaderAnnounce>,
-    /// Last answer to the fence of the promised epoch, so that it is sent again only on a tick or with a change.
+    /// The last response to the promised epoch's fence, kept so that it is resent only on a tick or when it changes.
     last_answer: Option<FenceAnswer>,
-    /// Epoch whose leadership this replica has declined, so that it says so once a tick.
+    /// The epoch whose leadership this replica has declined, kept so that it reports this once per tick.
     declined_epoch: Epoch,
-    /// The broker is draining: this replica offers to transfer its leadership.
+    /// Whether the broker is draining, in which case this replica offers to transfer its leadership.
     is_draining: bool,
-    /// The replica is about to pause for a move to another disk, so it offers to transfer its leadership too.
+    /// Whether the replica is about to pause for a move to another disk, in which case it also offers to transfer its
+    /// leadership.
     is_switching_disk: bool,
-    /// Brokers with a wrong clock, or without access to the bucket. They lead only if no other one can.
+    /// Brokers with a wrong clock, or without access to the bucket. They lead only if no other broker can.
     unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
 }
 
 impl Replica {
-    /// `vote`: as read from the vote file.
+    /// `vote` is the content of the vote file.
     pub fn new(lane: LaneId, me: BrokerId, vote: Vote) -> Self {
         Self {
             lane,
@@ -139,7 +141,7 @@ impl Replica {
         }
     }
 
-    /// Returns the next order to execute.
+    /// Returns the next action to execute.
     pub fn poll(&mut self) -> Option<Order> {
         self.orders.pop_front()
     }
@@ -191,17 +193,18 @@ impl Replica {
         }
     }
 
-    /// Highest epoch that this replica obeys, even if the promise is not durable yet.
+    /// Highest epoch that this replica honors, even if the promise is not durable yet.
     fn obeyed_epoch(&self) -> Epoch {
         self.pending_vote.map_or(self.vote.promised, |vote| vote.promised)
     }
 
-    /// Last epoch in which this replica took entries, or led. Recorded in the vote or in a segment header.
+    /// Last epoch in which this replica accepted entries or was the leader. Recorded in the vote or in a segment
+    /// header.
     fn accepted(&self, log: &impl LaneLog) -> Epoch {
         self.vote.accepted.max(log.accepted())
     }
 
-    /// Ends the replica's part in the lane: its data directory failed, or the lane was moved to other brokers.
+    /// Takes the replica out of the lane, because its data directory failed or the lane was moved to other brokers.
     pub fn fail(&mut self) {
         self.drop_role();
         self.role = ReplicaRole::Failed;
@@ -221,7 +224,7 @@ impl Replica {
         self.report_transfer_ready(log);
     }
 
-    /// The vote of [`Order::StoreVote`] is durable.
+    /// Called when the vote from [`Order::StoreVote`] is durable.
     pub fn on_stored(&mut self, log: &impl LaneLog, now: Monotonic) {
         let Some(vote) = self.pending_vote.take() else { return };
         self.vote = vote;
@@ -232,17 +235,17 @@ impl Replica {
         self.advance(log, now);
     }
 
-    /// The log is being recovered again. `on_log_open` follows.
+    /// Called when the log starts recovering again. `on_log_open` follows.
     pub fn on_log_closed(&mut self) {
         self.is_log_open = false;
     }
 
-    /// The log is recovered, or was reopened as ordered.
+    /// Called when the log is recovered, or was reopened as requested.
     pub fn on_log_open(&mut self, log: &impl LaneLog, now: Monotonic) {
         self.is_log_open = true;
         if log.is_dormant() && matches!(self.role, ReplicaRole::Transitioning(_)) {
-            // The log could not be reopened as ordered, because more of it is unreadable than was known. The
-            // transition starts again with the readable part.
+            // The log could not be reopened as requested, because more of it is unreadable than was known. The
+            // transition restarts with the readable part.
             self.role = ReplicaRole::Fenced;
         }
         if self.pending_vote.is_none() {
@@ -251,14 +254,14 @@ impl Replica {
         self.advance(log, now);
     }
 
-    /// A flush has completed.
+    /// Called when an fsync completes.
     pub fn on_durable(&mut self, log: &impl LaneLog, now: Monotonic) {
         self.advance_commit(log);
         self.advance_confirmation(log);
         self.advance(log, now);
     }
 
-    /// The link to this peer came up. Messages that were in flight on the former link are lost.
+    /// Called when the link to this peer comes up. Messages that were in flight on the previous link are lost.
     pub fn on_peer_up(&mut self, peer: BrokerId, log: &impl LaneLog, now: Monotonic) {
         self.on_peer_down(peer);
         self.announce_leadership(log, now);
@@ -270,21 +273,21 @@ impl Replica {
         }
     }
 
-    /// The link to this peer broke.
+    /// Called when the link to this peer breaks.
     pub fn on_peer_down(&mut self, peer: BrokerId) {
         if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(peer)) {
             follower.become_probing();
         }
     }
 
-    /// A message came from the peer's shard.
+    /// Called when a message arrives from the peer's shard.
     pub fn on_contact(&mut self, peer: BrokerId, now: Monotonic) {
         if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(peer)) {
             follower.on_contact(now);
         }
     }
 
-    /// Handles a message of another replica. `Append` goes to [`Self::accepts_entries`], `InstallSnapshot` to
+    /// Handles a message from another replica. `Append` goes to [`Self::accepts_entries`], `InstallSnapshot` to
     /// [`Self::on_snapshot`], and repair messages to `shard/src/lanes/replication/`.
     pub fn on_message(
         &mut self,
@@ -365,8 +368,8 @@ impl Replica {
         }
     }
 
-    /// Every entry of this log below the returned LSN is committed. A follower's log may end below the leader's
-    /// committed LSN.
+    /// Every entry in this log below the returned LSN is committed. A follower's log may end below the leader's commit
+    /// index.
     pub fn committed(&self, log: &impl LaneLog) -> Lsn {
         match &self.role {
             ReplicaRole::Leading(leader) => leader.committed,
@@ -375,7 +378,7 @@ impl Replica {
         }
     }
 
-    /// Called every `REPLICA_TICK_MS`, to repeat messages that may have been lost.
+    /// Called every `REPLICA_TICK_MS`, to resend messages that may have been lost.
     pub fn on_tick(&mut self, log: &impl LaneLog, now: Monotonic) {
         match &self.role {
             ReplicaRole::Leading(_) => self.on_leader_tick(log, now),
@@ -400,7 +403,7 @@ impl Replica {
         self.last_answer = None;
     }
 
-    /// Takes the next step that is possible: promise a higher epoch, follow, lead, or answer the fence.
+    /// Takes the next possible step: promise a higher epoch, follow, lead, or respond to the fence.
     fn advance(&mut self, log: &impl LaneLog, now: Monotonic) {
         // One vote is written at a time. `on_stored` continues here.
         if self.is_failed() || self.pending_vote.is_some() {
@@ -421,7 +424,7 @@ impl Replica {
         let promised = self.vote.promised;
         let accepted = self.accepted(log);
 
-        // Only the view of the epoch says whether this replica is a learner that has to discard its files.
+        // Only the view for this epoch shows whether this replica is a learner that has to discard its files.
         let needs_view = log.has_compaction()
             && self.view.epoch < promised
             && !self.view.members.contains(&self.me);
@@ -434,7 +437,7 @@ impl Replica {
 
         match self.announced.take_if(|leader| leader.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
-            // A lane with one copy has numbered its epochs itself, so the metadata may have to skip some.
+            // A single-replica lane has numbered its own epochs, so the metadata may have to skip some.
             _ if self.is_sole_replica()
                 && self.view.leader.is_none()
                 && (accepted >= self.view.epoch || promised > self.view.epoch) =>
@@ -446,15 +449,15 @@ impl Replica {
                 Some((broker, position)) if broker == self.me => self.become_leader(position, log),
                 // The leader will announce itself.
                 Some(_) => {}
-                // Wait for the flush: the answer counts only durable entries, but entries in memory may have been
-                // acknowledged with `quorum_memory`.
+                // Wait for the fsync, because the response counts only durable entries, but entries in memory may have
+                // been acknowledged with `quorum_memory`.
                 None if log.durable_from(log.next_lsn()) < log.next_lsn() => {}
                 None => self.answer_fence(log),
             },
         }
     }
 
-    /// Drops the current role, and orders that the promise of this epoch be stored.
+    /// Drops the current role, and asks the shard to store the promise for this epoch.
     fn promise(&mut self, epoch: Epoch) {
         self.drop_role();
         self.last_answer = None;
@@ -471,13 +474,15 @@ impl Replica {
         self.orders.push_back(Order::StoreVote(vote));
     }
 
-    /// Tells the controller how much of the log this replica has. The controller appoints a leader by these answers.
+    /// Tells the controller how much of the log this replica has. The controller appoints a leader based on these
+    /// responses.
     fn answer_fence(&mut self, log: &impl LaneLog) {
         invariant!(self.pending_vote.is_none(), "only a durable promise is reported");
         invariant!(matches!(self.role, ReplicaRole::Fenced));
 
         let readable_end = log.readable_end();
-        // The epoch of an unreadable entry is unknown. It is at most the last epoch in which this replica took entries.
+        // The epoch of an unreadable entry is unknown, but it is at most the last epoch in which this replica accepted
+        // entries.
         let unreadable =
             log.unreadable_end().map(|end| Position { epoch: self.accepted(log), end });
         let answer = FenceAnswer {
@@ -494,20 +499,21 @@ impl Replica {
         }
     }
 
-    /// Starts to lead the promised epoch, for which this replica was appointed, or declines: rules 10 to 12 of the
-    /// model.
+    /// Starts leading the promised epoch, for which this replica was appointed, or declines. Implements rules 10 to 12
+    /// of the model.
     fn become_leader(&mut self, position: Position, log: &impl LaneLog) {
         invariant!(self.is_log_open);
         invariant!(self.view.epoch == self.vote.promised);
 
         let epoch = self.vote.promised;
 
-        // A leader never resumes an epoch. After a crash it may lack entries that it has sent, and would use their LSNs
-        // again.
+        // A leader never resumes an epoch, because after a crash it may lack entries that it has sent, and would reuse
+        // their LSNs.
         let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
-        // No other replica has the entries above an unreadable one. The lane goes back to one copy, whose recovery keeps them.
+        // No other replica has the entries after an unreadable one. The lane goes back to a single replica, whose
+        // recovery keeps them.
         let would_lose_entries = self.is_sole_replica() && log.unreadable_end().is_some();
         if !is_new_epoch
             || !has_entries
@@ -519,8 +525,8 @@ impl Replica {
 
         self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
 
-        // The epoch must be durable as accepted before its first entry is sent. A reopened log records that in the
-        // header of its new segment, and any other in the vote.
+        // The epoch must be durably recorded as accepted before its first entry is sent. A reopened log records that in
+        // its new segment's header, and any other log in the vote.
         let resume = Resume::new(log.readable_end().end, epoch, None);
         if log.unreadable_end().is_some() {
             self.reopen(Order::TruncateLog(resume));
@@ -531,7 +537,7 @@ impl Replica {
         }
     }
 
-    /// Tells the controller, once a tick, that this replica will not lead this epoch.
+    /// Tells the controller, once per tick, that this replica will not lead this epoch.
     fn decline(&mut self, epoch: Epoch) {
         if self.declined_epoch < epoch {
             self.declined_epoch = epoch;
@@ -540,12 +546,13 @@ impl Replica {
         }
     }
 
-    /// Whether this is the only replica that counts: the lane had one copy, and its new replicas are learners.
+    /// Whether this is the only voting replica, because the lane had a single replica and its new replicas are
+    /// learners.
     fn is_sole_replica(&self) -> bool {
         self.view.members == [self.me] && !self.view.previous_set_counts
     }
 
-    /// Starts to follow the announced leader: truncates the log where it differs, and records the epoch as accepted.
+    /// Starts following the announced leader: truncates the log where it diverges, and records the epoch as accepted.
     fn become_follower(&mut self, leader: LeaderAnnounce, log: &impl LaneLog, now: Monotonic) {
         invariant!(self.is_log_open);
         invariant!(leader.epoch == self.vote.promised);
@@ -561,8 +568,8 @@ impl Replica {
             self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
         let may_be_old = is_learner || log.has_lost_files();
         let matching = match may_be_old && log.has_compaction() && log.next_lsn() > Lsn(0) {
-            // The files may be from a time in which no leader waited for this replica, or from before it reported its
-            // last compaction. They may have values whose tombstones are gone.
+            // The files may date from a time when no leader waited for this replica, or from before it reported its
+            // last compaction. So they may contain values whose tombstones are gone.
             true => {
                 let acked_end = log.unreadable_end().unwrap_or(log.next_lsn());
                 LogMatch::TruncateLog(Resume::new(Lsn(0), epoch, Some(acked_end.min(leader.end))))
@@ -581,13 +588,13 @@ impl Replica {
         }
     }
 
-    /// Orders that the log be reopened. Nothing else happens until `on_log_open`.
+    /// Asks the shard to reopen the log. Nothing else happens until `on_log_open`.
     fn reopen(&mut self, order: Order) {
         self.is_log_open = false;
         self.orders.push_back(order);
     }
 
-    /// Completes the role transition: its record is durable.
+    /// Completes the role transition once its record is durable.
     fn complete_transition(&mut self, log: &impl LaneLog, now: Monotonic) {
         invariant!(self.pending_vote.is_none(), "a role begins only with a durable vote");
 

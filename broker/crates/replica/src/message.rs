@@ -7,8 +7,8 @@
 //!   ├─────────────────────────────────────────────►│ truncates its log where it differs
 //!   │                  ReplicateFrom: LSN 70       │
 //!   │◄─────────────────────────────────────────────┤
-//!   │ Append: entries from 70 on, committed LSN    │
-//!   ├─────────────────────────────────────────────►│ appends, flushes
+//!   │ Append: entries from 70 on, commit index     │
+//!   ├─────────────────────────────────────────────►│ appends, fsyncs
 //!   │                  Ack: durable below 73       │
 //!   │◄─────────────────────────────────────────────┤
 //! ```
@@ -37,22 +37,23 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 const FORMAT: u8 = 2;
 
-/// A message between two replicas of a lane. Lane and epoch travel beside it, see [`Self::encode`].
+/// A message between two replicas of a lane. The lane and epoch are sent alongside it; see [`Self::encode`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LaneMessage {
-    /// The sender leads this epoch. `history`: the epochs of its log, each with the LSN of its first entry. `end`: the
-    /// end of its log, above which no follower has an entry of this epoch. The follower answers with `ReplicateFrom`.
+    /// The sender leads this epoch. `history` lists the epochs in its log, each with the LSN of its first entry. `end`
+    /// is the end of its log, beyond which no follower has an entry from this epoch. The follower responds with
+    /// `ReplicateFrom`.
     LeaderAnnounce { history: Vec<(Epoch, Lsn)>, end: Lsn },
-    /// The follower's log equals the leader's below `next`: the leader sends entries from there on. Entries below
-    /// `durable` are flushed and readable on the follower. `disk`: as in `Ack`.
+    /// The follower's log matches the leader's below `next`, so the leader should send entries from there on. Entries
+    /// below `durable` are fsynced and readable on the follower. `disk` is the same as in `Ack`.
     ReplicateFrom { next: Lsn, durable: Lsn, disk: DiskState },
-    /// Entries for a follower, or only news about the leader's log.
+    /// Entries for a follower, or just an update about the leader's log.
     Append(Append),
-    /// Entries below `durable` are flushed, readable and equal to the leader's. Entries below `received` are in memory.
-    /// `disk`: which batches the follower's disk has room for.
+    /// Entries below `durable` are fsynced, readable and equal to the leader's. Entries below `received` are in memory.
+    /// `disk` says which batches the follower's disk has space for.
     Ack { received: Lsn, durable: Lsn, disk: DiskState },
-    /// The leader's log starts at `first`, above the follower's end. The payload is the checkpoint at that start, an
-    /// entry as stored. The follower replaces its log by it. `end`: as in `LeaderAnnounce`.
+    /// The leader's log starts at `first`, beyond the follower's end. The payload is the checkpoint entry at that
+    /// start, as stored, and the follower replaces its log with it. `end` is the same as in `LeaderAnnounce`.
     InstallSnapshot { first: Lsn, end: Lsn },
     /// The sending shard is alive. One heartbeat counts for all lanes that two shards share.
     Heartbeat,
@@ -61,20 +62,22 @@ pub enum LaneMessage {
     /// A copy of the requested entry. The payload is the entry as stored.
     RepairData { lsn: Lsn },
     /// The sender does not have the requested entry either. The payload is the entry's header, if that is still
-    /// readable. `had_it`: the entry was durable on the sender, or may have been.
+    /// readable. `had_it` means that the entry was, or may have been, durable on the sender.
     RepairMiss { lsn: Lsn, had_it: bool },
-    /// The follower's disk has no value left that a tombstone of this round of compaction, or an earlier one, deletes.
+    /// The follower's disk no longer holds any value that is deleted by a tombstone from this or an earlier compaction
+    /// cycle.
     Purged { round: Lsn },
-    /// For a follower whose disk is full, so that it cannot reach the entries with these log starts. They are committed.
-    /// The payload is the body of a log start entry. `cleanable_end`: LSN of a committed lane checkpoint, or 0.
+    /// Committed log starts, for a follower whose disk is too full to reach the entries that carry them. The payload is
+    /// the body of a log start entry. `cleanable_end` is the LSN of a committed lane checkpoint, or 0.
     LogStarts { cleanable_end: Lsn },
-    /// The leader asks whether it still leads, see `confirmation.rs`.
+    /// The leader asks whether it is still the leader; see `confirmation.rs`.
     ConfirmLeader { round: u64 },
     /// The sender still follows the receiver in this epoch.
     LeaderConfirmed { round: u64 },
     /// The sender has promised this epoch, which is higher than the one in which the receiver leads.
     Deposed,
-    /// The sender has reopened its log within this epoch, on another disk for example. The leader must announce itself again.
+    /// The sender has reopened its log within this epoch, for example on another disk. The leader must announce itself
+    /// again.
     NotFollowing,
 }
 
@@ -85,12 +88,12 @@ pub struct Append {
     pub first: Lsn,
     /// Every entry below this LSN is committed.
     pub committed: Lsn,
-    /// The follower should acknowledge entries when they are in memory, not only after the flush.
+    /// The follower should acknowledge entries as soon as they are in memory, not only after the fsync.
     pub wants_memory_acks: bool,
-    /// The follower may use its reserved disk space for these entries: appends are paused until disks have room, and
-    /// this follower is needed for that.
+    /// The follower may use its disk reserve for these entries, because appends are paused until disk space is freed,
+    /// and this follower is needed to free it.
     pub may_use_reserve: bool,
-    /// No client waits for the flush of these entries, so the follower may gather more before it writes them.
+    /// No client is waiting for these entries to be fsynced, so the follower may accumulate more before it writes them.
     pub may_linger: bool,
 }
 
@@ -100,7 +103,7 @@ impl LaneMessage {
     }
 
     /// # Errors
-    /// If `encode` did not write this, or a history is not ascending.
+    /// If the bytes were not written by `encode`, or an epoch list is not ascending.
     pub fn decode(bytes: &[u8]) -> Result<(LaneId, Epoch, Self), DecodeError> {
         codec::decode(FORMAT, bytes).map(|((lane, epoch), message)| (lane, epoch, message))
     }

@@ -3,7 +3,7 @@
 use corelog_base::codec::fields;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 
-/// Progress of all followers of a lane. Sent only by a leader that serves.
+/// Progress of all of a lane's followers. Sent only by a serving leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LaneProgress {
     pub lane: LaneId,
@@ -16,9 +16,9 @@ pub struct LaneProgress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerProgress {
     pub broker: BrokerId,
-    /// The follower has flushed every entry below this LSN, by its last acknowledgment.
+    /// The follower has fsynced every entry below this LSN, according to its last acknowledgment.
     pub durable: Lsn,
-    /// The follower had, at the last tick, all entries of the tick before.
+    /// Whether, at the last tick, the follower had all entries from the previous tick.
     pub is_caught_up: bool,
 }
 
@@ -27,7 +27,7 @@ impl LaneProgress {
         self.followers.iter().find(|follower| follower.broker == broker)
     }
 
-    /// Number of entries that a follower has not flushed yet.
+    /// Number of entries that a follower has not fsynced yet.
     pub fn lag(&self, follower: &FollowerProgress) -> u64 {
         self.end.0.saturating_sub(follower.durable.0)
     }

@@ -1,4 +1,4 @@
-//! Reports of a replica to the controller, the leader of the metadata group.
+//! A replica's reports to the controller, which is the leader of the metadata group.
 
 use corelog_base::codec::{DecodeError, Reader, Variants, Writer, variants};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
@@ -10,33 +10,33 @@ use super::usage::{DiskUsage, ReplicaUsage};
 
 const FORMAT: u8 = 1;
 
-/// A report may be lost. It is repeated while it is true.
+/// A report may be lost, so it is resent for as long as it is true.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LaneReport {
-    /// Answer to a fence: how much of the log this replica has.
+    /// Response to a fence, saying how much of the log this replica has.
     FenceAnswered(FenceAnswer),
-    /// The replica was appointed leader of this epoch, and does not lead it or leads it no longer. Or it is the only
-    /// replica, and its log has had this epoch. A higher epoch is needed.
+    /// A higher epoch is needed. Either the replica was appointed leader for this epoch but is not, or no longer,
+    /// leading it, or it is the only replica and its log has already used this epoch.
     SteppedDown { lane: LaneId, epoch: Epoch },
-    /// The epoch start is committed by the new replica set: the previous set no longer counts.
+    /// The new replica set has committed the epoch start, so the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },
-    /// The leader of this epoch proposes one of these caught-up followers as leader, the first if possible.
-    /// `is_draining`: the leader's broker is draining or stopping. Otherwise its disk is full, or the only candidate is
-    /// the preferred leader.
+    /// This epoch's leader proposes one of these caught-up followers as the next leader, preferably the first.
+    /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise its disk is full, or the
+    /// only candidate is the preferred leader.
     TransferOffered { lane: LaneId, epoch: Epoch, candidates: Vec<BrokerId>, is_draining: bool },
-    /// Replication progress of the followers, sent once a second by a leader that serves.
+    /// The followers' replication progress, sent once a second by a serving leader.
     Progress(LaneProgress),
-    /// Load of the lane on its leader, sent with the progress as soon as it is measured.
+    /// The lane's load on its leader, sent with each progress report once it has been measured.
     Load(LaneLoad),
-    /// A leadership transfer is ready: appends are paused, every entry is committed, and the target has flushed them
+    /// A leadership transfer is ready: appends are paused, every entry is committed, and the target has fsynced them
     /// all.
     TransferReady { lane: LaneId, epoch: Epoch, number: u64 },
-    /// The files of a replica, sent every few seconds.
+    /// A replica's file usage, sent every few seconds.
     Files(ReplicaUsage),
     /// The broker's data directories, sent every few seconds.
     Disks(Vec<DiskUsage>),
-    /// The move with this number to another disk has failed, or its copy is complete and the replica waits for the switch.
-    /// `life`: the sender's process.
+    /// The disk move with this number has either failed, or finished copying so that the replica is waiting for the
+    /// switch. `life` identifies the sender's process.
     DiskMoveEnded { lane: LaneId, number: u64, life: u64, is_complete: bool },
 }
 
@@ -63,7 +63,7 @@ impl LaneReport {
     }
 
     /// # Errors
-    /// If `encode` did not write this.
+    /// If the bytes were not written by `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
         let report = Self::read_fields(tag, &mut reader)?;

@@ -1,4 +1,4 @@
-//! Reports of a broker to the controller about its disks, and about the files of its replicas.
+//! A broker's reports to the controller about its disks and its replicas' files.
 
 use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
@@ -8,7 +8,7 @@ use corelog_protocol::ids::{LaneId, Lsn};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskUsage {
     pub directory: DirectoryId,
-    /// Free space less the reserve. `None`: the directory has failed.
+    /// Free space minus the disk reserve. `None` if the directory has failed.
     pub free_bytes: Option<u64>,
 }
 
@@ -17,27 +17,28 @@ pub struct DiskUsage {
 pub struct ReplicaUsage {
     pub lane: LaneId,
     pub directory: DirectoryId,
-    /// Bytes that were written to them.
+    /// Bytes written to the files.
     pub bytes: u64,
     /// Bytes that a move has copied to another disk.
     pub moved_bytes: u64,
     pub erasure: Option<ErasureProgress>,
     /// The log has failed, or has entries that cannot be read.
     pub is_damaged: bool,
-    /// The broker was started with the permission to give up lost records.
+    /// The broker was started with permission to give up lost records.
     pub accepts_loss: bool,
 }
 
-/// How far a replica is with the erasure of deleted topics.
+/// A replica's progress in erasing deleted topics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErasureProgress {
     /// The erasure's number in the metadata.
     pub number: u64,
-    /// Size of the files that may still have such bytes. At least 1 until the last of them is gone.
+    /// Size of the files that may still contain deleted data. At least 1 until the last of them is gone.
     pub bytes_left: u64,
-    /// End of the log when the erasure began here. This replica appends no batch of a deleted topic by itself above it.
+    /// End of the log when the erasure began here. Beyond it, this replica does not itself append any batch of a
+    /// deleted topic.
     pub start_lsn: Lsn,
-    /// End of the log now. A replica that is behind may still get batches of deleted topics.
+    /// Current end of the log. A replica that is behind may still receive batches of deleted topics.
     pub end: Lsn,
 }
 

@@ -1,17 +1,19 @@
-//! The vote of a replica: the two epochs that it must remember across a crash, and their format on disk. As in Raft,
-//! the vote keeps a replica from obeying an older leader after a restart. `shard/src/lanes/replication/vote_file.rs` writes it.
+//! A replica's vote: the two epochs that it must remember across a crash, and their on-disk format. As in Raft, the
+//! vote keeps a replica from following an older leader after a restart. `shard/src/lanes/replication/vote_file.rs`
+//! writes it.
 //!
 //! The file has two blocks, written alternately:
 //!
 //! ```text
 //! magic u64 | version u32 | lane u32 | number u64 | promised u64 | accepted u64 | incarnation u64 | crc32c u32
 //! ```
-//! The block with the higher number counts, if both are readable. If one is not, it may be the later one, and the
-//! promise is unknown. The replica then takes no part until it can promise again (`shard/src/lanes/replication/lost_vote.rs`).
+//! If both blocks are readable, the one with the higher number wins. If one is unreadable, it may be the later one, so
+//! the promise is unknown. The replica then does not participate until it can promise again
+//! (`shard/src/lanes/replication/lost_vote.rs`).
 //!
-//! A power cut alone does not cause that. Two votes differ only in the first 512 bytes of a block, and a device tears
-//! writes between sectors. So the block holds either the old or the new vote. Only a device that loses the whole sector
-//! costs the vote.
+//! A power failure alone cannot cause this. Two votes differ only in the first 512 bytes of a block, and a device tears
+//! writes only between sectors, so the block holds either the old or the new vote. The vote is lost only if the device
+//! loses the whole sector.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
@@ -25,20 +27,20 @@ const CRC_COVERED_BYTES: usize = 48;
 /// Size of the vote file.
 pub const VOTE_BYTES: usize = 2 * BLOCK_BYTES;
 
-/// The durable state of a replica besides its log. Both epochs only grow, and `accepted` is at most `promised`.
+/// A replica's durable state other than its log. Both epochs only increase, and `accepted` is at most `promised`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Vote {
-    /// The replica obeys no leader of a lower epoch.
+    /// The replica rejects leaders from lower epochs.
     pub promised: Epoch,
-    /// Last epoch in which the replica took entries or led, if it did not have to truncate first. A truncation records
-    /// its epoch in the header of the new segment instead, so that both are one durable write.
+    /// Last epoch in which the replica accepted entries or was the leader, unless it had to truncate first. A
+    /// truncation records its epoch in the new segment's header instead, so that both take a single durable write.
     pub accepted: Epoch,
 }
 
-/// A vote with the number of its write.
+/// A vote with its write number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoteRecord {
-    /// Grows by one with each write. 0 in a new file.
+    /// Incremented with each write. 0 in a new file.
     pub number: u64,
     pub vote: Vote,
 }
@@ -68,7 +70,7 @@ impl VoteRecord {
         block[CRC_COVERED_BYTES..CRC_COVERED_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Returns the last vote in a vote file. `None` if it is uncertain, or of another lane or incarnation.
+    /// Returns the last vote in a vote file, or `None` if it is uncertain or belongs to another lane or incarnation.
     pub fn decode(lane: LaneId, incarnation: Incarnation, file: &[u8]) -> Option<Self> {
         let (first, second) = file.split_at_checked(BLOCK_BYTES)?;
         let read = |at, block| {
@@ -149,10 +151,10 @@ mod tests {
         }
     }
 
-    /// To go by the older block alone could take back a promise.
+    /// Relying on the older block alone could take back a promise.
     #[test]
     fn vote_is_unknown_if_either_block_is_unreadable() {
-        // Starts at 2, since the very first vote lies beside a block of zeros.
+        // Starts at 2, since the very first vote is paired with a block of zeros.
         for number in 2..6 {
             for block in [0, 1] {
                 for garbage in [0, 0x5a] {

@@ -1,4 +1,4 @@
-//! Finds the restore point that a request means.
+//! Finds the restore point that a request refers to.
 
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_base::io::random::Random;
@@ -14,25 +14,25 @@ use crate::{Request, RestoreError};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PointChoice {
     Newest,
-    /// The last point whose cut began at this time or before.
+    /// The last restore point whose cut began at or before this time.
     NotAfter(Wall),
     Exactly(PointId),
 }
 
-/// A point whose metadata fits it, and whose lanes can be restored.
+/// A restore point whose metadata is consistent with it, and whose lanes can be restored.
 #[derive(Debug)]
 pub struct Chosen {
     pub point: RestorePoint,
     pub metadata: State,
     pub record: BucketRecord,
     pub lanes: Vec<LaneRestore>,
-    /// The newest point of the bucket, whichever was chosen.
+    /// The newest restore point in the bucket, regardless of which one was chosen.
     pub newest: PointId,
-    /// The later points that match the request but are unusable, the newest first.
+    /// The later restore points that match the request but are unusable, newest first.
     pub passed_over: Vec<(PointId, BucketError)>,
 }
 
-/// An unusable point is passed over only if the request accepts a loss.
+/// An unusable restore point is skipped only if the request accepts data loss.
 pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, RestoreError> {
     let listed = point::list(bucket).await?;
     let newest = listed.last().ok_or(RestoreError::NoPoints)?.id;
@@ -64,7 +64,7 @@ pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, Restor
     })
 }
 
-/// Bisects by the times in the points. Those of a listing change when a bucket is copied.
+/// Bisects on the times stored in the restore points, because the times in a listing change when a bucket is copied.
 async fn count_not_after(
     bucket: &Bucket,
     listed: &[ListedPoint],
@@ -82,7 +82,7 @@ async fn count_not_after(
     Ok(low)
 }
 
-/// The time of the last readable point.
+/// The time of the last readable restore point.
 async fn last_time(bucket: &Bucket, listed: &[ListedPoint]) -> Result<Option<Wall>, BucketError> {
     for candidate in listed.iter().rev() {
         match point::read(bucket, candidate.id).await {
@@ -94,7 +94,7 @@ async fn last_time(bucket: &Bucket, listed: &[ListedPoint]) -> Result<Option<Wal
     Ok(None)
 }
 
-/// `None` if the point lacks the request's topic.
+/// Returns `None` if the restore point lacks the request's topic.
 async fn read(
     bucket: &Bucket,
     request: &Request,

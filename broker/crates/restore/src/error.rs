@@ -1,4 +1,4 @@
-//! Why a restore fails. Each text has the next step.
+//! The errors of a restore. Each message tells the operator what to do next.
 
 use corelog_base::io::bucket::BucketError;
 use corelog_controller::State;
@@ -6,7 +6,7 @@ use corelog_history::inspection::Defect;
 use corelog_history::point::PointId;
 use corelog_protocol::ids::PartitionId;
 
-/// Limit for the terminal: of the listed defects, and of the lost ranges listed for each.
+/// Maximum number of defects listed on the terminal, and of lost ranges listed per defect.
 pub const DEFECTS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ pub enum RestoreError {
     Write(String),
 }
 
-/// One line for each of the first `count_max` defects, with as many of the ranges that it has lost.
+/// One line for each of the first `count_max` defects, each with up to the same number of lost ranges.
 pub fn describe_defects(defects: &[Defect], metadata: &State, count_max: usize) -> String {
     let mut lines = Vec::new();
     for defect in defects.iter().take(count_max) {

@@ -1,8 +1,9 @@
-//! Keeps new records from getting the offsets of lost ones.
+//! Keeps new records from reusing the offsets of lost ones.
 //!
 //! A consumer may have read up to offset 150, while the restored partition ends at 100. If new records began at 100,
-//! it would skip fifty of them without an error. So each partition gets a *gap*: a batch without records that covers
-//! a billion offsets. A fetch at 150 returns that batch, and then the first new record, as after a compaction.
+//! the consumer would silently skip fifty of them. So each partition gets an offset jump: a batch without records that
+//! covers a billion offsets. A fetch at 150 returns that batch and then the first new record, as it would after
+//! compaction.
 
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::State;
@@ -11,9 +12,10 @@ use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, RECORDS_PER_BATCH_MAX, em
 use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, is_state_topic};
 
-/// Offsets in one batch of a gap. A round number leaves the old end readable in the new offsets.
+/// Offsets covered by one batch of an offset jump. A round number keeps the old end offset recognizable in the new
+/// offsets.
 const BATCH_OFFSETS: u32 = 1_000_000_000;
-/// The same before cluster version 4: release 0.4.0 cannot read a batch with a billion offsets.
+/// The same before cluster version 4, because release 0.4.0 cannot read a batch with a billion offsets.
 const OLD_BATCH_OFFSETS: u32 = 1_000_000;
 const BATCHES_MAX: u64 = 16;
 
@@ -28,7 +30,7 @@ pub struct NewBatch {
     pub body: Vec<u8>,
 }
 
-/// The size of the gaps in a new cluster.
+/// The size of the offset jumps in a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gaps {
     batch_offsets: u32,
@@ -36,31 +38,31 @@ pub struct Gaps {
 }
 
 impl Gaps {
-    /// `clusters_before`: the number of clusters that may have gone on from the same state. 0 leaves no gap.
+    /// `clusters_before` is the number of clusters that may have continued from the same state. 0 means no offset jump.
     pub fn new(metadata: &State, clusters_before: u64) -> Self {
         let is_upgraded = metadata.settings().version >= CLUSTER_VERSION_0_5;
         let batch_offsets = if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS };
         Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
     }
 
-    /// The gaps that stand for the lost offsets of a lane whose ends are unknown.
+    /// The offset jumps that cover the lost offsets of a lane whose end offsets are unknown.
     pub fn longest(self) -> Self {
         Self { batch_count: self.batch_count.min(1) * BATCHES_MAX, ..self }
     }
 
-    /// The offsets that each partition with a gap skips.
+    /// The number of offsets that each partition with an offset jump skips.
     pub fn offsets(self) -> u64 {
         self.batch_count * u64::from(self.batch_offsets)
     }
 
     pub fn offsets_in(self, topic: &Topic) -> u64 {
-        // The positions in journals and among jobs are restored with their lane.
+        // Positions in journals and job queues are restored together with their lane.
         let has_consumers =
             !is_state_topic(&topic.name) && topic.settings.cleanup.policy != CleanupPolicy::Queue;
         if has_consumers { self.offsets() } else { 0 }
     }
 
-    /// The gaps of all partitions in a lane.
+    /// The offset jump batches for all partitions in a lane.
     pub fn batches(self, metadata: &State, lane: LaneId) -> Vec<NewBatch> {
         let offsets = self.batch_offsets;
         let mut batches = Vec::new();

@@ -1,14 +1,15 @@
-//! Mends the journals of groups and transactions, whose clients may have outlived the old cluster.
+//! Fixes up the group and transaction journals, whose clients may have outlived the old cluster.
 //!
-//! Those clients know of a future that the point lacks. So a restore, and `corelogd recover` too, replays each
-//! journal and appends to it:
+//! Those clients have seen state that is newer than the restore point. So a restore, and `corelogd recover` too,
+//! replays each journal and appends to it:
 //!
-//! - Each transactional id fences its producer, which could otherwise commit the half of a transaction that the point has.
+//! - Each transactional id fences its producer, which could otherwise commit a transaction that is only partly in the
+//!   restore point.
 //! - Each group loses its members, which could otherwise commit offsets that new records will get.
-//! - A committed offset at or past its partition's end moves to the first new record.
-//!   The lanes do not end at the same instant.
+//! - A committed offset at or past its partition's end moves to the first new record, because the lanes do not all end
+//!   at the same instant.
 //!
-//! A queue needs nothing: its state lies in the lane of its records.
+//! Queues need no fix, because their state is in the same lane as their records.
 
 use std::collections::BTreeMap;
 
@@ -27,14 +28,14 @@ use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
 use crate::{Gaps, NewBatch, RestoreError};
 
-/// Size of an appended batch. The longest record fits.
+/// Maximum size of an appended batch. Large enough for the longest record.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// The changes that a restore has made to its point.
+/// The changes that a restore has made to the state in its restore point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mended {
     pub fenced_ids: usize,
-    /// The transactions that were open at the point. The broker aborts them when it starts.
+    /// The transactions that were open at the restore point. The broker aborts them when it starts.
     pub open_transactions: usize,
     pub offsets_cut_back: usize,
 }
@@ -54,7 +55,8 @@ pub struct Journals<'a> {
 }
 
 impl<'a> Journals<'a> {
-    /// `partitions` has the bounds before the gaps. Offsets in a partition that it lacks stay as they are.
+    /// `partitions` has the bounds before the offset jumps. Offsets for partitions that it does not list are left
+    /// unchanged.
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
@@ -66,7 +68,7 @@ impl<'a> Journals<'a> {
         Self { metadata, partitions, gaps, now, stored, groups, transactions, unreadable, mended }
     }
 
-    /// Takes any batch of a lane, in the order of the log.
+    /// Must be given a lane's batches in log order. Accepts any batch.
     pub fn replay(&mut self, header: &EntryHeader, body: &[u8]) {
         // The broker's own replay skips lost records too.
         if header.is_lost(body) {
@@ -96,7 +98,7 @@ impl<'a> Journals<'a> {
         }
     }
 
-    /// Leaves a journal as it is, since its replay is incomplete.
+    /// Leaves a journal unchanged, because its replay is incomplete.
     pub fn forget(&mut self, partition: PartitionId) {
         self.groups.remove(&partition);
         self.transactions.remove(&partition);
@@ -105,7 +107,7 @@ impl<'a> Journals<'a> {
     /// Returns the batches for the journals that were replayed since the last call.
     ///
     /// # Errors
-    /// A record had an unknown format.
+    /// If a record had an unknown format.
     pub fn mend(&mut self) -> Result<Vec<NewBatch>, RestoreError> {
         if let Some(partition) = self.unreadable {
             return Err(RestoreError::UnknownRecord(partition));
@@ -145,7 +147,7 @@ impl<'a> Journals<'a> {
     }
 }
 
-/// `skipped`: the records of the batch that lie before the log start.
+/// `skipped` is the number of the batch's records that precede the log start offset.
 fn each_record<R: JournalRecord>(
     body: &[u8],
     skipped: usize,

@@ -1,13 +1,13 @@
-//! Makes the segments and the metadata of a single broker from a restore point.
+//! Builds a single broker's segments and metadata from a restore point.
 //!
 //! ```text
-//! [trial ─ claim] ─ choose a point ─ look up its objects ─ copy each lane's backup ─ gaps ─ mend its journals
+//! [trial ─ claim] ─ choose a restore point ─ look up its objects ─ copy each lane's backup ─ offset jumps ─ fix journals
 //! ```
-//! This crate does no I/O. [`restore`] gives orders through a [`Bucket`], and its files to an [`Output`]. The driver runs
-//! it for `corelogd restore`, and the simulator for its checks.
+//! This crate does no I/O. [`restore`] issues requests through a [`Bucket`], and hands its files to an [`Output`]. The
+//! driver runs it for `corelogd restore`, and the simulator for its checks.
 //!
-//! `choice.rs` finds the point, and `journals.rs` says what the restore changes in groups and transactions.
-//! `gaps.rs` keeps offsets from being used twice. `corelogd recover` uses these two as well.
+//! `choice.rs` finds the restore point, and `journals.rs` explains what the restore changes in groups and transactions.
+//! `gaps.rs` keeps offsets from being used twice. `corelogd recover` uses these last two as well.
 //! `log/src/tier/restore.rs` lays out the segments.
 
 #![forbid(unsafe_code)]
@@ -46,25 +46,27 @@ pub use memory::HeapMemory;
 pub struct Request {
     pub url: Box<str>,
     pub point: PointChoice,
-    /// The point must have this topic. Its retention is lifted, so that no record expires before it is copied.
-    /// Losses in other topics need no consent.
+    /// The restore point must contain this topic. Its retention limit is lifted, so that no record expires before it is
+    /// copied. Losses in other topics need no consent.
     pub topic: Option<String>,
     pub mode: Mode,
-    /// Restores all that is intact, from the newest usable point. Otherwise any loss fails the restore, before its claim.
+    /// Restores everything that is intact, from the newest usable restore point. Otherwise any loss fails the restore
+    /// before it claims the bucket.
     pub accepts_loss: bool,
-    /// Leaves no gaps. A read-only restore never has gaps, since the clients of the old cluster do not come to it.
+    /// Adds no offset jumps. A read-only restore never has them, since the old cluster's clients do not connect to it.
     pub reuses_offsets: bool,
-    /// The new cluster, and its only broker. That broker has the number 1, and its metadata in directory 0.
+    /// The new cluster and its only broker. That broker has number 1, and keeps its metadata in directory 0.
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// Data directories of that broker, at least 1. The lanes are dealt out to them in turn.
+    /// Number of data directories on that broker, at least 1. Lanes are assigned to them round-robin.
     pub directory_count: u16,
     pub now: Wall,
     pub seed: u64,
 }
 
 impl Request {
-    /// A drill with the newest point. A caller that keeps the files must still choose the ids and the seed.
+    /// A restore drill with the newest restore point. A caller that keeps the files must still choose the ids and the
+    /// seed.
     pub fn read_only(url: &str, now: Wall) -> Self {
         Self {
             url: url.into(),
@@ -86,16 +88,16 @@ impl Request {
 pub enum Mode {
     /// Neither the restore nor its broker writes to the bucket.
     ReadOnly,
-    /// The new cluster owns the bucket, and its former owner loses it for good.
+    /// The new cluster owns the bucket, and the previous owner loses it permanently.
     TakeOver,
 }
 
-/// Takes the results of a restore while it runs.
+/// Receives the results of a restore while it runs.
 pub trait Output {
     /// Stores a segment.
     ///
     /// # Errors
-    /// A sentence for the operator, which ends the restore.
+    /// A message for the operator. An error aborts the restore.
     fn write(&mut self, directory: DirectoryId, file: RestoredFile) -> Result<(), String>;
 
     fn on_progress(&mut self, _progress: Progress) {}
@@ -112,12 +114,12 @@ impl Output for Trial {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// The backup is read once before the claim, without a copy.
+    /// The backup is read once before the claim, without being copied.
     Trying,
     Claimed {
         generation: u64,
     },
-    /// The objects of this point are looked up next.
+    /// This restore point's objects are looked up next.
     Chosen {
         point: PointId,
         time: Wall,
@@ -135,35 +137,36 @@ pub enum Progress {
 pub struct Restored {
     pub point: PointId,
     pub time: Wall,
-    /// The metadata for the broker's first start, as `corelogd recover` leaves it.
+    /// The metadata for the broker's first startup, in the form that `corelogd recover` leaves it.
     pub metadata: State,
-    /// The partitions at the point, without their gaps.
+    /// The partitions at the restore point, without their offset jumps.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,
     pub mended: Mended,
     pub gaps: Gaps,
-    /// The later points that were unusable, the newest first.
+    /// The later restore points that were unusable, newest first.
     pub passed_over: Vec<(PointId, BucketError)>,
-    /// The objects that are missing or damaged, with their lost records. Packs of the history are only looked up.
+    /// The objects that are missing or damaged, with their lost records. Packs in the remote log are only looked up,
+    /// not read.
     pub defects: Vec<Defect>,
 }
 
-/// The newest usable point of a bucket, for a comparison with surviving disks.
+/// A bucket's newest usable restore point, for comparison with surviving disks.
 #[derive(Debug)]
 pub struct NewestPoint {
     pub id: PointId,
     pub time: Wall,
     /// The end of each lane that has had records.
     pub cuts: Vec<(LaneId, Position)>,
-    /// The id that the next new partition would have got.
+    /// The id that the next new partition would have been given.
     pub next_partition: PartitionId,
-    /// The newest of the later points, which are unusable.
+    /// The newest of the later restore points, all of which are unusable.
     pub passed_over: Option<(PointId, BucketError)>,
 }
 
-/// Changes nothing. `None` if the bucket has no usable point.
+/// Changes nothing. Returns `None` if the bucket has no usable restore point.
 ///
 /// # Errors
-/// The bucket fails.
+/// If the bucket fails.
 pub async fn newest_point(bucket: &Bucket, url: &str) -> Result<Option<NewestPoint>, BucketError> {
     let request = Request { accepts_loss: true, ..Request::read_only(url, Wall(0)) };
     let Chosen { point, mut lanes, metadata, passed_over, .. } =
@@ -184,10 +187,10 @@ pub async fn newest_point(bucket: &Bucket, url: &str) -> Result<Option<NewestPoi
     }))
 }
 
-/// Runs a whole restore. It can be repeated after any failure, once the files of the earlier attempt are removed.
+/// Runs a whole restore. It can be retried after any failure, once the earlier attempt's files are removed.
 ///
 /// # Errors
-/// See [`RestoreError`]. After [`Progress::Claimed`] the former owner has lost the bucket nevertheless.
+/// See [`RestoreError`]. After [`Progress::Claimed`], the previous owner has lost the bucket even if the restore fails.
 pub async fn restore(
     bucket: &Bucket,
     request: &Request,
@@ -201,8 +204,8 @@ pub async fn restore(
         return copy_point(bucket, request, chosen, None, output).await;
     }
 
-    // Neither a mistake in the request nor a damaged object must cost the former owner its bucket.
-    // So a trial reads everything before the claim.
+    // Neither a mistake in the request nor a damaged object may cost the previous owner its bucket, so a trial run
+    // reads everything before the claim.
     let founder = chosen.record.founder;
     let folders = chosen.point.lanes.iter().map(|lane| lane.folder);
     let newest = last_writer(bucket, folders).await?.max(chosen.newest.generation);
@@ -212,12 +215,13 @@ pub async fn restore(
     let generation = claim_next(bucket, request, newest, founder).await?;
     output.on_progress(Progress::Claimed { generation });
 
-    // Only the second choice counts: the former owner deletes no objects once it has seen the claim.
+    // Only this second choice is reliable, because the previous owner stops deleting objects once it has seen the
+    // claim.
     let chosen = choose(bucket, request).await?;
     let restored = copy_point(bucket, request, chosen, Some(generation), output).await?;
 
-    // A loss that the trial did not find may be a passing fault of the store. The operator has
-    // accepted only lasting losses.
+    // A loss that the trial did not find may be a transient fault in the object store, and the operator has accepted
+    // only permanent losses.
     let is_known = |defect: &Defect| {
         trial
             .defects
@@ -230,7 +234,7 @@ pub async fn restore(
     Ok(restored)
 }
 
-/// `generation`: that of the new cluster's claim, if it has one.
+/// `generation` is the generation of the new cluster's claim, if it has one.
 async fn copy_point(
     bucket: &Bucket,
     request: &Request,
@@ -244,14 +248,14 @@ async fn copy_point(
     let mut defects = find_defects(bucket, &chosen.point).await?;
     defects.retain(|defect| !chosen.record.inspections.accepted.contains(&defect.object.nonce));
 
-    // A group's offsets may lie in any lane, so all ends must be known before the first journal is mended.
+    // A group's offsets may refer to any lane, so all end offsets must be known before the first journal is fixed up.
     let metadata = new_metadata(request, &chosen.metadata, generation);
     let all = metadata.topics().values().flat_map(|topic| topic.partitions());
     let mut partitions: BTreeMap<_, _> =
         all.map(|(id, _)| (id, PartitionBounds::default())).collect();
     partitions.extend(chosen.lanes.iter().flat_map(LaneRestore::partitions));
 
-    // Each generation since the point may be that of a restore, whose new offsets clients have seen too.
+    // Each generation since the restore point may belong to another restore, whose new offsets clients have seen too.
     let claimed = generation.filter(|_| !request.reuses_offsets);
     let gaps = Gaps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
 
@@ -260,7 +264,7 @@ async fn copy_point(
     let losses = copy_lanes(chosen.lanes, request, &mut journals, gaps_of, output).await?;
     let mended = journals.mended();
 
-    // The copy knows exactly which records of an object are lost.
+    // The copy phase knows exactly which of an object's records are lost.
     defects.retain(|defect| losses.iter().all(|loss| loss.object != defect.object));
     defects.extend(losses);
     if !request.accepts_loss && defects.iter().any(|defect| concerns(request, defect, &metadata)) {
@@ -307,7 +311,7 @@ fn directory_of(lane: LaneId, request: &Request) -> DirectoryId {
     DirectoryId((lane.0 % u32::from(request.directory_count)) as u16)
 }
 
-/// `generation`: that of the new cluster's claim, if it has one.
+/// `generation` is the generation of the new cluster's claim, if it has one.
 fn new_metadata(request: &Request, old: &State, generation: Option<u64>) -> State {
     let replica =
         |lane| LaneReplica { broker: BrokerId(1), directory: directory_of(lane, request) };

@@ -2,7 +2,7 @@
 
 use corelog_base::io::memory::{Memory, Slot, slot_bytes};
 
-/// Plain vectors, each with its number of references. A vector without references is free for the next slot.
+/// Plain vectors, each with its reference count. A vector without references can be reused for the next slot.
 #[derive(Debug, Default)]
 pub struct HeapMemory(Vec<(Vec<u8>, u32)>);
 

@@ -1,4 +1,4 @@
-//! Memory for direct I/O, aligned to 4 KiB. A read or write owns its memory, so that it outlives the call.
+//! Memory for direct I/O, aligned to 4 KiB. A read or write owns its memory, so that the memory outlives the call.
 
 use std::alloc::{self, Layout};
 use std::mem::{ManuallyDrop, forget};
@@ -12,10 +12,11 @@ use glommio::io::{DmaBuffer, ReadResult};
 use crate::{IoBackend, backend};
 
 const ALIGNMENT_BYTES: usize = 4096;
-/// A buffer with a multiple of this size gets its pages only when they are first used. Filling it would take milliseconds.
+/// A buffer whose size is a multiple of this gets its pages only on first use, because filling it would take
+/// milliseconds.
 const LAZY_BYTES: usize = 4 << 20;
 
-/// Bytes of which a prefix can be written to a file. They must not be changed while a write is in flight.
+/// A byte buffer, a prefix of which can be written to a file. It must not be changed while a write is in flight.
 pub struct Buffer(BufferKind);
 
 enum BufferKind {
@@ -24,7 +25,7 @@ enum BufferKind {
 }
 
 impl Buffer {
-    /// Allocates `len` zeros, at least one. They come from the executor's registered memory while that lasts.
+    /// Allocates `len` zeroed bytes, at least one. They come from the executor's registered memory until that runs out.
     pub fn new(len: usize) -> Self {
         // The kernel has pinned the pages of registered memory, so these must not be discarded.
         if len.is_multiple_of(LAZY_BYTES) {
@@ -77,7 +78,7 @@ impl DerefMut for Buffer {
     }
 }
 
-/// The bytes of one write: a prefix of a [`Buffer`]. That buffer should outlive the write, or its memory may leak.
+/// The bytes for one write: a prefix of a [`Buffer`]. That buffer should outlive the write, or its memory may leak.
 pub struct WriteBytes(pub(crate) WriteKind);
 
 pub(crate) enum WriteKind {
@@ -95,7 +96,7 @@ impl WriteBytes {
     }
 }
 
-/// The bytes that one read has returned.
+/// The bytes returned by one read.
 pub struct ReadBytes(pub(crate) ReadKind);
 
 pub(crate) enum ReadKind {
@@ -168,10 +169,11 @@ impl Drop for HeapBuffer {
 /// Initializes fresh memory. Filling it also maps its pages, so a very large buffer discards them instead.
 ///
 /// # Safety
-/// The caller owns these bytes alone. If `len` is a multiple of [`LAZY_BYTES`], no ring has registered them.
+/// The caller must own these bytes exclusively. If `len` is a multiple of [`LAZY_BYTES`], they must not be registered
+/// with any ring.
 unsafe fn zero(start: *mut u8, len: usize) {
-    // SAFETY: the call fails unless `start` begins a page, and then the range has only whole pages of the caller.
-    // Discarded pages of the heap read as zeros.
+    // SAFETY: the call fails unless `start` is page-aligned, in which case the range consists of whole pages that the
+    // caller owns. Discarded heap pages read as zeros.
     let is_discarded = len.is_multiple_of(LAZY_BYTES)
         && unsafe { libc::madvise(start.cast(), len, libc::MADV_DONTNEED) } == 0;
     if !is_discarded {
@@ -180,13 +182,13 @@ unsafe fn zero(start: *mut u8, len: usize) {
     }
 }
 
-/// A buffer of glommio of which a prefix can be written.
+/// A glommio buffer that supports writing a prefix.
 ///
 /// glommio always writes a whole buffer, and a buffer that was shortened cannot grow again. So each write gets a
 /// shortened bitwise copy of the buffer's handle. The copy is never dropped as a buffer and owns nothing.
 struct GlommioBuffer {
     full: ManuallyDrop<DmaBuffer>,
-    /// One alias per write that was ever in flight at the same time. Reused.
+    /// One alias per concurrent write, up to the highest concurrency so far. Aliases are reused.
     aliases: Vec<Rc<ManuallyDrop<DmaBuffer>>>,
 }
 
@@ -228,7 +230,7 @@ impl Drop for GlommioBuffer {
             // SAFETY: dropped once, here, and no copy is left in use.
             unsafe { ManuallyDrop::drop(&mut self.full) };
         } else {
-            // The executor ends while a write is in flight: the kernel may still read the memory, so it is leaked.
+            // The executor is shutting down with a write in flight. The kernel may still read the memory, so leak it.
             forget(std::mem::take(&mut self.aliases));
         }
     }

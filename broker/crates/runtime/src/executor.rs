@@ -1,4 +1,4 @@
-//! The executor of one thread, with its pool of threads for calls that block.
+//! One thread's executor, with its thread pool for blocking calls.
 
 use std::cell::Cell;
 use std::ffi::CString;
@@ -11,14 +11,15 @@ use tokio::runtime::{LocalOptions, LocalRuntime};
 
 use crate::{IoBackend, Reactor, io_error, task};
 
-/// Disk calls that an executor runs at the same time without a queue. With threads, each takes one thread of the pool.
+/// Number of disk calls that an executor runs concurrently without queueing. With the threads backend, each occupies
+/// one pool thread.
 pub const DISK_CALLS_MAX: usize = 64;
 
-/// Threads of the pool beside io_uring: a second one, so that one slow call does not block the next.
+/// Number of pool threads when io_uring is used. The second one keeps a slow call from blocking the next.
 const IO_URING_POOL_THREADS: usize = 2;
 
-/// glommio parks with ready tasks if its timer for preemption expires before the first of them has run, as after a
-/// SIGSTOP. The reactor decides when glommio looks at its rings, so that timer need never expire.
+/// glommio parks with ready tasks if its preemption timer expires before the first of them has run, for example after a
+/// SIGSTOP. The reactor decides when glommio polls its rings, so that timer never needs to expire.
 const PREEMPT_TIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 thread_local! {
@@ -39,18 +40,18 @@ pub fn backend() -> IoBackend {
 pub struct ExecutorConfig {
     /// The core to which the thread is pinned, if any.
     pub core: Option<usize>,
-    /// Cores of the pool's threads. If empty, a pool beside io_uring is not pinned. A pool that replaces io_uring then
-    /// runs on the executor's core, as the kernel's workers for io_uring do.
+    /// Cores for the pool's threads. If empty, a pool used alongside io_uring is not pinned, and a pool that replaces
+    /// io_uring runs on the executor's core, as the kernel's io_uring workers do.
     pub pool_cores: Vec<usize>,
     /// Name of the pool's threads, as `top` shows it.
     pub pool_name: String,
     /// With io_uring: memory that is registered with the kernel, at least 64 KiB.
     pub io_bytes: usize,
-    /// With io_uring: time for which an idle executor spins before it sleeps.
+    /// With io_uring: how long an idle executor spins before it sleeps.
     pub spin: Duration,
 }
 
-/// Runs tasks on the thread that has created it. A panic in any task ends the executor.
+/// Runs tasks on the thread that created it. A panic in any task stops the executor.
 pub struct Executor {
     kind: Kind,
     spin: Duration,
@@ -78,7 +79,7 @@ impl Executor {
     /// Runs `main` and the tasks that it spawns, until `main` is complete. One of them must drive the [`Reactor`].
     ///
     /// # Errors
-    /// If the kernel refuses a descriptor or a ring for the reactor. Then `main` has not started.
+    /// If the kernel refuses a descriptor or a ring for the reactor. In that case `main` has not started.
     pub fn run<T>(self, main: impl Future<Output = T>) -> io::Result<T> {
         let main = Reactor::serve(self.spin, main);
         match &self.kind {
@@ -116,7 +117,7 @@ fn with_io_uring(config: ExecutorConfig) -> io::Result<LocalExecutor> {
         builder = builder.spin_before_park(config.spin);
     }
 
-    // The threads of the pool are created here, and inherit the name of this one.
+    // The pool's threads are created here, and inherit this thread's name.
     let own_name = rustix::thread::name()?;
     rustix::thread::set_name(&CString::new(config.pool_name)?)?;
     let executor = builder.make();
@@ -136,10 +137,10 @@ fn with_threads(config: ExecutorConfig) -> io::Result<LocalRuntime> {
     };
     tokio::runtime::Builder::new_current_thread()
         .enable_io()
-        // A call that the pool has completed goes before other tasks. A busy loop asks the epoll instance by itself.
+        // A call that the pool has completed runs before other tasks. A busy loop polls the epoll instance itself.
         .global_queue_interval(1)
         .event_interval(1024)
-        // The pool starts a thread when all others are busy, so a flush never waits in a queue behind reads.
+        // The pool starts a thread when all others are busy, so an fsync never queues behind reads.
         .max_blocking_threads(DISK_CALLS_MAX)
         // Keep idle threads: tokio panics if the pool is empty and the host refuses a new thread.
         .thread_keep_alive(Duration::MAX)

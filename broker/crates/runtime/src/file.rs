@@ -18,8 +18,8 @@ use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
 use crate::reactor::in_glommio;
 use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
 
-/// Longest write on the reactor's ring: a small commit, or the zeros ahead of it. Longer ones gain more from glommio's
-/// registered buffers.
+/// Largest write on the reactor's ring: a small write group, or the zeros ahead of it. Larger writes gain more from
+/// glommio's registered buffers.
 pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 
 /// How a file is opened. The default opens an existing file.
@@ -31,9 +31,10 @@ pub struct OpenMode {
     pub is_dsync: bool,
 }
 
-/// A file that is read and written past the page cache, except on tmpfs. Positions and lengths are multiples of 4 KiB.
+/// A file that is read and written bypassing the page cache, except on tmpfs. Positions and lengths are multiples of
+/// 4 KiB.
 ///
-/// A write or a flush must be awaited to its end. Dropping its future does not stop it.
+/// A write or an fsync must be awaited to completion, because dropping its future does not cancel it.
 pub struct DirectFile(Kind);
 
 enum Kind {
@@ -48,8 +49,8 @@ enum Kind {
 impl DirectFile {
     /// Opens a file for reading and writing.
     ///
-    /// The first file that an executor opens on a device must have at least 4 KiB. glommio reads it to learn whether the
-    /// device supports polled I/O, and an empty file leads to a wrong decision.
+    /// The first file that an executor opens on a device must be at least 4 KiB long. glommio reads it to learn whether
+    /// the device supports polled I/O, and an empty file leads to a wrong decision.
     pub async fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
         let flags = if mode.is_dsync { libc::O_DSYNC } else { 0 };
         let is_new = mode.create.is_some();
@@ -103,14 +104,14 @@ impl DirectFile {
         }
     }
 
-    /// Reads once. Returns fewer than `len` bytes if the file ends before.
+    /// Issues a single read. Returns fewer than `len` bytes if the file ends first.
     pub async fn read_at(&self, position: u64, len: usize) -> io::Result<ReadBytes> {
         Ok(ReadBytes(match &self.0 {
             Kind::IoUring(file) => ReadKind::IoUring(
                 in_glommio(file.read_at_aligned(position, len)).await.map_err(io_error)?,
             ),
             Kind::Threads { file, .. } => {
-                // Allocated here, so that the allocator keeps no memory for each thread of the pool.
+                // Allocated here, so that the allocator does not keep memory for each pool thread.
                 let mut buffer = HeapBuffer::new(len);
                 let (buffer, count) = on_pool(file, move |file| {
                     let count = retry_on_intr(|| rustix::io::pread(file, &mut *buffer, position))?;
@@ -122,7 +123,7 @@ impl DirectFile {
         }))
     }
 
-    /// Writes once, and returns the number of bytes that the kernel has taken.
+    /// Issues a single write, and returns the number of bytes that the kernel accepted.
     pub async fn write_at(&self, bytes: WriteBytes, position: u64) -> io::Result<usize> {
         match (&self.0, bytes.0) {
             (Kind::IoUring(file), WriteKind::IoUring(buffer))
@@ -149,19 +150,19 @@ impl DirectFile {
         }
     }
 
-    /// `fdatasync`: makes the writes durable that were complete before this call.
+    /// Calls `fdatasync`, which makes the writes that completed before this call durable.
     pub async fn flush(&self) -> io::Result<()> {
         match &self.0 {
             Kind::IoUring(file) => {
                 let flush = opcode::Fsync::new(Fd(file.as_raw_fd())).flags(FsyncFlags::DATASYNC);
-                // SAFETY: a flush refers to no memory.
+                // SAFETY: an fsync refers to no memory.
                 unsafe { on_ring(flush.build()) }.await.map(drop)
             }
             Kind::Threads { file, .. } => on_pool(file, File::sync_data).await,
         }
     }
 
-    /// Returns a second handle of the same open file.
+    /// Returns a second handle to the same open file.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(Self(match &self.0 {
             Kind::IoUring(file) => Kind::IoUring(file.dup().map_err(io_error)?),
@@ -171,7 +172,7 @@ impl DirectFile {
         }))
     }
 
-    /// Closes the file. One that is only dropped may stay open until the process ends.
+    /// Closes the file. A file that is merely dropped may stay open until the process exits.
     pub async fn close(self) -> io::Result<()> {
         match self.0 {
             Kind::IoUring(file) => in_glommio(file.close()).await.map_err(io_error)?,
@@ -194,7 +195,7 @@ impl AsFd for DirectFile {
 /// Returns the open file and its inode. Blocks.
 fn open_direct(options: &std::fs::OpenOptions, path: &Path) -> io::Result<(File, u64)> {
     let file = options.open(path)?;
-    // Before Linux 6.6, tmpfs refuses the flag.
+    // Before Linux 6.6, tmpfs rejects the flag.
     if rustix::fs::fstatfs(&file)?.f_type != libc::TMPFS_MAGIC {
         rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
     }

@@ -1,17 +1,17 @@
-//! The calls through which a shard's thread waits: tasks, timers, sockets and direct I/O.
+//! The async runtime for a shard's thread: tasks, timers, sockets and direct I/O.
 //!
-//! The calls work on both kinds of [`IoBackend`], so the driver is written once.
+//! The API works on both kinds of [`IoBackend`], so the driver is written once.
 //!
 //! | | `IoUring` | `Threads` |
 //! | --- | --- | --- |
 //! | executor | glommio | tokio's, on one thread |
 //! | sockets and timers | epoll | epoll |
-//! | small writes and flushes | the reactor's io_uring | `pwrite` and `fdatasync` on a pool of threads |
+//! | small writes and fsyncs | the reactor's io_uring | `pwrite` and `fdatasync` on a thread pool |
 //! | reads and large writes | glommio's io_uring | `pread` and `pwrite` on that pool |
-//! | buffers | registered with the kernel, if the limit of locked memory allows | from the heap |
+//! | buffers | registered with the kernel, if the locked memory limit allows | from the heap |
 //!
-//! Start reading at [`Executor`], and go on with [`Reactor`]. All other calls must run inside [`Executor::run`], unless
-//! they say otherwise. Decisions 25 and 40 have the reasons.
+//! Start reading at [`Executor`], and continue with [`Reactor`]. All other calls must run inside [`Executor::run`],
+//! unless they say otherwise. Decisions 25 and 40 give the rationale.
 
 mod buffer;
 mod executor;
@@ -39,10 +39,11 @@ pub use scheduler::{QUANTUM, yield_if_due};
 pub use task::{Task, spawn, spawn_blocking};
 pub use timer::{Timer, sleep};
 
-/// Pause after descriptors or memory have run out, so that some can be released meanwhile.
+/// Backoff after running out of descriptors or memory, so that some can be released in the meantime.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Converts an error of glommio. Its own conversion drops the error number, which tells a full disk from a broken one.
+/// Converts a glommio error. glommio's own conversion drops the errno, which distinguishes a full disk from a broken
+/// one.
 fn io_error(error: glommio::GlommioError<()>) -> io::Error {
     error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
 }

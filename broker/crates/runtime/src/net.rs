@@ -1,4 +1,4 @@
-//! Accepting, connecting, and waiting for input. Callers send and set options through the descriptor.
+//! Accepts connections, connects, and waits for input. Callers send data and set options through the descriptor.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,15 +16,15 @@ use crate::{Reactor, sleep};
 
 const SOCKET_FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLOCK);
 
-/// A stream socket of TCP or of the Unix domain, for which one task at a time may wait.
+/// A TCP or Unix domain stream socket. Only one task at a time may wait on it.
 pub struct Socket {
     descriptor: OwnedFd,
-    /// The socket joins the epoll instance when a task first has to wait for it.
+    /// The socket is added to the epoll instance when a task first has to wait for it.
     is_watched: bool,
 }
 
 impl Socket {
-    /// Takes a socket that is connected or listens.
+    /// Wraps a connected or listening socket.
     pub fn new(descriptor: OwnedFd) -> io::Result<Self> {
         rustix::io::ioctl_fionbio(&descriptor, true)?;
         Ok(Self { descriptor, is_watched: false })
@@ -33,7 +33,8 @@ impl Socket {
     /// Returns the next connection of a listening socket, and the peer's address if it is a TCP connection. Does not
     /// yield while connections are pending.
     ///
-    /// Unlike `getpeername`, this also knows a peer that has already reset the connection, whose bytes are still readable.
+    /// Unlike `getpeername`, this also returns the address of a peer that has already reset the connection, whose bytes
+    /// are still readable.
     pub async fn accept(&mut self) -> io::Result<(Self, Option<SocketAddr>)> {
         let accept = |listener: &OwnedFd| rustix::net::acceptfrom_with(listener, SOCKET_FLAGS);
         let (descriptor, peer) = poll_fn(|cx| self.poll_call(cx, accept)).await?;
@@ -65,7 +66,7 @@ impl Socket {
         Ok(socket)
     }
 
-    /// Reads at most as many bytes as fit. Returns their number, which is 0 at the end of the stream.
+    /// Reads as many bytes as are available and fit. Returns the number read, which is 0 at the end of the stream.
     pub async fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         poll_fn(|cx| self.poll_read(cx, bytes)).await
     }

@@ -1,8 +1,8 @@
-//! [`ParkGuard`]: wakes glommio if it parks although a task is ready.
+//! [`ParkGuard`] wakes glommio if it parks although a task is ready.
 //!
-//! glommio looks at its rings, and then runs the ready tasks unless its latency ring has a new completion. If that
-//! completion wakes no task, as that of a canceled timer, glommio takes itself for idle, and parks. Sockets and timers
-//! belong to the reactor, so nothing else would end that park.
+//! glommio polls its rings, and then runs the ready tasks unless its latency ring has a new completion. If that
+//! completion wakes no task, as with a canceled timer, glommio considers itself idle and parks. Sockets and timers
+//! belong to the reactor, so nothing else would wake it.
 
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 use glommio::timer::Timer;
 
-/// The wrong park may follow the very expiry of one timer, or a stall of the thread. Then the next timer ends it.
+/// A spurious park may come right after one timer expires, or after the thread stalls. The next timer then ends it.
 const TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(10), Duration::from_millis(200), Duration::from_secs(4)];
 const RENEW_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Timers of glommio that the loop keeps ahead of itself. They reach the kernel only when glommio parks.
+/// glommio timers that the loop keeps pushing into the future. They reach the kernel only when glommio parks.
 #[derive(Default)]
 pub(crate) struct ParkGuard {
     /// `None` before the first pass.

@@ -1,4 +1,4 @@
-//! The one edge-triggered epoll instance of a thread, with all its sockets and its alarm.
+//! A thread's single edge-triggered epoll instance, which holds all its sockets and its timerfd.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,15 +9,15 @@ use std::task::Waker;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
-/// Events that one pass takes. Further ones stay in the epoll instance for the next pass.
+/// Maximum number of events taken in one pass. The rest stay in the epoll instance for the next pass.
 pub const EVENTS_MAX: usize = 256;
 
-/// Highest token that a caller may choose. The higher ones stand for the descriptors of this crate.
+/// Highest token that a caller may choose. Higher tokens are reserved for this crate's descriptors.
 pub const TOKEN_MAX: u64 = u64::MAX >> 1;
 
 pub(crate) struct Poller {
     epoll: OwnedFd,
-    /// The task that waits for the next event of each descriptor.
+    /// For each descriptor, the task that is waiting for its next event.
     tasks: RefCell<BTreeMap<RawFd, Waker>>,
     has_events_left: Cell<bool>,
 }
@@ -32,7 +32,8 @@ impl Poller {
         Ok(epoll::add(&self.epoll, source, EventData::new_u64(token), events | EventFlags::ET)?)
     }
 
-    /// Watches a descriptor whose events are not reported. They end a wait, and wake the task of [`Self::set_task`].
+    /// Watches a descriptor whose events are not reported. They only end a wait, and wake the task set with
+    /// [`Self::set_task`].
     pub fn watch_own(&self, source: BorrowedFd<'_>, events: EventFlags) -> io::Result<()> {
         self.watch(source, !TOKEN_MAX | source.as_raw_fd() as u64, events)
     }
@@ -51,8 +52,8 @@ impl Poller {
     pub fn take_events(&self, mut report: impl FnMut(u64, EventFlags)) {
         let mut events = [MaybeUninit::<libc::epoll_event>::uninit(); EVENTS_MAX];
         let epoll = self.epoll.as_raw_fd();
-        // Not rustix: a Cargo feature of the bench makes it call `epoll_pwait2`, which older sandboxes and emulators lack.
-        // SAFETY: the array has room for that many events.
+        // Not rustix: a Cargo feature that the bench enables makes it call `epoll_pwait2`, which older sandboxes and
+        // emulators lack. SAFETY: the array has room for that many events.
         let count =
             unsafe { libc::epoll_wait(epoll, events.as_mut_ptr().cast(), EVENTS_MAX as i32, 0) };
         // After an error the events stay for the next pass.

@@ -1,7 +1,7 @@
-//! [`Reactor`]: all that a thread can wait for, and the one rule by which it waits.
+//! [`Reactor`] holds everything that a thread can wait for, and the single rule by which it waits.
 //!
-//! glommio takes about eight system calls to park and to wake up. So the rule depends on whether it has a call in
-//! flight: a read, a large write, or work for its pool of threads.
+//! glommio takes about eight system calls to park and wake up, so the rule depends on whether glommio has a call in
+//! flight: a read, a large write, or work for its thread pool.
 //!
 //! | | the loop waits |
 //! | --- | --- |
@@ -32,8 +32,8 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<Reactor>>> = const { RefCell::new(None) };
 }
 
-/// The sockets, timers, small writes and flushes of one thread. They make progress only while one spawned task, the
-/// *loop*, repeats these calls. Each repetition is a *pass*.
+/// One thread's sockets, timers, small writes and fsyncs. They make progress only while one spawned task runs the
+/// following loop, each iteration of which is called a pass.
 ///
 /// ```ignore
 /// loop {
@@ -70,7 +70,8 @@ impl Reactor {
         let result = Scheduler::observe(std::pin::pin!(main)).await;
 
         if let Some(reactor) = CURRENT.take().and_then(Rc::into_inner) {
-            // Dropping their wakers ends the tasks that still wait. glommio drops these while the signal closes.
+            // Dropping the wakers cancels the tasks that are still waiting. glommio drops those tasks while the signal
+            // closes.
             drop((reactor.poller, reactor.timers, reactor.scheduler));
             if let Backend::IoUring { signal, .. } = reactor.backend {
                 signal.close().await;
@@ -124,30 +125,32 @@ impl Reactor {
     }
 
     /// Reports these events of `source` under `token` until it is closed. They are edge-triggered, and include its
-    /// present state. The token is at most [`TOKEN_MAX`].
+    /// current state. The token is at most [`TOKEN_MAX`].
     pub fn watch(&self, source: BorrowedFd<'_>, token: u64, events: EventFlags) -> io::Result<()> {
         assert!(token <= TOKEN_MAX);
         self.poller.watch(source, token, events)
     }
 
-    /// Ends the reports about a descriptor that stays open.
+    /// Stops watching a descriptor that stays open.
     pub fn forget(&self, source: BorrowedFd<'_>) {
         self.poller.forget(source);
     }
 
-    /// Wakes the tasks whose small writes and flushes are complete.
+    /// Wakes the tasks whose small writes and fsyncs are complete.
     pub fn take_completions(&self) {
         if let Some(ring) = self.ring() {
             ring.take_completions();
         }
     }
 
-    /// Whether the ring has a completion that is not taken yet. Makes no system call. Always false on threads.
+    /// Whether the ring has a completion that has not been taken yet. Makes no system call. Always false with the
+    /// threads backend.
     pub fn has_completions(&self) -> bool {
         self.ring().is_some_and(Ring::has_completions)
     }
 
-    /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready, and one that has yielded.
+    /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready, and one task that has
+    /// yielded.
     pub fn take_events(&self, report: impl FnMut(u64, EventFlags)) {
         // The ring's poll stays armed until the epoll instance has an event.
         if !self.ring().is_some_and(Ring::is_poll_armed) {
@@ -157,7 +160,7 @@ impl Reactor {
         self.scheduler.begin_quantum();
     }
 
-    /// Lets the tasks run that are ready. Returns true if all of them wait now.
+    /// Lets the ready tasks run. Returns true if all of them are now waiting.
     pub async fn run_tasks(&self) -> bool {
         if let Backend::IoUring { guard, .. } = &self.backend {
             poll_fn(|cx| {
@@ -169,21 +172,21 @@ impl Reactor {
         self.scheduler.run_tasks().await
     }
 
-    /// Starts the queued writes and flushes. Otherwise they start with the next [`Self::poll`] or [`Self::wait`].
+    /// Submits the queued writes and fsyncs. Otherwise they start with the next [`Self::poll`] or [`Self::wait`].
     pub fn submit(&self) {
         if let Some(ring) = self.ring().filter(|ring| ring.has_unsubmitted()) {
             ring.submit();
         }
     }
 
-    /// Ends a pass after which work is left: starts all queued calls, and looks for completions without sleeping.
+    /// Ends a pass that has work left over: submits all queued calls, and checks for completions without sleeping.
     pub async fn poll(&self) {
-        // tokio looks at its pool between any two tasks.
+        // tokio checks its pool between any two tasks.
         let Backend::IoUring { ring, signal, .. } = &self.backend else { return };
         ring.arm_poll(self.poller.as_fd());
         self.submit();
 
-        // glommio looks at its rings only when no task is ready, so a yield would not do.
+        // glommio polls its rings only when no task is ready, so yielding would not be enough.
         if self.glommio_calls.get() > 0 {
             signal.raise();
             poll_fn(|cx| signal.poll(cx)).await;
@@ -244,7 +247,7 @@ impl Reactor {
     }
 }
 
-/// Awaits a call of glommio. Every such call must pass here: otherwise the loop would sleep without seeing its end.
+/// Awaits a glommio call. Every such call must go through here, or the loop would sleep without seeing it complete.
 pub(crate) async fn in_glommio<T>(call: impl Future<Output = T>) -> T {
     struct InFlight(Rc<Reactor>);
 

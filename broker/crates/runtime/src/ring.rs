@@ -1,5 +1,5 @@
-//! The io_uring of a [`Reactor`](crate::Reactor). It has the small writes and the flushes of all files, and one poll of
-//! the epoll instance. So a single system call submits all of them, and waits for any.
+//! The io_uring of a [`Reactor`](crate::Reactor). It carries the small writes and fsyncs of all files, and one poll on
+//! the epoll instance, so a single system call submits all of them and waits for any.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -23,7 +23,7 @@ use crate::scheduler::yield_to_loop;
 const ENTRIES: u32 = (DISK_CALLS_MAX as u32 + 1).next_power_of_two();
 /// Identifies the completion of the poll. An operation is identified by the index of its slot.
 const POLL: u64 = u64::MAX;
-/// Pause of the whole thread after the kernel had no memory for a request.
+/// How long the whole thread sleeps after the kernel had no memory for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) struct Ring {
@@ -35,13 +35,14 @@ pub(crate) struct Ring {
 enum Slot {
     Free,
     InFlight(Waker),
-    /// A count of bytes, or a negated error number.
+    /// A byte count, or a negated errno.
     Complete(i32),
 }
 
 impl Ring {
     pub fn new(signal: &CompletionSignal) -> io::Result<Self> {
-        // `DEFER_TASKRUN` would not do: with it, the kernel may signal the eventfd milliseconds after a poll has woken.
+        // `DEFER_TASKRUN` is unsuitable, because with it the kernel may signal the eventfd milliseconds after a poll
+        // has fired.
         let ring = IoUring::new(ENTRIES)?;
         ring.submitter().register_eventfd(signal.eventfd.as_raw_fd())?;
         Ok(Self {
@@ -51,10 +52,10 @@ impl Ring {
         })
     }
 
-    /// Queues an operation for the next submission, and awaits its result. Waits for room if the ring is full.
+    /// Queues an operation for the next submission, and awaits its result. Waits for space if the ring is full.
     ///
     /// # Safety
-    /// The memory of the operation must stay valid until this returns, or for ever if the future is dropped before.
+    /// The operation's memory must stay valid until this returns, or forever if the future is dropped first.
     pub async unsafe fn execute(&self, operation: squeue::Entry) -> io::Result<usize> {
         let index = loop {
             let free = self.slots.borrow().iter().position(|slot| matches!(slot, Slot::Free));
@@ -93,7 +94,7 @@ impl Ring {
     }
 
     /// # Safety
-    /// The memory of the entry must stay valid until its completion.
+    /// The entry's memory must stay valid until its completion.
     unsafe fn push(&self, entry: &squeue::Entry) {
         // SAFETY: the caller keeps the memory valid.
         let pushed = unsafe { self.ring.borrow_mut().submission().push(entry) };
@@ -124,15 +125,15 @@ impl Ring {
         self.enter(1);
     }
 
-    /// Entries that the kernel does not take stay queued for the next call.
+    /// Entries that the kernel does not accept stay queued for the next call.
     ///
     /// # Panics
-    /// If the kernel never will take them. They cannot be taken back, so they cannot fail instead.
+    /// If the kernel will never accept them. They cannot be withdrawn, so it is not possible to fail them instead.
     fn enter(&self, completions_min: u32) {
         let mut ring = self.ring.borrow_mut();
         let queued = ring.submission().len() as u32;
 
-        // The armed poll would make the kernel count each wait as iowait, also that of an idle shard.
+        // The armed poll would make the kernel count every wait as iowait, even on an idle shard.
         let mut flags = EnterFlags::GETEVENTS;
         let is_idle = self.slots.borrow().iter().all(|slot| matches!(slot, Slot::Free));
         flags.set(EnterFlags::NO_IOWAIT, is_idle && ring.params().is_feature_no_iowait());
@@ -165,11 +166,12 @@ impl Ring {
     }
 }
 
-/// An eventfd that counts the completions of a [`Ring`]. glommio reads it, and so can wait for that ring and its own at once.
+/// An eventfd that counts the completions of a [`Ring`]. glommio reads it, and so can wait for that ring and its own at
+/// the same time.
 pub(crate) struct CompletionSignal {
     eventfd: OwnedFd,
     reader: Rc<BufferedFile>,
-    /// A read outlasts a wait that something else has ended. Canceling it would cost system calls.
+    /// The read stays in flight when something else ends the wait, because canceling it would cost system calls.
     read: RefCell<Option<BoxedLocal<()>>>,
 }
 
@@ -177,12 +179,12 @@ impl CompletionSignal {
     /// Must be called on an executor with io_uring.
     pub fn new() -> io::Result<Self> {
         let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
-        // SAFETY: a descriptor that was just given up by its owner.
+        // SAFETY: the descriptor's owner has just released it.
         let reader = unsafe { BufferedFile::from_raw_fd(eventfd.try_clone()?.into_raw_fd()) };
         Ok(Self { eventfd, reader: Rc::new(reader), read: RefCell::new(None) })
     }
 
-    /// Makes the signal ready as soon as glommio has looked at its rings.
+    /// Makes the signal ready as soon as glommio has polled its rings.
     pub fn raise(&self) {
         // This fails only after 2^64 signals without a read.
         _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
@@ -201,7 +203,7 @@ impl CompletionSignal {
         Poll::Ready(())
     }
 
-    /// Ends the read in flight, and closes the reader: glommio would leak one that is dropped at its end.
+    /// Ends the read in flight, and closes the reader. glommio would leak a reader that is dropped while it shuts down.
     pub async fn close(self) {
         self.raise();
         poll_fn(|cx| self.poll(cx)).await;

@@ -1,7 +1,7 @@
-//! How the loop and the other tasks of a thread give way to each other.
+//! How the loop and a thread's other tasks yield to each other.
 //!
-//! Neither executor tells whether a task is ready. But both run their tasks in the order in which these were woken. So
-//! if the loop yields, and is the next task to run, no other one is ready.
+//! Neither executor exposes whether a task is ready, but both run tasks in the order in which they were woken. So if
+//! the loop yields and is the next task to run, no other task is ready.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,26 +14,26 @@ use futures_lite::future::yield_now;
 
 use crate::Reactor;
 
-/// Time after which one kind of work ends for this pass of the loop. Its last item may take longer.
+/// Time budget for one kind of work in one pass of the loop. The last item may exceed it.
 pub const QUANTUM: Duration = Duration::from_micros(200);
 
-/// Yields after which the loop goes on, although tasks keep waking each other.
+/// Number of yields after which the loop continues, even if tasks keep waking each other.
 const YIELDS_MAX: u32 = 4;
 
 #[derive(Default)]
 pub(crate) struct Scheduler {
     /// Polls of all tasks so far, the loop included.
     polls: Cell<u64>,
-    /// The loop, while it lets the executor park.
+    /// The loop's waker, while the loop lets the executor park.
     sleeping_loop: Cell<Option<Waker>>,
-    /// Tasks with work left. One goes on in each pass.
+    /// Tasks with work left. One resumes in each pass.
     yielded: RefCell<VecDeque<Waker>>,
     /// End of the quantum that the tasks share in this pass, once one of them has begun it.
     quantum_end: Cell<Option<Instant>>,
 }
 
 impl Scheduler {
-    /// Wraps a task, so that the loop learns of each of its polls. After the end of the reactor the task runs no more.
+    /// Wraps a task so that the loop sees each of its polls. The task no longer runs once the reactor has shut down.
     pub fn observe<T>(mut task: impl Future<Output = T> + Unpin) -> impl Future<Output = T> {
         poll_fn(move |cx| {
             let Some(reactor) = Reactor::try_current() else { return Poll::Pending };
@@ -58,7 +58,7 @@ impl Scheduler {
         for _ in 0..YIELDS_MAX {
             let polls_before = self.polls.get();
             yield_now().await;
-            // The one further poll is the loop's own, so no other task was ready.
+            // The one additional poll is the loop's own, so no other task was ready.
             if self.polls.get() == polls_before + 1 {
                 return self.yielded.borrow().is_empty();
             }
@@ -66,7 +66,7 @@ impl Scheduler {
         false
     }
 
-    /// Waits until `source` is ready, or any task has run: that task may have left work for the loop.
+    /// Waits until `source` is ready or any task has run, since that task may have left work for the loop.
     pub async fn until_a_task_runs(&self, mut source: impl FnMut(&mut Context<'_>) -> Poll<()>) {
         let polls_before = self.polls.get();
         poll_fn(|cx| {
@@ -79,7 +79,7 @@ impl Scheduler {
         .await;
     }
 
-    /// Begins the quantum of this pass if no task has done so. Returns whether it is used up.
+    /// Starts this pass's quantum if no task has done so. Returns whether it is used up.
     fn is_quantum_over(&self) -> bool {
         let now = Instant::now();
         let end = self.quantum_end.get().unwrap_or(now + QUANTUM);
@@ -88,7 +88,7 @@ impl Scheduler {
     }
 }
 
-/// Waits for a later pass of the loop, behind the tasks that have yielded before.
+/// Waits for a later pass of the loop, queueing behind the tasks that yielded earlier.
 pub(crate) async fn yield_to_loop() {
     let mut has_yielded = false;
     poll_fn(|cx| {

@@ -1,4 +1,4 @@
-//! Tasks, and calls on the pool of threads.
+//! Tasks, and blocking calls on the thread pool.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -13,7 +13,7 @@ use crate::reactor::in_glommio;
 use crate::scheduler::Scheduler;
 use crate::{IoBackend, backend};
 
-/// Handle of a task. Awaiting it gives the task's result. If the handle is dropped, the task goes on.
+/// A task handle. Awaiting it returns the task's result. If the handle is dropped, the task keeps running.
 pub struct Task<T>(Handle<T>);
 
 enum Handle<T> {
@@ -23,7 +23,7 @@ enum Handle<T> {
 
 /// Starts a task on the calling thread's executor. glommio may poll the task within this call, and tokio never does.
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    // Boxed, so that the code of both executors is not compiled again for each type of future.
+    // Boxed, so that the code of both executors is not monomorphized for each future type.
     let future = Scheduler::observe(future.boxed_local());
     Task(match backend() {
         IoBackend::IoUring => Handle::IoUring(glommio::spawn_local(future).detach()),
@@ -32,7 +32,8 @@ pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
 }
 
 impl<T> Task<T> {
-    /// Ends the task, and waits until its future is dropped. The loop must have ended: it would not notice this.
+    /// Cancels the task, and waits until its future is dropped. The loop must have ended already, because it would not
+    /// notice the cancellation.
     pub async fn cancel(self) {
         match self.0 {
             Handle::IoUring(handle) => {
@@ -60,7 +61,7 @@ impl<T> Future for Task<T> {
 }
 
 thread_local! {
-    /// The panic of a task of tokio, on its way to the main future.
+    /// A tokio task's panic, held until it is passed to the main future.
     static PANIC: RefCell<Option<Box<dyn Any + Send>>> = const { RefCell::new(None) };
     static MAIN_WAKER: RefCell<Waker> = RefCell::new(Waker::noop().clone());
 }
@@ -80,7 +81,7 @@ fn report_panic<T>(mut task: impl Future<Output = T> + Unpin) -> impl Future<Out
     })
 }
 
-/// Awaits `main`, or continues the panic that [`report_panic`] has caught.
+/// Awaits `main`, or resumes the panic that [`report_panic`] has caught.
 pub(crate) async fn until_a_task_panics<T>(main: impl Future<Output = T>) -> T {
     let mut main = pin!(main);
     poll_fn(|cx| {
@@ -93,7 +94,7 @@ pub(crate) async fn until_a_task_panics<T>(main: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Runs a call that blocks on the executor's pool of threads.
+/// Runs a blocking call on the executor's thread pool.
 pub async fn spawn_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     // Boxed for the same reason as a task.
     let call: Box<dyn FnOnce() -> T + Send> = Box::new(call);

@@ -1,4 +1,5 @@
-//! Timers. Each pass of the loop compares them with the clock. One timerfd, the *alarm*, ends a wait for the earliest.
+//! Timers. Each pass of the loop compares them with the clock. A single timerfd, the alarm, wakes the loop for the
+//! earliest one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use rustix::time::{
 
 use crate::Reactor;
 
-/// The future of [`sleep`].
+/// The future returned by [`sleep`].
 pub struct Timer {
     key: TimerKey,
 }
@@ -22,7 +23,7 @@ pub struct Timer {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TimerKey {
     deadline: Instant,
-    /// Tells timers with the same deadline apart.
+    /// Distinguishes timers with the same deadline.
     number: u64,
 }
 
@@ -86,7 +87,7 @@ impl Timers {
         }
     }
 
-    /// Makes the alarm ring by the next timer, and by `deadline`. Returns false if one of them is due already.
+    /// Sets the alarm to fire no later than the next timer and `deadline`. Returns false if one of them is already due.
     pub fn set_alarm(&self, deadline: Option<Instant>) -> bool {
         let next_timer = self.tasks.borrow().first_key_value().map(|(key, _)| key.deadline);
         let Some(earliest) = next_timer.into_iter().chain(deadline).min() else { return true };
@@ -95,7 +96,8 @@ impl Timers {
             return false;
         }
 
-        // Most deadlines move on with each request. An alarm that rings too early costs less than setting it each time.
+        // Most deadlines move forward with each request. An alarm that fires too early costs less than resetting it
+        // each time.
         let rings_in_time = now < self.alarm_at.get() && self.alarm_at.get() <= earliest;
         if !rings_in_time {
             let it_value = (earliest - now).try_into().expect("instants differ by a timespec");

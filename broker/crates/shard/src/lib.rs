@@ -1,43 +1,43 @@
 //! A shard: everything that one core of a broker owns, as one state machine behind [`Shard::step`].
 //!
 //! A broker runs one shard per core. A shard owns client connections, the logs of its lanes, timers, and links to the
-//! shards of other brokers. A *lane* is a replicated log that many partitions share. Shards share no mutable state; they
+//! shards of other brokers. A lane is a replicated log that many partitions share. Shards share no mutable state; they
 //! exchange messages ([`message::ShardMessage`]).
 //!
 //! ```text
 //!                  ┌────────────────── Shard::step ──────────────────┐
 //! event ─────────▶ │ Parts::on_event          ──▶  finish_step       │ ─────────▶ effects
-//! bytes, disk done,│ one owner or handler          log events, fetches│  send, write, flush,
+//! bytes, disk done,│ one owner or handler          log events, fetches│  send, write, fsync,
 //! timer, message   │ per event                     replies, deadline  │  set timer, message
 //!                  └─────────────────────────────────────────────────┘
 //! ```
 //!
 //! A shard never opens a file or socket, never reads a clock, and never draws a random number that it was not given.
-//! The driver and the simulator deliver events and carry out effects. This crate must know neither of them.
+//! The driver and the simulator deliver events and carry out effects. This crate must not depend on either of them.
 //!
 //! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `Parts`. Each has
 //! private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just these,
-//! such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration, metadata,
-//! counters.
+//! such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration,
+//! metadata, counters.
 //!
-//! A folder imports only from the folders below it in this table. A test holds that.
+//! A folder imports only from the folders below it in this table. A test enforces this.
 //!
 //! | folder | subject |
 //! | --- | --- |
-//! | `parts` | the wiring: passes events on; `parts/dispatch.rs` is the one way in for requests |
+//! | `parts` | the wiring, which routes events; `parts/dispatch.rs` is the single entry point for requests |
 //! | `admin` | requests about topics, counters and disk space |
-//! | `cluster` | the controller: changes of the metadata, on shard 0 |
+//! | `cluster` | the controller: metadata changes, on shard 0 |
 //! | `data` | produce and its acknowledgments, fetch, offsets, deletion of records |
 //! | `hosted` | state machines on a partition: consumer groups and work queues |
 //! | `route` | requests whose subject belongs to other shards |
 //! | `observe` | stage times, slow requests, health reports |
 //! | `lanes` | the lanes with a replica here, their partitions and their replication |
-//! | `wire` | connections and frames; `wire/connections.rs` is the one way out for results |
+//! | `wire` | connections and frames; `wire/connections.rs` is the single exit point for results |
 //! | `step` | events, effects, the `Cx`, the memory budget, timers |
 //!
 //! Invariants:
 //! - A step is short (I25). Backlogs share one slice in an `Event::Turn`, and costly batches are offloaded.
-//! - An ordinary step looks only at the lanes that it has changed, or that have work left.
+//! - An ordinary step visits only the lanes that it has changed, or that have work left.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]
@@ -74,7 +74,7 @@ use crate::step::lane_index::LaneIndex;
 pub use crate::step::work::{AccountWork, Work};
 pub use crate::step::{admission, config, counters, effect, event, message};
 
-/// One core's part of a broker: the state that all parts have in common, and the parts.
+/// One core's part of a broker: its components, and the state that they have in common.
 pub struct Shard {
     common: Common,
     parts: Parts,
@@ -90,7 +90,7 @@ impl Shard {
         Self { common: Common::new(config, random), parts: Parts::default() }
     }
 
-    /// Handles one event and appends the resulting orders to `effects`.
+    /// Handles one event and appends the resulting effects to `effects`.
     pub fn step(&mut self, now: Now, event: Event, memory: &mut dyn Memory, effects: &mut Effects) {
         let (parts, cx) = &mut self.split(now, memory, effects);
         cx.counters.steps += 1;
@@ -114,7 +114,7 @@ impl Shard {
         self.common.counters()
     }
 
-    /// The counted work, in total and by account.
+    /// The accounted work, in total and per account.
     pub fn work(&self) -> &Work {
         self.common.work()
     }
@@ -128,7 +128,7 @@ impl Shard {
         self.parts.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
     }
 
-    /// Settings of the log of each lane that has a replica here.
+    /// The log settings of each lane that has a replica here.
     pub fn log_configs(&self) -> impl Iterator<Item = &corelog_log::LogConfig> {
         self.parts.lanes().iter().map(|lane| lane.log().config())
     }
@@ -154,7 +154,7 @@ impl Shard {
         self.parts.lanes().iter().all(|lane| lane.log().unreadable_end().is_none())
     }
 
-    /// End of the committed entries of each data lane, as far as this shard knows.
+    /// The commit index of each data lane, as far as this shard knows.
     pub fn committed_ends(
         &self,
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {

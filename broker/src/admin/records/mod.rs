@@ -1,9 +1,10 @@
 //! Records for the console: browsing and searching ([`search`]), and the live tail ([`tail`]).
 //!
-//! Either is a *scan*. The first request starts it, and each further request advances it by one short *step*. No scan
-//! works between its requests, so a browser cancels one by asking no more. All scans together read at a limited speed.
+//! Both are implemented as scans. The first request starts a scan, and each later request advances it by one short
+//! step. A scan does no work between requests, so a browser cancels it simply by not sending any more. All scans share
+//! one read rate limit.
 //!
-//! The bytes of records are untrusted, and travel as Base64.
+//! Record contents are untrusted, and are sent as Base64.
 
 mod search;
 mod table;
@@ -30,14 +31,14 @@ use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 use super::{Site, lock};
 
-/// Records in one answer of a search.
+/// Number of records per page of search results.
 const PAGE_RECORDS: usize = 50;
 const STEP_TIME: Duration = Duration::from_millis(500);
-/// The speed of all scans together. A shard serves that in a few percent of its time.
+/// Combined read rate of all scans. Serving it takes a few percent of a shard's time.
 const BYTES_PER_SECOND: f64 = (48 << 20) as f64;
-/// After a pause, scans may read the bytes of this time at once.
+/// After being idle, scans may read this much time's worth of bytes in one burst.
 const BURST: Duration = Duration::from_millis(100);
-/// Longer values, keys and headers are cut, so that an answer stays within a few MiB.
+/// Longer values, keys and headers are truncated, so that a response stays within a few MiB.
 const VALUE_BYTES_MAX: usize = 32 << 10;
 const FIELD_BYTES_MAX: usize = 1 << 10;
 const HEADERS_MAX: usize = 32;
@@ -50,7 +51,7 @@ enum Reader {
 #[derive(Deserialize, JsonSchema)]
 pub struct RecordsQuery {
     topic: String,
-    /// Continues a scan, with the value from its previous answer.
+    /// Continues a scan. Pass the value from its previous response.
     scan: Option<u64>,
     /// Maximum number of records in this step, 1 to 50.
     count: Option<usize>,
@@ -77,27 +78,28 @@ enum Start {
 #[derive(Default, Serialize, JsonSchema)]
 pub struct ScanStep {
     records: Vec<ShownRecord>,
-    /// Names the next step. Null after the last one.
+    /// Identifies the next step. Null after the last one.
     scan: Option<String>,
     /// Bytes that a search has read.
     bytes: u64,
     /// Offsets that a search covers.
     total: u64,
     unread: u64,
-    /// Offsets behind the first record of an open transaction.
+    /// Number of offsets after the first record of an open transaction.
     held_back: u64,
     failed_partitions: usize,
     problems: Vec<String>,
-    /// Matches that came too fast for a tail.
+    /// Matches that a tail omitted because they arrived too fast.
     omitted: usize,
-    /// A tail has fallen behind, and continues at the end.
+    /// Whether a tail has fallen behind and skipped to the end.
     has_jumped: bool,
 }
 
-/// Advances the scan that the parameter `scan` names, or starts one. The answer names the scan until it is complete.
+/// Advances the scan given by the `scan` parameter, or starts a new one. The response carries the scan's id until the
+/// scan is complete.
 pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<ScanStep> {
     let topic = query.topic.as_str();
-    // This comes before the lookup, whose result would tell whether a forbidden topic exists.
+    // Check this before the lookup, whose result would reveal whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, topic)?;
     let (topic_id, partitions) =
         site.topic(topic).map(|topic| (topic.id, topic.settings.partitions))?;
@@ -131,14 +133,14 @@ pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<Sc
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {
-    /// The next request comes at once.
+    /// The next request follows immediately.
     Running,
     /// The page is full. The next request comes when the user wants more.
     Paused,
     Complete,
 }
 
-/// `count`: the number of the topic's partitions.
+/// `count` is the topic's partition count.
 fn start(query: &RecordsQuery, count: u32) -> Result<Reader> {
     let topic = query.topic.as_str();
     let only = query.partition;
@@ -163,7 +165,7 @@ fn start(query: &RecordsQuery, count: u32) -> Result<Reader> {
     Ok(Reader::Search(Search::new(topic, partitions, from, filter)))
 }
 
-/// Chooses the records that contain a text, byte for byte.
+/// Selects the records that contain a given text, compared byte for byte.
 struct Filter {
     text: Finder<'static>,
     search_in: SearchIn,
@@ -201,7 +203,7 @@ impl Filter {
     }
 }
 
-/// Limits the speed of all scans. Holds the time at which the bytes that were read so far are paid for.
+/// Rate limiter for all scans. Holds the time at which the bytes read so far will have been paid for.
 #[derive(Default)]
 struct Throttle(Mutex<Option<Instant>>);
 
@@ -222,7 +224,7 @@ impl Throttle {
     }
 }
 
-/// Small fetches keep a shard's steps short, and waste little beyond the end of a read.
+/// Small fetches keep a shard's steps short, and limit how much is fetched in vain past the end of a read.
 fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
     client.consumer_with(
         ConsumerConfig::default()
@@ -250,7 +252,7 @@ results! {
         value: Option<Excerpt> = header.value.map(|value| Excerpt::of(value, FIELD_BYTES_MAX)),
     }
 
-    /// The first bytes of a field, and its whole length.
+    /// The first bytes of a field, and its full length.
     struct Excerpt(bytes: &[u8], bytes_max: usize) {
         base64: String = BASE64_STANDARD.encode(bytes.get(..bytes_max).unwrap_or(bytes)),
         length: usize = bytes.len(),

@@ -1,9 +1,10 @@
-//! Finds the matching records of several partitions, in the order of their append times: forward from a position, or
-//! backward from the end. Browsing is a search that every record matches.
+//! Finds the matching records of several partitions in append time order, either forward from a position or backward
+//! from the end. Browsing is a search that every record matches.
 //!
-//! It is a merge of sorted lists, one for each partition. A list is filled by reading a *window* of offsets, when its
-//! partition is the next in time. So the partitions advance together, and the search stops as soon as a page is full.
-//! The lists hold only offsets: the records of a page are read again, which bounds the memory for any number of partitions.
+//! The search merges sorted lists, one per partition. When a partition is next in time, its list is filled by reading a
+//! window of offsets. The partitions therefore advance together, and the search stops as soon as a page is full. The
+//! lists hold only offsets, and the records of a page are read again, which bounds memory use for any number of
+//! partitions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -18,26 +19,26 @@ use crate::admin::http::{HttpError, Result};
 
 /// Target size of a window. A step cannot end within a window.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// A window has at most so many times the offsets of the previous one.
+/// A window spans at most this many times as many offsets as the previous one.
 const WINDOW_GROWTH: u64 = 4;
-/// A window with larger records than expected is given up at this size.
+/// A window with larger records than expected is abandoned at this size.
 const WINDOW_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
-/// A read is given up after this time. Aborted records count no bytes, so only the time bounds a window of them.
+/// Timeout for a read. Aborted records do not count toward the byte limit, so only time bounds a window full of them.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
-/// Matches of a page that lie at most so far apart are read in one go.
+/// Matches on a page that are at most this many offsets apart are read together.
 const GAP_MAX: u64 = 100;
 const PROBLEMS_MAX: usize = 5;
 
 pub struct Search {
     topic: String,
-    /// `End`: the search goes backward.
+    /// With `End`, the search goes backward.
     from: Position,
     filter: Filter,
     cursors: BTreeMap<u32, Cursor>,
-    /// The partitions that may have further matches, by [`Cursor::rank`].
+    /// The partitions that may have more matches, ordered by [`Cursor::rank`].
     next: BinaryHeap<Reverse<(i64, u32)>>,
     bytes: u64,
-    /// The partitions that were given up, with the reasons.
+    /// The partitions that were abandoned, with the reasons.
     problems: BTreeMap<u32, String>,
 }
 
@@ -47,11 +48,11 @@ struct Cursor {
     unread: Range<u64>,
     /// Number of offsets that the search covers.
     total: u64,
-    /// Offsets behind the first record of an open transaction.
+    /// Number of offsets after the first record of an open transaction.
     held_back: u64,
-    /// In the order of the search. At most [`PAGE_RECORDS`].
+    /// In search order. At most [`PAGE_RECORDS`].
     matches: VecDeque<Match>,
-    /// Append time of the record at which the search has arrived.
+    /// Append time of the record that the search has reached.
     reached_ms: Option<i64>,
     window_len: u64,
 }
@@ -59,7 +60,7 @@ struct Cursor {
 #[derive(Clone, Copy, Debug)]
 struct Match {
     offset: u64,
-    /// Time of the append.
+    /// Append time.
     time_ms: i64,
 }
 
@@ -70,7 +71,7 @@ impl Match {
 }
 
 impl Cursor {
-    /// The partition with the lowest rank is next. `None`: it has no further match.
+    /// The partition with the lowest rank is next. Returns `None` if this one has no more matches.
     fn rank(&self, is_backward: bool) -> Option<i64> {
         if self.matches.is_empty() && self.unread.is_empty() {
             return None;
@@ -101,7 +102,7 @@ impl Search {
         }
     }
 
-    /// Returns up to `wanted` further matches, and the progress of the whole search.
+    /// Returns up to `wanted` more matches, and the progress of the whole search.
     pub fn step(
         &mut self,
         session: &OpenClient,
@@ -175,7 +176,7 @@ impl Search {
         Ok(None)
     }
 
-    /// Reads the records of these partitions and offsets. Leaves out those that were deleted meanwhile.
+    /// Reads the records at these partitions and offsets, skipping any that were deleted in the meantime.
     fn load(&mut self, source: &Source<'_>, found: &[(u32, u64)]) -> Vec<ShownRecord> {
         let mut sorted = found.to_vec();
         sorted.sort_unstable();
@@ -228,7 +229,7 @@ impl Cursor {
         Ok(bytes)
     }
 
-    /// Records can be fetched only forward. So the window counts only if it is read to its end.
+    /// Records can only be fetched forward, so the window counts only if it is read to its end.
     fn read_backward(
         &mut self,
         source: &Source<'_>,
@@ -271,13 +272,13 @@ impl Cursor {
     }
 }
 
-/// The number of offsets that should have [`WINDOW_BYTES`], judged by the previous window.
+/// Estimates how many offsets add up to [`WINDOW_BYTES`], based on the previous window.
 fn next_window_len(len: u64, bytes: u64) -> u64 {
     (len.saturating_mul(WINDOW_BYTES) / bytes.max(1)).clamp(1, len.saturating_mul(WINDOW_GROWTH))
 }
 
 fn size(record: &FetchedRecord<'_>) -> u64 {
-    /// An empty record counts too, so that a window of them has a bound.
+    /// Per-record overhead, so that a window of empty records is bounded too.
     const OVERHEAD_BYTES: usize = 16;
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let headers: usize = record.headers.map(|header| header.name.len() + len(header.value)).sum();
@@ -285,8 +286,8 @@ fn size(record: &FetchedRecord<'_>) -> u64 {
 }
 
 impl Source<'_> {
-    /// Visits the committed records with these offsets, which lie below the last stable offset. Returns the first offset
-    /// that was left: one at which `visit` has stopped, or where the time has run out.
+    /// Visits the committed records at these offsets, which are below the last stable offset. Returns the first
+    /// remaining offset: the one at which `visit` stopped or the time ran out.
     fn read(
         &self,
         partition: u32,
@@ -294,7 +295,7 @@ impl Source<'_> {
         mut visit: impl FnMut(&ConsumedRecord) -> ControlFlow<()>,
     ) -> Result<u64> {
         const POLL: Duration = Duration::from_millis(5);
-        // A fetch that waits at the end of the partition would hold up those of the next read.
+        // A fetch that waits at the end of the partition would delay the fetches of the next read.
         let mut consumer = consumer(&self.session.client, 1);
         consumer.assign(self.topic, partition, Position::Offset(Offset(offsets.start)));
         let (mut position, mut advanced_at) = (offsets.start, Instant::now());
@@ -308,7 +309,8 @@ impl Source<'_> {
                     }
                 }
             }
-            // The position also passes offsets without a record: markers, aborted and compacted ones.
+            // The position also advances over offsets that yield no record: transaction markers, aborted records and
+            // compacted records.
             match consumer.position(self.topic, partition).filter(|now| now.0 > position) {
                 Some(now) => (position, advanced_at) = (now.0, Instant::now()),
                 None if advanced_at.elapsed() > PATIENCE => return Err(HttpError::Pending),

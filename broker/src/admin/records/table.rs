@@ -1,4 +1,4 @@
-//! The scans between their steps. Their number is bounded, and an abandoned one soon gives up its client.
+//! Stores scans between their steps. Their number is bounded, and an abandoned scan soon releases its client.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -21,14 +21,15 @@ const CLIENT_IDLE_MAX: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
 
 pub struct Scans {
-    /// The idlest first. A scan is absent during its step.
+    /// Ordered by idle time, longest first. A scan is removed while its step runs.
     idle: Mutex<Vec<Scan>>,
     pub(super) clients: Clients,
     pub(super) throttle: Throttle,
 }
 
 pub(super) struct Scan {
-    /// `None` before the first step, and new after each one. So a repeated request fails, and cannot skip the records of a lost answer.
+    /// `None` before the first step, and regenerated after each one. A retried request therefore fails instead of
+    /// skipping the records of a lost response.
     id: Option<u64>,
     /// `None` in a cluster without a key.
     owner: Option<Principal>,
@@ -46,7 +47,7 @@ impl Scan {
 }
 
 impl Scans {
-    /// Scans get clients of their own, so that open tails cannot keep the other pages from loading.
+    /// Scans get their own clients, so that open tails cannot block the other pages from loading.
     pub fn new(clients: &Clients) -> Self {
         Self {
             idle: Mutex::default(),
@@ -69,7 +70,7 @@ impl Scans {
         id
     }
 
-    /// Keeps a scan under its present id. Drops one without an id, which no request could name.
+    /// Stores a scan under its current id. A scan without an id is dropped, because no request could refer to it.
     pub(super) fn store(&self, scan: Scan) {
         if scan.id.is_none() {
             return;
@@ -81,7 +82,7 @@ impl Scans {
             false => (idle.len() >= SCANS_MAX).then(|| idle.remove(0)),
         };
         idle.push(Scan { used_at: Instant::now(), ..scan });
-        // A client waits for its thread when it is dropped, which needs no lock.
+        // Dropping a client waits for its thread, so release the lock first.
         drop(idle);
         drop(ended);
     }

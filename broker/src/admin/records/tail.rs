@@ -1,4 +1,4 @@
-//! The live tail: the records that arrive after its start.
+//! The live tail, which shows the records that arrive after it starts.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -9,18 +9,18 @@ use corelog_admin::place::wall_ms;
 use super::{Filter, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
 use crate::admin::http::HttpError;
 
-/// Maximum number of records in one answer. Equals `TAIL_RECORDS_MAX` of `records.js`.
+/// Maximum number of records in one response. Equals `TAIL_RECORDS_MAX` of `records.js`.
 const RECORDS_MAX: usize = 200;
-/// A topic may grow faster than a scan reads. A tail jumps to the end after so many steps in a row that have ended
-/// with a batch of at least [`BEHIND_MS`] age. One such step may be due to a long transaction.
+/// A topic may grow faster than a scan can read. A tail skips to the end after this many consecutive steps have ended
+/// on a batch that is at least [`BEHIND_MS`] old. A single such step may just be due to a long transaction.
 const STEPS_BEHIND_MAX: u32 = 6;
 const BEHIND_MS: i64 = 3_000;
 
 pub struct Tail {
     topic: String,
-    /// `None`: all partitions.
+    /// `None` means all partitions.
     only: Option<u32>,
-    /// Number of the topic's partitions at the previous step.
+    /// The topic's partition count at the previous step.
     partitions: u32,
     filter: Filter,
     /// `None` before the first step, and before a jump.

@@ -53,8 +53,8 @@ Exit codes:
 
 /// The Corelog broker.
 ///
-/// Without a command, it runs one broker in the foreground, and logs to stderr. By default it serves Corelog's clients on
-/// 127.0.0.1:7420, Kafka's clients on 127.0.0.1:9092, and the web console and metrics on 127.0.0.1:9420. Other addresses
+/// Without a command, it runs one broker in the foreground, and logs to stderr. By default it serves Corelog clients on
+/// 127.0.0.1:7420, Kafka clients on 127.0.0.1:9092, and the web console and metrics on 127.0.0.1:9420. Addresses other
 /// than loopback need a cluster key, which `corelogd init` writes.
 #[derive(Parser)]
 #[command(name = "corelogd", version, args_conflicts_with_subcommands = true)]
@@ -68,7 +68,7 @@ struct Arguments {
     /// CORELOG_LOG_SEGMENT_BYTES for `log.segment_bytes`, and so on.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Layout from `corelog-tune plan`: cores, lanes, memory and flush method. Overrides the file.
+    /// Layout from `corelog-tune plan`: cores, lanes, memory and fsync method. Overrides the file.
     #[arg(long, value_name = "FILE", env = "CORELOG_LAYOUT")]
     layout: Option<PathBuf>,
     /// Data directory. Repeat the option for several disks. Overrides the file.
@@ -77,47 +77,49 @@ struct Arguments {
     /// Address for clients and other brokers. Overrides the file.
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve)]
     listen: Option<SocketAddr>,
-    /// Address for Kafka clients, "off", or "auto": port 9092 with the default of --listen. Overrides the file.
+    /// Address for Kafka clients, "off", or "auto" (port 9092 if --listen has its default). Overrides the file.
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve_listen)]
     kafka_listen: Option<Listen>,
-    /// Address that Kafka clients are told to connect to, for example outside a container. Overrides the file.
+    /// Address advertised to Kafka clients, for example for use outside a container. Overrides the file.
     #[arg(long, value_name = "HOST[:PORT]")]
     kafka_advertise: Option<String>,
-    /// Shows Kafka clients a node for each of the "brokers", or of the "shards", with a port each. Overrides the file.
+    /// Whether Kafka clients see one node per broker ("brokers") or per shard ("shards"), each with its own port.
+    /// Overrides the file.
     #[arg(long, value_name = "LAYOUT", value_parser = node_layout)]
     kafka_nodes: Option<NodeLayout>,
-    /// Runs a cluster of this many brokers in one process, for a first look. They use `listen` and the ports above it,
-    /// and keep their data in folders of the first data directory.
+    /// Runs a cluster of this many brokers in one process, to try Corelog out. They use `listen` and the ports above
+    /// it, and keep their data in subdirectories of the first data directory.
     #[arg(long, value_name = "BROKERS")]
     local_cluster: Option<usize>,
-    /// Secures the local cluster. Its first start writes cluster.key and admin.profile into the data directory.
+    /// Secures the local cluster. The first startup writes cluster.key and admin.profile into the data directory.
     #[arg(long, requires = "local_cluster", conflicts_with = "insecure")]
     secure: bool,
-    /// Lets a broker without a cluster key listen beyond loopback. Anybody who reaches it can read and delete everything.
+    /// Lets a broker without a cluster key listen on addresses other than loopback. Anyone who can reach it can read
+    /// and delete everything.
     #[arg(long)]
     insecure: bool,
-    /// Starts a member of a cluster that has moved to other disks or another address. Give it for one start only.
+    /// Starts a cluster member that has moved to different disks or a different address. Pass it for one startup only.
     ///
-    /// It is not for backups: `corelogd recover` restores those. The cluster refuses the broker if it still runs at its
-    /// old place, or if these files are outdated.
+    /// Do not use it for backups: `corelogd recover` restores those. The cluster rejects the broker if it is still
+    /// running at its old location, or if these files are outdated.
     #[arg(long)]
     moved: bool,
-    /// Goes on without files that are missing, empty or outdated. Records that no other broker has
-    /// are given up. A replicated lane gives their offsets to new records. Give it for one start only.
+    /// Starts despite missing, empty or outdated files. Records that no other broker has are lost, and a replicated
+    /// lane reuses their offsets for new records. Pass it for one startup only.
     #[arg(long)]
     accept_lost_files: bool,
-    /// With --accept-lost-files: goes on although a restore point in the bucket may have those records.
+    /// With --accept-lost-files: starts even though a restore point in the bucket may contain those records.
     #[arg(long, requires = "accept_lost_files")]
     ignore_bucket: bool,
-    /// Goes on without the disk of this number, although an empty directory takes its place or it had the metadata. The
-    /// refusal to start names the number. Gives up no record.
+    /// Starts without the disk of this number, even if an empty directory has replaced it or it held the metadata. The
+    /// startup error gives the number. This option discards no records.
     #[arg(long, value_name = "NUMBER")]
     lost_disk: Vec<u8>,
-    /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Defaults to one
-    /// shard and small segments.
+    /// For application tests: accepts data directories on tmpfs, where acknowledged records are not durable. Defaults
+    /// to one shard and small segments.
     #[arg(long)]
     volatile: bool,
-    /// Validates the configuration, also against the cores and the cgroup of this process, and exits.
+    /// Validates the configuration, including against this process's cores and cgroup, and exits.
     #[arg(long)]
     check_config: bool,
     /// Prints the documented configuration with all defaults, and exits.
@@ -202,13 +204,13 @@ fn main() {
     log_queue::flush();
 }
 
-/// Checks all that a start would check, but for the data directories and the ports.
+/// Runs all startup checks except those on the data directories and the ports.
 fn check_config(arguments: &Arguments, config: &Config) -> Result<(), StartError> {
     let (_, warnings) = corelog_driver::check_sizing(config, arguments.local_cluster.unwrap_or(1))?;
     let io = corelog_driver::ChosenIo::new(config.runtime.io)?;
     let mut config = config.clone();
     if arguments.secure {
-        // The key may not exist before the first start.
+        // The key may not exist before the first startup.
         config.security.key = KEY_FILE.into();
         config.check_security()?;
     } else {
@@ -230,11 +232,11 @@ fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
     }
 }
 
-/// Drops two harmless messages of glommio, and those of the bucket's client. That one reports each retry, with URLs.
+/// Drops two harmless glommio messages, and all messages from the bucket client, which reports every retry with URLs.
 struct HideLibraryNoise;
 
 const GLOMMIO_NOISE: [&str; 2] = [
-    // The probe for polled I/O can fail on a device with sectors of 4 KiB. glommio then uses interrupts, as on most disks.
+    // The probe for polled I/O can fail on a device with 4 KiB sectors. glommio then uses interrupts, as on most disks.
     "got unexpected error when probing iopoll support",
     // Five lines for each shard. The broker has its own warning about locked memory.
     "Error: registering buffers",
@@ -255,11 +257,11 @@ impl<S: tracing::Subscriber> Layer<S> for HideLibraryNoise {
     }
 }
 
-/// Announces that the start is complete, and returns at the signal to stop.
+/// Announces that startup is complete, and returns when the shutdown signal arrives.
 fn serve(config: &Config, status: &[String], signal: &StopRequest, reload: impl Fn()) {
     // Container runtimes merge stdout into the log, where a plain line would break the JSON.
     if config.log_format == LogFormat::Text {
-        // On a terminal, these lines follow the log of the start.
+        // On a terminal, these lines should follow the startup log.
         log_queue::flush();
         let lines = status.join("\n");
         log_queue::with_timeout(move || say(&lines));
@@ -271,7 +273,7 @@ fn serve(config: &Config, status: &[String], signal: &StopRequest, reload: impl 
     tracing::info!(signal = name, "stopping");
 }
 
-/// Reports to systemd, if that has started this process. Blocks while its socket is full.
+/// Notifies systemd, if it started this process. Blocks while the notification socket is full.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify systemd: check NOTIFY_SOCKET");
@@ -300,7 +302,8 @@ fn node_layout(text: &str) -> Result<NodeLayout, &'static str> {
     }
 }
 
-/// Tells where Kafka clients are served, in the form of their `bootstrap.servers`. `None` if nowhere.
+/// Describes where Kafka clients are served, in the form of their `bootstrap.servers`. Returns `None` if they are not
+/// served.
 fn kafka_line(addresses: &[SocketAddr]) -> Option<String> {
     let addresses: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     (!addresses.is_empty()).then(|| format!("Kafka clients are served on {}.", addresses.join(",")))
@@ -412,7 +415,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     Ok(config)
 }
 
-/// Like [`refuse`], in the format of the log.
+/// Like [`refuse`], but in the log format.
 fn refuse_start(config: &Config, error: &StartError) -> ! {
     let status = error.to_string();
     log_queue::with_timeout(move || notify(&[NotifyState::Status(&status)]));

@@ -1,4 +1,4 @@
-//! The commands that save the data of stopped brokers: `recover`, and `inspect --export`.
+//! The commands that rescue data from stopped brokers: `recover` and `inspect --export`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
@@ -16,32 +16,33 @@ pub struct RecoverArguments {
     /// All data directories of the brokers on this host.
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
-    /// Only writes a small file for each broker into this folder, which says what the broker has.
+    /// Only writes a survey for each broker into this folder: a small file that lists what the broker has.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["surveys", "yes", "dry_run"])]
     write_survey: Option<PathBuf>,
-    /// The surveys of all brokers of the new cluster, also of those on this host.
+    /// The surveys of all brokers in the new cluster, including those on this host.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     surveys: Vec<PathBuf>,
-    /// Takes the directories out of their old cluster. There is no way back.
+    /// Takes the directories out of their old cluster. This cannot be undone.
     #[arg(long)]
     yes: bool,
-    /// Only shows what the new cluster would have and lack.
+    /// Only shows what the new cluster would contain and what would be missing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Gives up a broker's directories that are not named, with their lanes, and files that are lost.
+    /// Accepts the loss of missing files, and of any of a broker's directories that are not listed, including their
+    /// lanes.
     #[arg(long)]
     accept_lost_files: bool,
-    /// Goes on although the cluster's bucket has more than these directories, or cannot be read.
+    /// Continues even if the cluster's bucket has more data than these directories, or cannot be read.
     #[arg(long)]
     ignore_bucket: bool,
-    /// Gives new records the offsets of lost ones. Consumers that keep their own position then skip records.
+    /// Reuses the offsets of lost records for new ones. Consumers that track their own position will then skip records.
     #[arg(long)]
     reuse_offsets: bool,
 }
 
-/// Returns the exit code: 1 if it has only reported.
+/// Returns the exit code, which is 1 if it only printed a report.
 pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
-    // Reading the directories takes long, so a wrong file is found first.
+    // Reading the directories is slow, so detect a bad survey file first.
     let surveys = arguments.surveys.iter().map(|file| Survey::read(file));
     let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
     let survivors = Survivors::read(&arguments.directories, arguments.accept_lost_files)?;
@@ -167,7 +168,7 @@ fn to_json(
     object
 }
 
-/// Bytes as text if they are UTF-8, otherwise as base64 under another name.
+/// Encodes bytes as text if they are UTF-8, and otherwise as base64 under a different field name.
 fn field(name: &str, bytes: Option<&[u8]>) -> (String, Value) {
     match bytes.map(std::str::from_utf8).transpose() {
         Ok(text) => (name.to_owned(), json!(text)),

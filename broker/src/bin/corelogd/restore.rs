@@ -14,7 +14,7 @@ use corelog_controller::topic::{Topic, is_internal_name};
 
 use crate::say;
 
-/// Topics in the report, and partitions of each.
+/// Maximum number of topics in the report, and of partitions per topic.
 const TOPICS_MAX: usize = 20;
 const PARTITIONS_MAX: usize = 12;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,22 +30,25 @@ pub struct RestoreArguments {
     /// Only lists the restore points.
     #[arg(long, conflicts_with_all = ["data", "point", "read_only", "take_over"])]
     list: bool,
-    /// The id of a point, or a time in UTC such as 2026-05-01T14:00:00Z for the last point up to it. Default: the newest.
+    /// A restore point id, or a UTC time such as 2026-05-01T14:00:00Z for the last restore point up to that time.
+    /// Default: the newest.
     #[arg(long, value_name = "ID|TIME", value_parser = parse_point)]
     point: Option<PointChoice>,
-    /// For a drill, or to get a topic back: the new broker never writes to the bucket, and its owner goes on.
+    /// For a drill, or to get a topic back: the new broker never writes to the bucket, and the bucket's owner keeps
+    /// running.
     #[arg(long)]
     read_only: bool,
-    /// Chooses the last point that has this topic, and lifts the topic's retention.
+    /// Chooses the last restore point that contains this topic, and lifts the topic's retention limits.
     #[arg(long, value_name = "NAME", requires = "read_only")]
     topic: Option<String>,
-    /// After a disaster: the new broker owns the bucket. A cluster that still uses it loses it for good.
+    /// For disaster recovery: the new broker takes ownership of the bucket. A cluster that still uses the bucket loses
+    /// it permanently.
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
-    /// Restores all that is intact, from the newest usable point, and names the rest.
+    /// Restores everything that is intact from the newest usable restore point, and lists the rest.
     #[arg(long)]
     accept_lost_objects: bool,
-    /// Gives new records the offsets of lost ones. Consumers that keep their own position then skip records.
+    /// Reuses the offsets of lost records for new ones. Consumers that track their own position will then skip records.
     #[arg(long)]
     reuse_offsets: bool,
 }
@@ -64,7 +67,7 @@ fn parse_point(text: &str) -> Result<PointChoice, &'static str> {
 }
 
 fn format_time(time: Wall) -> String {
-    /// The last time that the format has, in the year 9999.
+    /// The latest time that the format can represent, in the year 9999.
     const MS_MAX: i64 = 253_402_300_799_999;
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time.0.clamp(0, MS_MAX) as u64);
     humantime::format_rfc3339_millis(time).to_string()
@@ -156,7 +159,7 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
     lines.join("\n")
 }
 
-/// The changes that a restore or a recovery has made for the clients of the old cluster.
+/// Describes the changes made by a restore or a recovery that affect the old cluster's clients.
 pub fn mending_report(mended: Mended, gaps: Gaps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
     let offsets = match gaps.offsets() {

@@ -1,4 +1,4 @@
-//! The commands of `corelogd` that start no broker.
+//! The `corelogd` commands that do not start a broker.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ use crate::{rescue, restore, say};
 pub enum Tool {
     /// Creates a secured cluster: writes its configuration, its key, and the profile of its first admin.
     ///
-    /// Run it once, on any machine. It starts nothing, and overwrites no key and no profile.
+    /// Run it once, on any machine. It starts nothing, and never overwrites a key or a profile.
     Init {
         /// Host name or IP address of each broker, with or without :PORT.
         #[arg(value_name = "HOST", required_unless_present = "config")]
         hosts: Vec<String>,
-        /// Secures an existing cluster instead: writes a key beside this configuration, and names the key in it. Writes
-        /// the file if the broker has none yet.
+        /// Secures an existing cluster instead: writes a key next to this configuration file, and adds the key's path
+        /// to it. Creates the file if the broker has none yet.
         #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
         config: Option<PathBuf>,
         /// Folder for the files that each broker needs.
@@ -31,66 +31,72 @@ pub enum Tool {
         #[arg(long, value_name = "FILE", default_value = PROFILE_FILE)]
         profile: PathBuf,
     },
-    /// Makes the next of three steps that replace the authority in a cluster key: trust a new one, sign with it, drop the old one.
+    /// Performs the next of three steps that replace the CA in a cluster key: trust a new CA, sign with it, drop the
+    /// old one.
     ///
-    /// After each step, copy the key to all brokers. They need no restart.
+    /// After each step, copy the key to all brokers. They do not need a restart.
     RotateKey {
-        /// File of the cluster key.
+        /// The cluster key file.
         #[arg(value_name = "KEY")]
         key: PathBuf,
-        /// Also writes the trusted authorities into this profile. Repeat the option for several.
+        /// Also writes the trusted CAs into this profile. Repeat the option for several profiles.
         #[arg(long, value_name = "FILE")]
         profile: Vec<PathBuf>,
-        /// Makes no step, and only updates the profiles.
+        /// Only updates the profiles, without performing a rotation step.
         #[arg(long, requires = "profile")]
         profiles_only: bool,
     },
-    /// Checks the data directories of a stopped broker for damaged, missing and outdated files, and shows the space by segment and by topic.
+    /// Checks the data directories of a stopped broker for damaged, missing and outdated files, and shows disk usage by
+    /// segment and by topic.
     ///
     /// Changes nothing. The exit code is 1 if data is damaged.
     Inspect {
-        /// Data directories of one broker. The names of topics are in its first one.
+        /// Data directories of one broker. Topic names are stored in its first directory.
         #[arg(required = true, value_name = "DIRECTORY")]
         directories: Vec<PathBuf>,
-        /// Writes the records of this topic to stdout instead, as `corelog produce --format json` reads them.
+        /// Writes the records of this topic to stdout instead, in the format that `corelog produce --format json`
+        /// reads.
         #[arg(long, value_name = "TOPIC")]
         export: Option<String>,
     },
-    /// Writes the files with which further brokers join this one, and says what to run where.
+    /// Writes the files that new brokers need to join this one, and prints which commands to run where.
     ///
-    /// Run it where this broker is started. It starts nothing, and adds the new brokers to this broker's configuration.
+    /// Run it on this broker's host. It starts nothing, and adds the new brokers to this broker's configuration.
     AddBrokers {
-        /// Host name or IP address of each new broker, with or without :PORT. NUMBER@ in front chooses its number.
+        /// Host name or IP address of each new broker, with or without :PORT. A NUMBER@ prefix sets its broker number.
         #[arg(value_name = "HOST", required = true)]
         hosts: Vec<String>,
-        /// Configuration of this broker. Written if it has none yet.
+        /// This broker's configuration file. Created if it does not exist yet.
         #[arg(long, value_name = "FILE", default_value = CONFIG_FILE)]
         config: PathBuf,
         /// Data directory of this broker, if it is not in the configuration. Repeat the option for several.
         #[arg(long, value_name = "DIRECTORY")]
         data: Vec<PathBuf>,
-        /// Where the new brokers reach this one, if it has no cluster yet.
+        /// Address at which the new brokers reach this one, if it is not in a cluster yet.
         #[arg(long, value_name = "HOST[:PORT]")]
         address: Option<String>,
-        /// Gets a folder for each new broker.
+        /// Output folder, which gets a subfolder for each new broker.
         #[arg(long, default_value = "", hide_default_value = true, value_parser = |text: &str| text.parse::<PathBuf>())]
         folder: PathBuf,
         /// Shows the steps, without writing anything.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Makes a new cluster from the data directories of stopped brokers: from a backup, or when a quorum is gone for good.
+    /// Creates a new cluster from the data directories of stopped brokers: from a backup, or after the quorum is
+    /// permanently lost.
     ///
-    /// The new cluster has a new id, and never calls a broker of the old one. Shows what it would have and lack, and asks.
-    /// Without a terminal it needs --yes. If interrupted, run it again.
+    /// The new cluster has a new id, and never contacts a broker of the old one. The command shows what the new cluster
+    /// would contain and what would be missing, and asks for confirmation. Without a terminal it needs --yes. If
+    /// interrupted, run it again.
     ///
-    /// For brokers on several hosts, first run it on each with --write-survey. Copy the surveys to all of them, and run it
-    /// on each with --surveys.
+    /// For brokers on several hosts, first run it on each host with --write-survey. Copy the surveys to all hosts, and
+    /// run it on each with --surveys.
     Recover(rescue::RecoverArguments),
-    /// Makes a new cluster from a restore point in a bucket: after the loss of everything, as a drill, or for one topic.
+    /// Creates a new cluster from a restore point in a bucket: after a total loss, as a drill, or to get one topic
+    /// back.
     ///
-    /// It fills empty data directories for a single broker, and starts nothing. Only compacted topics, queues and the state
-    /// of groups are copied: all other records are served from the bucket. If interrupted, run it again.
+    /// It fills empty data directories for a single broker, and starts nothing. Only compacted topics, queues and group
+    /// state are copied; all other records are served from the bucket. If interrupted, run it again.
     Restore(restore::RestoreArguments),
 }
 

@@ -1,1 +1,1 @@
-//! Has no code. Its manifest switches on the features that the workspace needs of shared dependencies.
+//! This crate has no code. Its manifest enables the features that the workspace needs from shared dependencies.

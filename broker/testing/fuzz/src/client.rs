@@ -1,4 +1,4 @@
-//! Fuzzes the client's engine with a hostile broker. The broker sends correct answers, damaged ones with valid
+//! Fuzzes the client's engine with a hostile broker. The broker sends correct responses, damaged ones with valid
 //! checksums, frames of any kind, and arbitrary bytes. The engine must still report each record exactly once and free
 //! all memory.
 //!
@@ -35,10 +35,10 @@ use crate::tape::{Script, Tape, repair_frame};
 const ACTIONS_MAX: usize = 128;
 const FRAME_BYTES_MAX: u32 = 1 << 24;
 
-/// Start of an input whose client has a password. The broker never finds the right proof.
+/// Prefix of an input whose client has a password. The broker never produces the correct proof.
 pub const WITH_PASSWORD: &[u8] = b"PASS";
 
-/// Start of an input whose client has a token, and always a newer one.
+/// Prefix of an input whose client has a token, and can always get a newer one.
 pub const WITH_TOKEN: &[u8] = b"TOKN";
 
 /// Runs one input.
@@ -64,7 +64,7 @@ fn read_profile(input: &[u8]) {
     assert!(again.to_toml().expose_secret() == text.expose_secret());
 }
 
-/// Returns the credentials that an input asks for, and the rest of it.
+/// Returns the credentials that an input selects, and the rest of the input.
 fn take_credentials(input: &[u8]) -> (Option<Credentials>, &[u8]) {
     if let Some(actions) = input.strip_prefix(WITH_PASSWORD) {
         let (user, password, nonce_key) = ("shop".into(), "secret".into(), Secret::new([1; 32]));
@@ -100,7 +100,7 @@ struct Play {
     links: BTreeMap<LinkId, Far>,
     token: u64,
     reported: Vec<u64>,
-    /// Sends do not complete.
+    /// While set, sends do not complete.
     is_clogged: bool,
 }
 
@@ -129,7 +129,7 @@ impl Play {
     fn act(&mut self, tape: &mut Tape<'_>) {
         match tape.u8() % 12 {
             0 => self.connect(tape),
-            // Answers all pending requests correctly.
+            // Responds to all pending requests correctly.
             1 => self.be_honest(),
             2 | 3 => self.answer_with_changes(tape),
             4 => {
@@ -361,7 +361,7 @@ impl Far {
 }
 
 impl Asked {
-    /// Returns an answer to the request. `mood` selects between success and the error codes.
+    /// Returns a response to the request. `mood` selects between success and the error codes.
     fn answer(&self, mood: u8) -> Vec<u8> {
         let correlation = self.header.correlation;
         if mood.is_multiple_of(8) {
@@ -413,7 +413,7 @@ impl Asked {
         }
     }
 
-    /// The answer to a hello that begins SCRAM.
+    /// The response to a hello that begins SCRAM.
     fn challenge(&self) -> Option<AuthChallenge> {
         let hello = Hello::decode(&self.control).expect("an honest client");
         let mechanism = Mechanism::from_name(&hello.mechanism)?;
@@ -442,7 +442,7 @@ impl Asked {
         let mut payload = Vec::new();
         let mut partitions = Vec::new();
         for wanted in &fetch.partitions {
-            // An offset that a correct broker would reject as out of range.
+            // Cap the offset. A correct broker would reject a larger one as out of range.
             let base = wanted.offset.0.min(1 << 40);
             let entry = sample_entry(wanted.partition.0, base, &["a", "b"]);
             partitions.push(FetchedPartition {
@@ -510,7 +510,7 @@ fn topic() -> TopicInfo {
     }
 }
 
-/// Conversations with a correct broker, and some with a first deviation.
+/// Conversations with a correct broker, and some that begin to deviate.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let start = || Script::default().numbers(&[1]);

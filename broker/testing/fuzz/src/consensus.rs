@@ -8,8 +8,8 @@ use corelog_controller::raft::{
 
 use crate::tape::{Script, Tape, repair_body};
 
-/// Runs one input: the number of records on disk, each record with its length in front, and then the events of the
-/// member.
+/// Runs one input, which consists of the number of records on disk, the length-prefixed records, and then the member's
+/// events.
 pub fn run(input: &[u8]) {
     let mut tape = Tape::new(input);
     let mut fold = LogReplay::default();

@@ -1,10 +1,10 @@
-//! The corpus of a target, packed into one file: `corpus/<target>.inputs`. Each input is its length as a little-endian
-//! u32, then its bytes. The inputs are sorted, so that the file does not depend on the order in which they were found.
+//! A target's corpus, packed into one file: `corpus/<target>.inputs`. Each input is its length as a little-endian u32,
+//! then its bytes. The inputs are sorted, so that the file does not depend on the order in which they were found.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The folder with the files of all targets.
+/// The directory that contains the corpus files of all targets.
 pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")
 }
@@ -35,10 +35,10 @@ pub fn read(target: &str) -> io::Result<Vec<Vec<u8>>> {
     Ok(inputs)
 }
 
-/// Replaces the corpus of a target by the files in a folder.
+/// Replaces a target's corpus with the files in a directory.
 ///
 /// # Errors
-/// A file cannot be read or written, or has 4 GiB or more.
+/// A file cannot be read or written, or is 4 GiB or larger.
 pub fn pack(target: &str, from: &Path) -> io::Result<()> {
     let mut inputs =
         fs::read_dir(from)?.map(|entry| fs::read(entry?.path())).collect::<io::Result<Vec<_>>>()?;

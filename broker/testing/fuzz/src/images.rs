@@ -38,7 +38,7 @@ fn decode_transactions(bytes: &[u8]) {
     }
 }
 
-/// One valid image of each kind.
+/// One valid encoding of each kind.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let tagged = |(which, image): (u8, Vec<u8>)| [&[which][..], &image].concat();

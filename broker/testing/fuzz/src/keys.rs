@@ -1,6 +1,6 @@
-//! Tokens, an identity provider's key set, and the file of the cluster key.
+//! Fuzzes tokens, an identity provider's key set, and the cluster key file.
 //!
-//! This target needs the C library of the cryptography, which takes minutes to build. So it is behind the feature `keys`.
+//! This target needs the C cryptography library, which takes minutes to build, so it is behind the `keys` feature.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -19,7 +19,7 @@ fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1_800_000_000)
 }
 
-/// Reads the input in turn as a token, a header, claims, a key set and a cluster key.
+/// Parses the input as a token, a header, claims, a key set and a cluster key, one after the other.
 pub fn run(input: &[u8]) {
     let (issuer, keys) = &*PROVIDER;
     let verify = |keys: &KeySet, token: &[u8]| {

@@ -35,7 +35,7 @@ pub struct Target {
     pub name: &'static str,
     /// Runs one input. Panics if it reveals a bug.
     pub run: fn(&[u8]),
-    /// Returns the first inputs.
+    /// Returns the seed inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 

@@ -1,7 +1,7 @@
-//! Fuzzes the logins of a broker with a cluster key, in both protocols, and the client's side of SCRAM.
+//! Fuzzes logins to a broker with a cluster key, in both protocols, and the client side of SCRAM.
 //!
-//! The clients know a user's name, but no password. None of them may ever log in as that user, and each must be gone at the
-//! deadline of the login unless it has shown a token.
+//! The clients know a user's name, but no password. None of them may ever log in as that user, and each must be
+//! disconnected by the login deadline unless it has presented a token.
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::{Nanos, Wall};
@@ -15,7 +15,7 @@ use corelog_sim::scene::{ADMIN, Client, World, token};
 
 use crate::tape::{Script, Tape};
 
-/// Few, since an action may cost a run of PBKDF2.
+/// Kept low, since each action may cost a PBKDF2 run.
 const ACTIONS_MAX: usize = 12;
 
 /// Runs one input.
@@ -30,7 +30,7 @@ pub fn run(input: &[u8]) {
         }
         act(&mut world, native, kafka, &mut tape);
         for frame in world.take(native).iter().filter(|frame| frame.kind == FrameKind::HelloReply) {
-            // Any text of the right form is a valid token in the scene.
+            // The test setup accepts any well-formed text as a valid token.
             assert!(frame.login().is_ok_and(|reply| reply.principal.starts_with("User:JWT=")));
         }
     }
@@ -55,7 +55,7 @@ fn act(world: &mut World, native: Client, kafka: Client, tape: &mut Tape<'_>) {
         7 => world.send(kafka, &bytes),
         8 => world.pass(Nanos::from_millis(20 * u64::from(choice))),
         _ => {
-            // A server that does not know the password can never give its proof.
+            // A server that does not know the password can never produce a valid proof.
             let (mut exchange, _) = ClientExchange::start(scram::Mechanism::Sha256, ADMIN, &[0]);
             let _ = exchange.respond(&bytes, b"secret", &mut None);
             assert!(exchange.finish(&bytes).is_err());

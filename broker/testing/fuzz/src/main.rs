@@ -1,7 +1,7 @@
 //! The fuzzer: `CORELOG_FUZZ_TARGET=shard fuzz <options of libFuzzer>`, built by `.ci/fuzz`.
 //!
 //! - `CORELOG_FUZZ_UNPACK=<folder>` first writes the target's seeds and corpus to this folder, one file for each input.
-//! - `CORELOG_FUZZ_PACK=<folder>` only replaces the target's corpus by the files in this folder.
+//! - `CORELOG_FUZZ_PACK=<folder>` only replaces the target's corpus with the files in this folder.
 
 #![no_main]
 

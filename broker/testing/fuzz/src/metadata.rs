@@ -1,4 +1,4 @@
-//! Fuzzes commands and images of the metadata: they are decoded, applied, encoded and decoded again.
+//! Fuzzes metadata commands and snapshots: they are decoded, applied, encoded and decoded again.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
@@ -10,7 +10,7 @@ use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, Verifier};
 
 use crate::tape::{Script, Tape, repair_body};
 
-/// Runs one input: optionally an image, and then commands. Each has its length in front.
+/// Runs one input: an optional snapshot, followed by commands. Each is length-prefixed.
 pub fn run(input: &[u8]) {
     let mut tape = Tape::new(input);
     let mut state = State::default();
@@ -50,7 +50,7 @@ fn check(state: &State) {
     }
 }
 
-/// A bootstrap, created and deleted topics, and the resulting image.
+/// A bootstrap, created and deleted topics, and the resulting snapshot.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let alone = || [LaneReplica { broker: BrokerId(1), directory: DirectoryId(0) }].into();
@@ -94,7 +94,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The first admin, and a user with a role, rules and two passwords.
+/// The first admin, and a user with a role, ACL rules and two passwords.
 pub(crate) fn access() -> Vec<Command> {
     let (stored_key, server_key) = (vec![2; 32], vec![3; 32]);
     let verifier = Verifier { salt: vec![1], iterations: ITERATIONS_MIN, stored_key, server_key };

@@ -1,7 +1,8 @@
-//! Fuzzes the readers of a bucket's objects: claims, points, lane states, roots, catalogs and packs.
+//! Fuzzes the readers of a bucket's objects: claims, restore points, lane states, roots, catalogs and packs.
 //!
-//! The first byte selects an object of a bucket that a broker has written. The other bytes are laid over it, and its
-//! checksums are corrected. Then the bucket is inspected, repaired and restored, and the history is read. All may fail, and none may panic.
+//! The first byte selects an object in a bucket that a broker has written. The remaining bytes are overlaid on that
+//! object, and its checksums are corrected. Then the bucket is inspected, repaired and restored, and the remote log is
+//! read. Any of these may fail, but none may panic.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -92,7 +93,7 @@ pub fn run(input: &[u8]) {
         _ = inspection.run().await;
 
         for lane in point::read(&link, newest).await.ok()?.lanes {
-            // The second repair has lost its root.
+            // The second repair simulates a lost root.
             for root in [lane.root, lane.state] {
                 let mut upload =
                     Upload::new(link.clone(), lane.folder, 9, Random::new(root.id.nonce));
@@ -131,7 +132,7 @@ fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Rep
     }
 }
 
-/// Corrects each checksum. The original tells where the bodies end: a catalog has several.
+/// Corrects each checksum. A catalog has several bodies, so the original is used to find where they end.
 fn repair_bodies(original: &[u8], content: &mut [u8]) {
     let mut start = 0;
     while let Some(end) =

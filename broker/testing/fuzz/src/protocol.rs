@@ -62,7 +62,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     [4, 5].iter().flat_map(|how| seeds.map(|seed| [&[*how], seed].concat())).collect()
 }
 
-/// Decodes a message, and checks that it survives another encoding.
+/// Decodes a message, and checks that it survives an encoding round trip.
 macro_rules! decode {
     (fixed $message:ident, $control:ident) => {
         assert!($message::decode($control).ok().is_none_or(|value| value.encode() == $control))
@@ -120,7 +120,7 @@ pub fn message(input: &[u8]) {
     }
 }
 
-/// Covers every row of the protocol's table of requests.
+/// Covers every row of the protocol's request table.
 fn decode_request_or_reply(kind: FrameKind, control: &[u8]) {
     let is_answered = |request: &&FrameKind| request.reply() == Some(kind);
     let request = FrameKind::ALL.iter().find(is_answered).unwrap_or(&kind);
@@ -141,7 +141,7 @@ fn decode_relay(control: &[u8]) {
     _ = corelog_api::Relay::decode(&bytes);
 }
 
-/// Decodes the questions and reports about replication and applied metadata, after repairing their checksum.
+/// Decodes the queries and reports about replication and applied metadata, after repairing their checksum.
 fn decode_survey(control: &[u8]) {
     let mut bytes = control.to_vec();
     repair_body(&mut bytes);
@@ -355,7 +355,7 @@ fn operation_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Reads a batch with a corrected checksum in every way in which batches are read.
+/// Corrects a batch's checksum, then reads the batch in every supported way.
 pub fn batch(input: &[u8]) {
     let Some((step, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -366,7 +366,7 @@ pub fn batch(input: &[u8]) {
         return;
     };
     let checked = view.check_records();
-    // A check in steps has the same result.
+    // An incremental check must give the same result.
     let stepped = RecordCheck::new(&view).and_then(|mut check| {
         while !check.advance(&view, usize::from(*step) + 1)? {}
         Ok(())
@@ -415,8 +415,8 @@ pub fn batch_seeds() -> Vec<Vec<u8>> {
     seeds.iter().map(|values| [&[7][..], &sample_batch(values)].concat()).collect()
 }
 
-/// Decodes entries as they occur in fetch replies and commits. If the first byte says so, their checksums are corrected
-/// first.
+/// Decodes entries as they occur in fetch replies and write groups. If the first byte says so, their checksums are
+/// corrected first.
 pub fn entries(input: &[u8]) {
     let mut tape = Tape::new(input);
     let is_repaired = tape.u8() & 1 == 1;

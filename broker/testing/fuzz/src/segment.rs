@@ -1,8 +1,8 @@
-//! Fuzzes recovery with damaged files of a lane. Recovery must end, the log must not serve invalid data, and a second
+//! Fuzzes recovery from damaged lane files. Recovery must terminate, the log must not serve invalid data, and a second
 //! recovery must have the same result.
 //!
-//! The input changes a directory that a log has written. Its first byte selects whether checksums are corrected
-//! afterwards. No accident would do that, but it reaches the code behind the checks.
+//! The input modifies a directory that a log has written. Its first byte selects whether checksums are corrected
+//! afterwards. Accidental corruption would never do that, but it lets the fuzzer get past the checks.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ fn build() -> Result<Base, String> {
         number += 1;
         life.append_patiently(ids[number % 2], 2, [60, 3_000][number % 2])?;
         if number % 5 == 0 {
-            // May be rejected when the pipeline is full. One entry less does no harm.
+            // May be rejected when the pipeline is full. One entry fewer does no harm.
             let _ = life.append_state(ids[0], 50);
         }
         life.go_on(3);
@@ -125,7 +125,7 @@ fn overwrite(target: &mut [u8], at: usize, bytes: &[u8]) {
     target[..len].copy_from_slice(&bytes[..len]);
 }
 
-/// Corrects the checksums of headers, commits, entries and the footer.
+/// Corrects the checksums of headers, write groups, entries and the footer.
 fn repair_segment(bytes: &mut [u8]) {
     for block in 0..bytes.len() / BLOCK {
         let rest = &mut bytes[block * BLOCK..];

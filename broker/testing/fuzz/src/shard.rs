@@ -1,7 +1,7 @@
 //! Fuzzes a broker of one or two shards through `Shard::step`. Hostile clients send anything at any time, while disks
 //! stall, fill up or fail, and the broker restarts.
 //!
-//! The broker must always become idle again, stay within its memory budget, and answer with valid frames. When the
+//! The broker must always become idle again, stay within its memory budget, and respond with valid frames. When the
 //! clients are gone, it must serve a new one, stop, and leak no buffers.
 
 use corelog_base::io::time::Nanos;
@@ -44,7 +44,7 @@ struct Play {
     world: World,
     clients: Vec<Client>,
     partitions: Vec<PartitionId>,
-    /// Length into which sends are split. 0: not split.
+    /// Sends are split into chunks of this length. 0 disables splitting.
     cut: usize,
     has_failed: bool,
 }
@@ -270,7 +270,7 @@ impl Play {
     }
 }
 
-/// A broker with the least memory and the smallest segments.
+/// A broker with minimal memory and the smallest segments.
 pub(crate) fn small_broker(shards: u16) -> World {
     World::with(shards, |config| {
         config.memory_bytes = SHARD_MEMORY_BYTES_MIN;
@@ -304,7 +304,7 @@ pub(crate) fn check_end(
     }
     world.pass(Nanos::from_secs(70));
 
-    // The health reports lost jobs for ten minutes. After that, their queue must free its memory like any other.
+    // The health checks report lost jobs for ten minutes. After that, their queue must free its memory like any other.
     if world.nodes.iter().any(|node| node.shard.has_queue_problems()) {
         world.pass(Nanos::from_secs(600));
     }

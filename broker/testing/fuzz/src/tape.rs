@@ -4,7 +4,7 @@ use arbitrary::Unstructured;
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::FRAME_HEADER_BYTES;
 
-/// A fuzz input that is read sequentially. After its end all values are 0.
+/// A fuzz input that is read sequentially. Once it is exhausted, all values are 0.
 #[derive(Debug)]
 pub struct Tape<'a>(Unstructured<'a>);
 
@@ -98,7 +98,7 @@ impl Script {
     }
 }
 
-/// Corrects the checksums in a frame's header, so that the code behind the checks is reached.
+/// Corrects the checksums in a frame header, so that the fuzzer gets past the checks.
 pub fn repair_frame(bytes: &mut [u8]) {
     let Some((header, rest)) = bytes.split_first_chunk_mut::<FRAME_HEADER_BYTES>() else { return };
     let control_len = u32::from_le_bytes([header[8], header[9], header[10], header[11]]);

@@ -1,5 +1,5 @@
 //! Fuzzes the decompression of batches with valid checksums. Consumers decompress them, and so does the broker for
-//! Kafka's clients and for compacted topics.
+//! Kafka clients and for compacted topics.
 
 use corelog::{Compression, PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchView, Effort};

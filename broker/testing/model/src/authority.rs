@@ -1,7 +1,8 @@
-//! The controller: it enters epochs, changes the replica set, and appoints leaders.
+//! The controller, which enters epochs, changes the replica set, and appoints leaders.
 //!
-//! In the broker it is a Raft group, so here it is one state machine that always answers. Its inputs may be old: an
-//! appointment rests on any fence answers of its epoch, and is applied at any later moment, or never.
+//! In the broker it is a Raft group, so it is modeled as a single state machine that is always available. Its inputs
+//! may be stale: an appointment is based on any fence responses from its epoch, and is applied at any later time, or
+//! never.
 
 use crate::config::Config;
 use crate::log::{Position, Slot};
@@ -26,8 +27,8 @@ pub(crate) fn enter(state: &mut State) {
     }
 }
 
-/// Whether these replicas, one bit for each, may become the replica set. All spares join. Changes come one at a time, and a
-/// replica that has left does not return.
+/// Whether the replicas in the `members` bitmask may become the replica set. All spares join. Changes happen one at a
+/// time, and a replica that has left does not return.
 pub(crate) fn may_change(state: &State, config: &Config, members: u8) -> bool {
     let fits = |(id, replica): (usize, &Replica)| match members & (1 << id) != 0 {
         true if replica.member_epochs == 0 => !replica.has_lost_disk,
@@ -47,7 +48,7 @@ pub(crate) fn may_change(state: &State, config: &Config, members: u8) -> bool {
         && state.replicas.iter().enumerate().all(fits)
 }
 
-/// The lane enters the next epoch with these replicas. The previous set still counts beside the new one.
+/// The lane enters the next epoch with these replicas. The previous set still counts alongside the new one.
 pub(crate) fn change(state: &mut State, config: &Config, members: u8) {
     state.changes -= 1;
     for replica in &mut state.replicas {
@@ -89,8 +90,8 @@ pub(crate) fn may_appoint(state: &State, config: &Config, id: usize, position: P
         && is_covered_by_all_sets(state, config, position)
 }
 
-/// Whether a leader whose log is readable through `position` has every committed entry, by the answers of the replica
-/// set and of the previous set, if that still counts.
+/// Whether a leader whose log is readable through `position` has every committed entry, according to the responses from
+/// the replica set, and from the previous set if it still counts.
 fn is_covered_by_all_sets(state: &State, config: &Config, position: Position) -> bool {
     let now = |replica: &Replica| replica.is_member(state.epoch);
     let before = |replica: &Replica| replica.is_in_previous_set;
@@ -117,8 +118,8 @@ fn is_covered_by(
             }
         })
     });
-    // All replicas have answered, and none can read more. If an entry above had been committed, a quorum of copies
-    // would be damaged. The protocol tolerates damage only to a minority.
+    // All replicas have responded, and none can read more. If a higher entry had been committed, it would be damaged on
+    // a quorum of replicas, but the protocol only tolerates damage to a minority.
     let none_has_more = members
         .iter()
         .all(|replica| replica.answers.iter().any(|answer| answer.readable_end <= position));
@@ -140,13 +141,13 @@ pub(crate) fn appoint(state: &mut State, config: &Config, id: usize, position: P
     }
 }
 
-/// Violation of I14: every answer that can be expected is there, no replica may be appointed, and none can fetch the
-/// entries that it lacks for that.
+/// Whether I14 is violated: every expected response has arrived, but no replica may be appointed, and none can fetch
+/// the entries that it needs to qualify.
 pub(crate) fn is_stuck(state: &State, config: &Config) -> bool {
     if state.has_leader {
         return false;
     }
-    // Enough answers: those of a whole set, or of a quorum without unreadable entries.
+    // There are enough responses if they come from a whole set, or from a quorum without unreadable entries.
     let enough = |member: &dyn Fn(&Replica) -> bool| {
         let members: Vec<&Replica> =
             state.replicas.iter().filter(|replica| member(replica)).collect();
@@ -160,7 +161,7 @@ pub(crate) fn is_stuck(state: &State, config: &Config) -> bool {
     let answered = enough(&|replica| replica.is_member(state.epoch))
         && enough(&|replica| replica.is_in_previous_set);
     let everyone = || 0..state.replicas.len();
-    // A flush, a truncation or another answer is pending, and may change the outcome.
+    // An fsync, a truncation or another response is pending, and may change the outcome.
     let more_to_come = everyone().any(|id| {
         let replica = &state.replicas[id];
         let has_news = crate::replica::answer(state, config, id)

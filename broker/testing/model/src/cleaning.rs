@@ -1,23 +1,23 @@
-//! Model of cleaning, on top of the guarantees that the model of replication proves: the committed log only grows, a
-//! new leader has all of it, and a follower truncates where its epochs differ from the leader's.
+//! Model of cleaning, on top of the guarantees that the replication model proves: the committed log only grows, a new
+//! leader has all of it, and a follower truncates where its epochs differ from the leader's.
 //!
 //! The lane has one partition with one key, retention and compaction. Any replica may turn any single entry into a gap
 //! when the rules allow it, which covers every choice of segments. The rules are in `README.md`, under "Cleaning".
 
 use stateright::{Model, Property};
 
-/// The bounds of an exploration, and its planted error.
+/// The bounds of an exploration, and its planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Cleaning {
     pub replicas: usize,
     pub entries: usize,
     pub epochs: u8,
-    /// How often a follower cuts committed entries off its log, as after corruption.
+    /// How many times a follower truncates committed entries from its log, as it does after corruption.
     pub truncations: u8,
     pub planted: Option<Error>,
 }
 
-/// A rule of cleaning that is broken on purpose.
+/// A cleaning rule that is broken on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Error {
     ReasonNotCommitted,
@@ -45,9 +45,9 @@ impl Error {
 pub enum Kind {
     Value,
     Tombstone,
-    /// Expires all records in front of it.
+    /// Expires all records before it.
     LogStart,
-    /// A lane checkpoint, which also is the compaction point.
+    /// A lane checkpoint, which is also the compaction offset.
     Checkpoint(Fold),
     Gap,
 }
@@ -68,11 +68,11 @@ type Entry = (Kind, u8);
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Replica {
     log: Vec<Entry>,
-    /// Entries of this log that the replica knows to be committed.
+    /// Number of entries in this log that the replica knows to be committed.
     committed: usize,
     /// The replica serves reads once it knows this many entries to be committed.
     serves_at: usize,
-    /// The leader has heard that no deleted value below this LSN is left here.
+    /// The leader has learned that this replica has no deleted values left below this LSN.
     reported: u8,
 }
 
@@ -81,7 +81,7 @@ pub struct State {
     /// The leader's log as it was appended, of which `committed` entries are committed.
     original: Vec<Entry>,
     committed: usize,
-    /// The leader is the first.
+    /// The leader comes first.
     replicas: Vec<Replica>,
     epoch: u8,
     truncations: u8,
@@ -91,7 +91,7 @@ pub struct State {
 pub enum Action {
     Append(Kind),
     Commit,
-    /// A follower gets the next entry, if there is one, and the committed LSN.
+    /// A follower gets the next entry, if there is one, and the commit index.
     Copy(usize),
     Clean {
         replica: usize,
@@ -152,7 +152,7 @@ impl Cleaning {
             }
     }
 
-    /// The committed compaction point, if no superseded record is left below it.
+    /// The committed compaction offset, if no superseded record is left below it.
     fn purged(&self, replica: &Replica) -> u8 {
         let Fold { start, checkpoint, .. } = self.fold(&replica.log[..replica.committed]);
         let records = replica
@@ -164,7 +164,7 @@ impl Cleaning {
         if records.count() <= 1 { checkpoint } else { 0 }
     }
 
-    /// The value that a consumer ends with, by its LSN.
+    /// The LSN of the value that a consumer ends up with.
     fn value(&self, log: &[Entry]) -> Option<usize> {
         log.iter()
             .rposition(is_record)

@@ -1,4 +1,4 @@
-//! Bounds of an exploration, and the error planted in it.
+//! Bounds of an exploration, and the bug planted in it.
 
 use crate::planted::Planted;
 
@@ -10,35 +10,36 @@ pub const EPOCH_MAX: usize = 4;
 pub struct Config {
     /// Replicas of the lane at the start.
     pub replicas: u8,
-    /// Further replicas with empty disks, which may become learners and join the set by a change.
+    /// Additional replicas with empty disks, which may become learners and join the replica set through a change.
     pub spares: u8,
     /// Whether spares follow a leader before they join the set. If not, they join with an empty log, and safety must
-    /// hold as well.
+    /// still hold.
     pub learners: bool,
     /// Highest epoch.
     pub epochs: u8,
-    /// Most entries in a log, including epoch starts.
+    /// Maximum number of entries in a log, including epoch starts.
     pub entries: u8,
     /// Number of crashes, over all replicas.
     pub crashes: u8,
-    /// Whether a crash may tear an unflushed entry and keep a later one. Otherwise it keeps a prefix of the unflushed
-    /// entries.
+    /// Whether a crash may tear an entry that was not fsynced and keep a later one. Otherwise a crash keeps a prefix of
+    /// those entries.
     pub torn: bool,
     /// Number of durable entries that become unreadable, over all replicas.
     pub rots: u8,
     /// Number of lost disks.
     pub wipes: u8,
-    /// Number of disks whose place an empty one takes.
+    /// Number of disks that are replaced with an empty one.
     pub retirements: u8,
-    /// Number of changes of the replica set.
+    /// Number of replica set changes.
     pub changes: u8,
     /// Size of the replica set after a change. With the same size one replica is replaced; otherwise some join or leave.
     pub replicas_after: u8,
-    /// Whether a change waits for a leader that stays, has flushed its log, and appends no more in its epoch.
+    /// Whether a change waits for a leader that stays in the set, has fsynced its log, and appends nothing more in its
+    /// epoch.
     pub pauses_appends: bool,
     /// Whether a truncation takes effect before it is durable, so that a crash may undo it.
     pub lazy_truncation: bool,
-    /// The planted error.
+    /// The planted bug.
     pub planted: Planted,
 }
 
@@ -64,12 +65,12 @@ impl Config {
         }
     }
 
-    /// Adds crashes that keep a prefix of the unflushed entries.
+    /// Adds crashes that keep a prefix of the entries that were not fsynced.
     pub const fn crashes(self, crashes: u8) -> Config {
         Config { crashes, ..self }
     }
 
-    /// Adds crashes that may also tear an entry and leave a gap.
+    /// Adds crashes that may also tear an entry and leave a hole in the log.
     pub const fn torn(self, crashes: u8) -> Config {
         Config { crashes, torn: true, ..self }
     }
@@ -84,12 +85,12 @@ impl Config {
         Config { wipes, ..self }
     }
 
-    /// Adds disks whose place an empty one takes. Not together with lost disks or a change of the set.
+    /// Adds disks that are replaced with an empty one. Cannot be combined with lost disks or a replica set change.
     pub const fn retirements(self, retirements: u8) -> Config {
         Config { retirements, ..self }
     }
 
-    /// Adds one spare replica and one change of the replica set.
+    /// Adds one spare replica and one replica set change.
     pub const fn change(self) -> Config {
         Config { spares: 1, changes: 1, ..self }
     }
@@ -105,7 +106,7 @@ impl Config {
         }
     }
 
-    /// Lets a change wait for a leader that has paused its appends.
+    /// Makes a change wait for a leader that has paused its appends.
     pub const fn paused(self) -> Config {
         Config { pauses_appends: true, ..self }
     }
@@ -115,12 +116,12 @@ impl Config {
         Config { learners: true, ..self }
     }
 
-    /// Lets a crash undo truncations that are not flushed.
+    /// Lets a crash undo truncations that were not fsynced.
     pub const fn lazy_truncation(self) -> Config {
         Config { lazy_truncation: true, ..self }
     }
 
-    /// Plants an error.
+    /// Plants a bug.
     pub const fn plant(self, planted: Planted) -> Config {
         Config { planted, ..self }
     }

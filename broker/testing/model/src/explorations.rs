@@ -1,5 +1,5 @@
-//! The bounds that are explored exhaustively: small ones by this crate's tests, larger ones by the binary. Also the
-//! bounds in which each planted error is found.
+//! The bounds that are explored exhaustively: small ones by this crate's tests, larger ones by the binary. Also lists
+//! the bounds within which each planted bug is found.
 
 use crate::config::Config;
 use crate::planted::Planted;
@@ -7,7 +7,7 @@ use crate::planted::Planted;
 /// Name and bounds of an exploration.
 pub type Exploration = (&'static str, Config);
 
-/// Take less than two minutes together, on two cores.
+/// These take less than two minutes in total, on two cores.
 pub const SMALL: [Exploration; 14] = [
     ("late messages", Config::new(3, 2)),
     ("late messages, four epochs", Config::new(4, 2)),
@@ -28,7 +28,7 @@ pub const SMALL: [Exploration; 14] = [
     ("from three replicas to one", Config::new(2, 3).resize(3, 1).paused().torn(1)),
 ];
 
-/// Take seconds to minutes each, and gigabytes of memory.
+/// Each of these takes seconds to minutes, and gigabytes of memory.
 pub const LARGE: [Exploration; 16] = [
     ("late messages, three entries", Config::new(3, 3)),
     ("crashes, three entries", Config::new(3, 3).crashes(1)),
@@ -49,7 +49,7 @@ pub const LARGE: [Exploration; 16] = [
 ];
 
 impl Planted {
-    /// Small bounds in which this error violates a property.
+    /// Small bounds in which this bug violates a property.
     pub const fn bounds(self) -> Config {
         let bounds = match self {
             Planted::Nothing => Config::new(1, 1),

@@ -1,12 +1,13 @@
-//! Faults: crashes that keep, tear or lose unflushed entries, entries that become unreadable, and lost disks.
+//! Faults: crashes that keep, tear or lose entries that were not fsynced, entries that become unreadable, and lost
+//! disks.
 
 use crate::config::Config;
 use crate::log::{Log, Slot};
 use crate::planted::Planted;
 use crate::state::{Replica, Role, State};
 
-/// Returns every log that a crash of this replica can leave. The replica restarts at once: one that stays down is the
-/// same as one that takes no step.
+/// Returns every log that a crash of this replica can leave behind. The replica restarts immediately, because staying
+/// down is equivalent to taking no steps.
 pub(crate) fn logs_after_crash(replica: &Replica, config: &Config) -> Vec<Log> {
     let log = replica.before_truncation.map_or(replica.log, |before| before.log);
     let mut left = vec![Log::default()];
@@ -57,7 +58,7 @@ pub(crate) fn rot(state: &mut State, id: usize, lsn: u8) {
     state.replicas[id].log.set(lsn, Slot::Bad);
 }
 
-/// The replica loses its disk, and no other one takes its place. For that, see `incarnations.rs`.
+/// The replica loses its disk, and the disk is not replaced. For disk replacement, see `incarnations.rs`.
 pub(crate) fn wipe(state: &mut State, config: &Config, id: usize) {
     state.wipes -= 1;
     let replica = &mut state.replicas[id];

@@ -1,6 +1,7 @@
-//! An empty disk takes the place of a replica's disk: rule 4.
+//! Replacing a replica's disk with an empty one (rule 4).
 //!
-//! A disk that is away, and may return, is a replica that takes no step. It needs no state of its own until it is retired.
+//! A disk that is absent but may return is modeled as a replica that takes no steps, so it needs no separate state
+//! until it is retired.
 
 use crate::config::Config;
 use crate::planted::Planted;
@@ -25,7 +26,8 @@ pub(crate) fn may_retire(state: &State, config: &Config, id: usize) -> bool {
     config.has(Planted::RetiredWithoutQuorum) || is_served && caught_up > state.replicas.len() / 2
 }
 
-/// The disk is retired. Its messages stay in flight, and it may go on with a leader that has not heard of this.
+/// Retires the disk. Its messages stay in flight, and it may keep following a leader that has not learned of the
+/// retirement.
 pub(crate) fn retire(state: &mut State, id: usize) {
     state.retirements -= 1;
     let replica = &mut state.replicas[id];
@@ -63,7 +65,7 @@ pub(crate) fn on_match(state: &mut State, config: &Config, id: usize, epoch: u8)
     }
 }
 
-/// The epoch whose leader can get a further acknowledgment from the replica's retired disk.
+/// The epoch whose leader can still receive an acknowledgment from the replica's retired disk.
 pub(crate) fn epoch_of_retired_ack(state: &State, id: usize) -> Option<u8> {
     let replica = &state.replicas[id];
     let epoch = replica

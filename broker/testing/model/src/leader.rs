@@ -23,8 +23,8 @@ pub(crate) fn may_begin(state: &State, config: &Config, id: usize) -> bool {
         && replica.log.readable() < config.entries
 }
 
-/// The replica begins its epoch. It truncates the unreadable end of its log, which the fence has found to be unneeded.
-/// Then it records that it has begun, and writes the epoch-start entry.
+/// The replica begins its epoch. It truncates the unreadable end of its log, which the fence has found to be
+/// unnecessary. Then it records that it has begun, and writes the epoch-start entry.
 pub(crate) fn begin(state: &mut State, config: &Config, id: usize) {
     let (epoch, _) = state.replicas[id].appointed.expect("named");
     let life = u8::from(!state.leader_logs[usize::from(epoch)].is_empty());
@@ -34,7 +34,8 @@ pub(crate) fn begin(state: &mut State, config: &Config, id: usize) {
     let readable = state.replicas[id].log.readable();
     truncate(state, config, id, readable);
     let replica = &mut state.replicas[id];
-    // Durable before the first entry is sent. A leader has no acknowledgment of its own that could wait for that.
+    // This must be durable before the first entry is sent, because a leader sends no acknowledgment that could be
+    // delayed until then.
     replica.before_truncation = None;
     replica.copies_through = None;
     replica.accepted = replica.accepted.max(epoch);
@@ -69,8 +70,8 @@ pub(crate) fn append(state: &mut State, id: usize) {
     state.leader_logs[usize::from(epoch)].push(Slot::Durable(entry));
 }
 
-/// The leader of `epoch` commits the entries that a quorum of its set has: up to the quorum-th largest of the
-/// acknowledgments and its own durable LSN, if the entry there is of its own epoch.
+/// The leader of `epoch` commits the entries that a quorum of its set has. It takes the quorum-th largest LSN among the
+/// acknowledgments and its own durable LSN, and commits up to there if that entry is from its own epoch.
 pub(crate) fn commit(state: &mut State, config: &Config, epoch: u8) {
     let Some(leader) = state.leader_of(epoch) else { return };
     let replica = &state.replicas[leader];

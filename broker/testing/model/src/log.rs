@@ -1,8 +1,8 @@
-//! A replica's copy of the lane on its disk, with one slot for each LSN, from 1.
+//! A replica's on-disk log, with one slot per LSN, starting at 1.
 //!
-//! An entry is identified by its epoch and by the life of the leader that wrote it. A correct leader has one life in an
-//! epoch, so the protocol may compare (epoch, LSN) alone. The life is there for the properties, which do not trust the
-//! protocol. This module knows nothing of roles, promises or peers.
+//! An entry is identified by its epoch and by the life (process run) of the leader that wrote it. A correct leader has
+//! only one life per epoch, so the protocol may compare just (epoch, LSN). The life is recorded for the properties,
+//! which do not trust the protocol. This module knows nothing about roles, promises or peers.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -25,12 +25,12 @@ impl fmt::Debug for Position {
     }
 }
 
-/// Identity of an entry, besides its LSN.
+/// Identifies an entry, together with its LSN.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Entry {
     /// Epoch in which the entry was written.
     pub epoch: u8,
-    /// 0, or 1 if the leader began that epoch a second time (only when an error is planted).
+    /// 0, or 1 if the leader began that epoch a second time (only when a bug is planted).
     pub life: u8,
 }
 
@@ -43,18 +43,18 @@ impl fmt::Debug for Entry {
 /// Content of the disk at one LSN.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Slot {
-    /// Written and not flushed: a crash may keep, tear or lose the entry.
+    /// Written but not fsynced, so a crash may keep, tear or lose the entry.
     Written(Entry),
     /// No entry.
     #[default]
     Empty,
-    /// Covered by a flush, or found intact by a recovery.
+    /// Fsynced, or found intact during recovery.
     Durable(Entry),
     /// Unreadable: the checksum is wrong. The entry was torn and never durable, or durable and damaged later. The
     /// replica cannot tell which.
     Bad,
-    /// A copy from another replica, written beside the unreadable entry and not flushed. A crash may bring the
-    /// unreadable one back.
+    /// A copy from another replica, written alongside the unreadable entry but not fsynced. A crash may bring the
+    /// unreadable entry back.
     Rewritten(Entry),
 }
 
@@ -181,7 +181,7 @@ impl Log {
         Position { epoch, lsn }
     }
 
-    /// Whether the log can be read through `position`, and has that very entry there.
+    /// Whether the log can be read through `position`, and has exactly that entry there.
     pub fn is_readable_through(&self, position: Position) -> bool {
         position.lsn <= self.readable() && self.position(position.lsn) == position
     }
@@ -191,7 +191,7 @@ impl Log {
         (1..=self.len).find(|&lsn| self.at(lsn).entry().is_some_and(|entry| entry.epoch == epoch))
     }
 
-    /// A flush: all that was written is durable.
+    /// Simulates an fsync, which makes all written entries durable.
     pub fn flush(&mut self) {
         for slot in &mut self.slots {
             if let Slot::Written(entry) | Slot::Rewritten(entry) = *slot {

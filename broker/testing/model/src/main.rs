@@ -1,9 +1,9 @@
 //! Command line of the model checker.
 //!
 //! - `corelog-model small [name] | large [name]`: explores bounds exhaustively, and prints the number of states.
-//! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted errors.
+//! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted bugs.
 //! - `corelog-model transactions`: the same for the rules of transactions.
-//! - `corelog-model planted`: prints the shortest counterexample for each planted error.
+//! - `corelog-model planted`: prints the shortest counterexample for each planted bug.
 //! - `corelog-model show <error>`: prints the steps of that counterexample.
 
 use std::fmt::Debug;
@@ -92,7 +92,7 @@ fn explore_restore() -> bool {
         && Restore::LARGE.into_iter().all(holds)
 }
 
-/// Explores one of the smaller models, and prints the result. True if it has no counterexample.
+/// Explores one of the smaller models, and prints the result. Returns true if it has no counterexample.
 fn holds<M>(model: M) -> bool
 where
     M: Model + Debug + Send + Sync + 'static,

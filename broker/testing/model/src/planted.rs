@@ -1,4 +1,4 @@
-//! Errors that the checker must find. An exploration has one of them at most, and each breaks one rule of the protocol.
+//! Planted bugs that the checker must find. Each breaks one protocol rule, and an exploration has at most one.
 
 /// One broken rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -7,47 +7,48 @@ pub enum Planted {
     Nothing,
     /// A follower acknowledges entries before it has compared its log with the leader's.
     AckBeforeMatch,
-    /// The answer to a fence leaves before the promise is durable.
+    /// The fence response is sent before the promise is durable.
     PromiseNotDurable,
-    /// A leader that has promised a higher epoch counts its own flush when it completes.
+    /// A leader that has promised a higher epoch counts its own fsync when it completes.
     FencedLeaderCounts,
     /// A follower that has promised a higher epoch acknowledges a write that was in flight.
     LateAck,
-    /// A leader commits through an entry of an older epoch (figure 8 of the Raft paper).
+    /// A leader commits through an entry from an older epoch (figure 8 of the Raft paper).
     CommitOlderEpoch,
     /// The replica with the highest LSN is appointed, whatever the epoch of its last entry.
     GreatestLsn,
-    /// A gap is taken for the end of the log, as if no entries had been above it.
+    /// A hole is mistaken for the end of the log, as if there had been no entries above it.
     HoleIsEnd,
     /// An unreadable entry is replaced by any entry that another replica has at that LSN, whatever its epoch.
     UndecidedByLsn,
-    /// An unreadable entry is assumed to be of the same epoch as the entry below it.
+    /// An unreadable entry is assumed to be from the same epoch as the entry below it.
     UndecidedOfEpochBelow,
-    /// An unreadable entry is given up only if a quorum is intact there, not if all replicas have answered.
+    /// An unreadable entry is abandoned only if a quorum is intact at that LSN, and not when all replicas have
+    /// responded.
     OnlyIntactQuorumDrops,
     /// A repair removes the record of an unreadable entry before its replacement is durable.
     MarkDroppedBeforeRepair,
-    /// After a change of the replica set, a fence needs a quorum of the new set only.
+    /// After a replica set change, a fence needs a quorum of the new set only.
     NewSetOnly,
     /// The previous replica set is dropped when the new leader is appointed, not when its epoch start is committed.
     OldSetForgottenAtOnce,
-    /// After the replica set has grown, the leader counts the quorum of its former size.
+    /// After the replica set has grown, the leader uses the quorum for its former size.
     QuorumOfOldSize,
-    /// The acknowledgments of a learner count.
+    /// A learner's acknowledgments count toward the quorum.
     LearnerCounts,
     /// A replica that has lost its disk continues under its old id.
     AmnesiaCounts,
-    /// An empty disk that has taken the place of another one answers a fence with only its own entries.
+    /// An empty replacement disk responds to a fence with only its own entries.
     EmptyDiskVotes,
     /// A disk is retired although the lane has no quorum without it.
     RetiredWithoutQuorum,
-    /// A leader counts a retired disk after it has met the new one.
+    /// A leader counts a retired disk after it has heard from the new one.
     RetiredDiskCounts,
     /// A leader is appointed although the epoch already has one.
     TwoProposals,
-    /// An acknowledgment leaves while a crash could still undo the truncation before it.
+    /// An acknowledgment is sent while a crash could still undo the preceding truncation.
     TruncationNotDurable,
-    /// The epoch in which a follower takes entries is recorded before the truncation that goes with it.
+    /// The epoch in which a follower accepts entries is recorded before the corresponding truncation.
     AcceptedBeforeTruncation,
     /// A follower that compares its log again in the same epoch also truncates entries that equal the leader's.
     TruncatesEqual,
@@ -60,7 +61,7 @@ pub enum Planted {
 }
 
 impl Planted {
-    /// Every error, in the order above.
+    /// Every bug, in the order above.
     pub const ALL: [Planted; 26] = [
         Planted::AckBeforeMatch,
         Planted::PromiseNotDurable,

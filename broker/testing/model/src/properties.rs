@@ -9,7 +9,7 @@ use crate::log::{Log, Slot};
 use crate::model::Lane;
 use crate::state::{Replica, State, Violation};
 
-/// Returns the invariants, and the examples that these bounds have room for.
+/// Returns the invariants, and the examples that are possible within these bounds.
 pub fn all(config: &Config) -> Vec<Property<Lane>> {
     let mut all = vec![
         Property::always("I1 I3: what is committed never changes", |_, state| {

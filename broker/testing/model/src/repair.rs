@@ -1,8 +1,8 @@
-//! Replacement of unreadable and missing entries. In an epoch they come from the leader's log, and in a fence from any
-//! replica that has more.
+//! Replaces unreadable and missing entries. During an epoch they come from the leader's log, and during a fence from
+//! any replica that has more.
 //!
-//! The record of an unreadable entry goes only when its replacement is durable. Until then the replica may have
-//! acknowledged it.
+//! The record of an unreadable entry is removed only once its replacement is durable, because the replica may have
+//! acknowledged the entry.
 
 use crate::config::{Config, EPOCH_MAX};
 use crate::log::{Entry, Slot};
@@ -31,7 +31,7 @@ pub(crate) fn replacement(state: &State, id: usize, lsn: u8) -> Option<Entry> {
     (!leads || somewhere).then_some(entry)
 }
 
-/// The replica writes the replacement beside the unreadable entry.
+/// The replica writes the replacement alongside the unreadable entry.
 pub(crate) fn repair(state: &mut State, config: &Config, id: usize, lsn: u8) {
     let Some(entry) = replacement(state, id, lsn) else { return };
     let log = &mut state.replicas[id].log;
@@ -43,7 +43,7 @@ pub(crate) fn repair(state: &mut State, config: &Config, id: usize, lsn: u8) {
     }
 }
 
-/// Whether the replica may take the log of `from` during a fence. That log must have more readable entries, and must
+/// Whether the replica may adopt the log of `from` during a fence. That log must have more readable entries, and must
 /// cover every entry that the replica may have acknowledged.
 pub(crate) fn may_fetch(state: &State, config: &Config, id: usize, from: usize) -> bool {
     let (Some(ours), Some(theirs)) = (fenced(state, config, id), fenced(state, config, from))
@@ -87,8 +87,8 @@ pub(crate) fn fetch(state: &mut State, config: &Config, id: usize, from: usize) 
     replica.accepted = replica.accepted.max(theirs.position(end).epoch);
 }
 
-/// Returns the LSN of a gap that `from` can fill during a fence. The entry above the gap must have the same epoch as
-/// the entry that `from` has at the gap: the leader of that epoch wrote only one log.
+/// Returns the LSN of a missing entry that `from` can supply during a fence. The entry above the hole must have the
+/// same epoch as the entry that `from` has there, because the leader of that epoch wrote only one log.
 pub(crate) fn may_fill(state: &State, id: usize, from: usize) -> Option<u8> {
     let (ours, theirs) = (&state.replicas[id], &state.replicas[from].log);
     let fenced = |replica: &crate::state::Replica| {
@@ -110,7 +110,7 @@ pub(crate) fn may_fill(state: &State, id: usize, from: usize) -> Option<u8> {
     fits.then_some(hole)
 }
 
-/// The replica fills its gap with the entry of `from`.
+/// The replica fills the hole in its log with the entry that `from` has.
 pub(crate) fn fill(state: &mut State, id: usize, from: usize) {
     let Some(lsn) = may_fill(state, id, from) else { return };
     let entry = state.replicas[from].log.at(lsn).entry().expect("durable");

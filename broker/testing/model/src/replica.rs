@@ -1,22 +1,22 @@
-//! Steps of every replica: promise, answer a fence, match a leader, append its entries, flush, acknowledge.
+//! Steps that every replica takes: promise, respond to a fence, match a leader, append its entries, fsync, acknowledge.
 //!
-//! Each function is one step. If the protocol demands that A is durable before B, then B happens in the same step as
-//! the flush of A, or in a later one.
+//! Each function is one step. If the protocol requires A to be durable before B, then B happens in the same step as the
+//! fsync of A, or in a later one.
 
 use crate::config::Config;
 use crate::log::{Log, Position, Slot};
 use crate::planted::Planted;
 use crate::state::{Answer, BeforeTruncation, Role, State, Violation};
 
-/// Truncates the replica's log above `keep`. Takes effect at once, and is durable at once unless the bounds say
-/// otherwise.
+/// Truncates the replica's log above `keep`. The truncation takes effect immediately, and is also durable immediately
+/// unless the bounds say otherwise.
 pub(crate) fn truncate(state: &mut State, config: &Config, id: usize, keep: u8) {
     let log = state.replicas[id].log;
     if log.len() <= keep {
         return;
     }
     // A replica that still obeys a lower epoch may truncate an entry that a leader of a higher epoch has committed.
-    // This copy was not counted.
+    // This replica did not count toward that quorum.
     let promised = state.replicas[id].promised;
     let takes_committed = (keep + 1..=log.len()).any(|lsn| {
         let committed = state.committed[usize::from(lsn) - 1];
@@ -50,7 +50,7 @@ pub(crate) fn may_promise(state: &State, config: &Config, id: usize, epoch: u8) 
 }
 
 /// A fence, or the first message of a leader, reaches the replica: it promises `epoch`. From now on it sends no
-/// acknowledgment of a lower epoch, and as leader of a lower epoch it commits nothing more.
+/// acknowledgment for a lower epoch, and as leader of a lower epoch it commits nothing more.
 pub(crate) fn promise(state: &mut State, config: &Config, id: usize, epoch: u8) {
     let replica = &mut state.replicas[id];
     replica.promised = epoch;
@@ -70,8 +70,8 @@ pub(crate) fn promise(state: &mut State, config: &Config, id: usize, epoch: u8) 
     }
 }
 
-/// Returns the replica's present answer to the fence. `None` before its promise, and while a crash could undo a
-/// truncation.
+/// Returns the replica's current response to the fence. Returns `None` before it has promised, and while a crash could
+/// undo a truncation.
 pub(crate) fn answer(state: &State, config: &Config, id: usize) -> Option<Answer> {
     let replica = &state.replicas[id];
     let open = !state.has_leader || config.has(Planted::TwoProposals);
@@ -89,7 +89,8 @@ pub(crate) fn answer(state: &State, config: &Config, id: usize) -> Option<Answer
     } else if config.has(Planted::UndecidedOfEpochBelow) {
         Position { epoch: readable_end.epoch, lsn: log.len() }
     } else {
-        // The epoch of an unreadable entry is unknown. It is at most the last one in which this replica took entries.
+        // The epoch of an unreadable entry is unknown. It is at most the last one in which this replica accepted
+        // entries.
         Position { epoch: replica.accepted, lsn: log.len() }
     };
     let of_retired_disk =
@@ -97,7 +98,7 @@ pub(crate) fn answer(state: &State, config: &Config, id: usize) -> Option<Answer
     Some(Answer { readable_end, acked_bound: acked_bound.max(of_retired_disk.unwrap_or_default()) })
 }
 
-/// Sends an answer, unless the same one is in flight.
+/// Sends a response, unless an identical one is in flight.
 pub(crate) fn send_answer(state: &mut State, id: usize, answer: Answer) {
     let answers = &mut state.replicas[id].answers;
     if let Err(place) = answers.binary_search(&answer) {
@@ -105,8 +106,8 @@ pub(crate) fn send_answer(state: &mut State, id: usize, answer: Answer) {
     }
 }
 
-/// Whether the replica can compare its log with that of the leader of its promised epoch. The leader's messages may be
-/// old.
+/// Whether the replica can compare its log with the leader's log for its promised epoch. The leader's messages may be
+/// stale.
 pub(crate) fn may_match(state: &State, id: usize) -> bool {
     let replica = &state.replicas[id];
     let epoch = replica.promised;
@@ -118,15 +119,16 @@ pub(crate) fn may_match(state: &State, id: usize) -> bool {
     free && !is_excluded(state, id) && !state.leader_logs[usize::from(epoch)].is_empty()
 }
 
-/// The replica compares its log with that of its leader, from the start, and truncates it where they differ. An
-/// unreadable entry is compared with nothing: an equal entry above it proves that it was equal, too.
+/// The replica compares its log with its leader's from the start, and truncates it where they differ. An unreadable
+/// entry is not compared, because a matching entry above it proves that it matched too.
 pub(crate) fn match_leader(state: &mut State, config: &Config, id: usize) {
     let replica = &state.replicas[id];
     let epoch = replica.promised;
     let leader_log = state.leader_logs[usize::from(epoch)];
     let start = leader_log.first_of(epoch).expect("a leader's log has its epoch start");
-    // Before its first match in this epoch, a replica has no entries of it. Its entries from the epoch start on are
-    // another leader's, and unreadable ones there are not needed: every committed entry lies below.
+    // Before its first match in this epoch, a replica has no entries from this epoch. Its entries at or above the epoch
+    // start came from another leader, and unreadable ones there are not needed, because every committed entry is below
+    // the epoch start.
     let limit = if replica.accepted < epoch || config.has(Planted::TruncatesEqual) {
         start - 1
     } else {
@@ -158,14 +160,14 @@ fn common_end(ours: &Log, theirs: &Log) -> u8 {
     lsn
 }
 
-/// Whether the follower can write another entry of its leader.
+/// Whether the follower can write another entry from its leader.
 pub(crate) fn may_receive(state: &State, id: usize) -> bool {
     let replica = &state.replicas[id];
     let Role::Following(epoch) = replica.role else { return false };
     epoch == replica.promised && replica.log.len() < state.leader_logs[usize::from(epoch)].len()
 }
 
-/// The follower writes the next entry of its leader.
+/// The follower writes the next entry from its leader.
 pub(crate) fn receive(state: &mut State, id: usize) {
     let replica = &mut state.replicas[id];
     let leader_log = state.leader_logs[usize::from(replica.promised)];
@@ -174,7 +176,7 @@ pub(crate) fn receive(state: &mut State, id: usize) {
     replica.log.push(Slot::Written(next));
 }
 
-/// A flush of the replica completes. It covers every written entry.
+/// An fsync completes on the replica. It covers every written entry.
 pub(crate) fn flush(state: &mut State, config: &Config, id: usize) {
     state.replicas[id].log.flush();
     match state.replicas[id].role {
@@ -184,7 +186,8 @@ pub(crate) fn flush(state: &mut State, config: &Config, id: usize) {
     }
 }
 
-/// The replica acknowledges its durable entries as soon as it may. A later acknowledgment never allows more.
+/// The replica acknowledges its durable entries as soon as it may, since delaying an acknowledgment never enables
+/// additional behavior.
 fn acknowledge(state: &mut State, config: &Config, id: usize) {
     let replica = &state.replicas[id];
     let epoch = match replica.role {
@@ -206,7 +209,7 @@ fn acknowledge(state: &mut State, config: &Config, id: usize) {
     crate::leader::commit(state, config, epoch);
 }
 
-/// Whether the replica must not take part any more, since it has lost its disk.
+/// Whether the replica must no longer participate because it has lost its disk.
 pub(crate) fn is_excluded(state: &State, id: usize) -> bool {
     state.replicas[id].has_lost_disk
 }

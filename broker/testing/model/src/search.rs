@@ -1,4 +1,4 @@
-//! Runs the checker: a whole exploration, or the hunt for the shortest counterexample.
+//! Runs the checker, either for a full exploration or to search for the shortest counterexample.
 
 use std::hash::Hash;
 
@@ -14,17 +14,17 @@ use crate::state::State;
 pub struct Explored {
     /// Distinct states. States that differ only by a permutation of the replicas count once.
     pub states: usize,
-    /// Steps between them.
+    /// Number of transitions between these states.
     pub steps: usize,
-    /// Length of the longest of the shortest paths to a state.
+    /// Maximum depth: the length of the shortest path to the most distant state.
     pub depth: usize,
 }
 
 /// A violated property, and the steps that lead to the violation.
 pub type Counterexample = (&'static str, Path<State, Action>);
 
-/// Visits every state within the bounds. Fails with a counterexample, or with the name of an example that never
-/// occurred and no steps.
+/// Visits every state within the bounds. Fails with a counterexample, or, if an example never occurred, with its name
+/// and no steps.
 pub fn explore(config: Config, threads: usize) -> Result<Explored, Box<Counterexample>> {
     let checker = Lane(config)
         .checker()
@@ -76,7 +76,7 @@ pub fn shortest_counterexample(config: Config) -> Option<Counterexample> {
     loop {
         let mut builder = Lane(config).checker().finish_when(HasDiscoveries::AnyFailures);
         if let Some((_, path)) = &best {
-            // The limit counts states, not steps. So only shorter paths remain.
+            // The limit counts states, not steps, so only shorter paths remain.
             builder = builder.target_max_depth(path.clone().into_actions().len() + 1);
         }
         match failure(&builder.spawn_bfs().join()) {

@@ -19,13 +19,13 @@ pub enum Role {
     /// No role: the replica waits for a leader, or to be appointed.
     #[default]
     Waiting,
-    /// The replica follows the leader of this epoch, and its log equals the leader's.
+    /// The replica follows the leader of this epoch, and its log matches the leader's.
     Following(u8),
-    /// The replica leads this epoch. `life` is 0 unless an error is planted.
+    /// The replica leads this epoch. `life` is 0 unless a bug is planted.
     Leading { epoch: u8, life: u8 },
 }
 
-/// Answer to a fence. It covers durable entries only.
+/// Response to a fence. It covers only durable entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     /// Every entry through this position is durable and readable.
@@ -53,9 +53,10 @@ pub struct Replica {
     pub before_truncation: Option<BeforeTruncation>,
     /// Highest promised epoch, in memory.
     pub promised: u8,
-    /// Highest promised epoch, on disk. Equal to the one in memory unless an error is planted.
+    /// Highest promised epoch, on disk. Equal to the one in memory unless a bug is planted.
     pub promised_durably: u8,
-    /// Highest epoch in which the replica took entries or led. Durable before the first entry is acknowledged or sent.
+    /// Highest epoch in which the replica accepted entries or led. Durable before the first entry is acknowledged or
+    /// sent.
     pub accepted: u8,
     /// The replica's role.
     pub role: Role,
@@ -63,17 +64,17 @@ pub struct Replica {
     pub appointed: Option<(u8, Position)>,
     /// Highest LSN that the replica has acknowledged in each epoch whose leader may still count it.
     pub acked: [u8; EPOCH_MAX + 1],
-    /// Answers to the fence of the current epoch. Each may still be in flight.
+    /// Responses to the current epoch's fence. Each may still be in flight.
     pub answers: Vec<Answer>,
-    /// Epochs in whose replica set this replica is, one bit for each. Bit 0: it has been in a set.
+    /// Bitmask of the epochs in which this replica is in the replica set. Bit 0 means that it has been in some set.
     pub member_epochs: u8,
     /// Whether the replica is in the previous set, which still counts.
     pub is_in_previous_set: bool,
-    /// Whether the replica has lost its disk. It takes no part until an empty one is admitted.
+    /// Whether the replica has lost its disk. It does not participate until an empty one is admitted.
     pub has_lost_disk: bool,
     /// The epoch that a retired disk of this replica has promised, while its leader may still count that disk.
     pub retired_in: Option<u8>,
-    /// A retired disk may have acknowledged entries through this LSN, which the new one has not flushed yet.
+    /// A retired disk may have acknowledged entries through this LSN, which the new disk has not fsynced yet.
     pub copies_through: Option<u8>,
 }
 
@@ -96,13 +97,13 @@ pub struct Committed {
 /// A property that a step has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Violation {
-    /// I1, I3: an LSN was committed with another entry than before.
+    /// I1, I3: an LSN was committed with a different entry than before.
     CommittedChanged,
     /// I1, I8: a later leader lacks a committed entry.
     CommittedLost,
     /// I7: an epoch had a second leader.
     SecondLeader,
-    /// I7: an acknowledgment did not mean equal to the leader's log.
+    /// I7: a replica acknowledged entries that do not match the leader's log.
     AckUnequal,
     /// I8: a committed entry was truncated.
     CommittedTruncated,
@@ -117,7 +118,7 @@ pub struct State {
     pub epoch: u8,
     /// Metadata: whether that epoch has a leader.
     pub has_leader: bool,
-    /// Log of each epoch's leader. Every entry of it was sent to all replicas.
+    /// The log of each epoch's leader. Every entry in it has been sent to all replicas.
     pub leader_logs: [Log; EPOCH_MAX + 1],
     /// Committed entries by LSN, as clients see them.
     pub committed: [Option<Committed>; LSN_MAX],
@@ -129,7 +130,7 @@ pub struct State {
     pub wipes: u8,
     /// Disks that may still be retired.
     pub retirements: u8,
-    /// Changes of the set that may still be asked for.
+    /// Replica set changes that may still be requested.
     pub changes: u8,
     /// The first violated property. No step follows it.
     pub violation: Option<Violation>,

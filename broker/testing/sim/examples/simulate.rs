@@ -22,11 +22,11 @@ use corelog_sim::world::{Outcome, coverage};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulates brokers and clients in virtual time, on disks and networks that fail.
-// One field for each option of the command line.
+/// Simulates brokers and clients in virtual time, with disk and network faults.
+// One field per command line option.
 #[derive(Parser)]
 struct Options {
-    /// First seed. Without --seeds and --hours the only one.
+    /// First seed. Without --seeds or --hours, it is the only seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of seeds.
@@ -44,44 +44,45 @@ struct Options {
     /// Plants a bug by name. The run must then fail.
     #[arg(long)]
     plant: Option<String>,
-    /// Plants each bug in turn, and prints how many seeds it takes until it is caught.
+    /// Plants each bug in turn, and prints how many seeds it takes to catch it.
     #[arg(long)]
     planted: bool,
     /// Runs every seed twice and compares the results.
     #[arg(long)]
     twice: bool,
-    /// Instead of seeds: crashes small runs of a log after each step, with every choice of sectors that the disk keeps.
+    /// Instead of running seeds, crashes short log runs after each step, with every combination of surviving sectors.
     #[arg(long)]
     sweep: bool,
-    /// With --sweep: shorter runs, and fewer choices of sectors.
+    /// With --sweep: uses shorter runs and fewer sector combinations.
     #[arg(long, requires = "sweep")]
     shallow: bool,
-    /// Instead of seeds: flips every bit of a data directory, one at a time.
+    /// Instead of running seeds, flips every bit of a data directory, one at a time.
     #[arg(long)]
     flips: bool,
-    /// Instead of seeds: sends this many records through a producer that loses half of its acknowledgments.
+    /// Instead of running seeds, sends this many records through a producer that loses half of its acknowledgments.
     #[arg(long)]
     lost_acks: Option<u64>,
     /// With --flips: tests only every n-th bit inside bodies and zeros.
     #[arg(long, default_value_t = 1)]
     stride: u64,
-    /// Number of brokers: 1, or 3 and more.
+    /// Number of brokers: 1, or at least 3.
     #[arg(long, default_value_t = 1)]
     brokers: usize,
     /// With --brokers: no faults.
     #[arg(long)]
     calm: bool,
-    /// With --brokers: all brokers lose power at the same moment, with all unflushed data, one to three times.
+    /// With --brokers: all brokers lose power simultaneously, one to three times, and lose all data that was not
+    /// fsynced.
     #[arg(long, conflicts_with = "calm")]
     blackout: bool,
     /// With --brokers: batches are corrupted on several disks, some on all replicas, while brokers crash and lose power.
     #[arg(long, conflicts_with_all = ["calm", "blackout"])]
     decay: bool,
-    /// A month of load, scaled down: mixed retentions, compaction, and clocks that are wrong by years. Prints the disk
-    /// space and the write amplification of each day.
+    /// A month of load, scaled down: mixed retentions, compaction, and clocks that are wrong by years. Prints each
+    /// day's disk usage and write amplification.
     #[arg(long, conflicts_with_all = ["calm", "blackout", "decay"])]
     month: bool,
-    /// Only connections that go silent and addresses that change. No producer may pause for 3 s.
+    /// The only faults are connections that go silent and addresses that change. No producer may stall for 3 s.
     #[arg(long)]
     silence: bool,
     /// One broker loses a file or folder: it is removed, emptied, or replaced by an old copy.
@@ -91,54 +92,56 @@ struct Options {
     /// In every third seed it starts with an outdated copy of its disk instead.
     #[arg(long, requires = "brokers")]
     empty_disk: bool,
-    /// An operator changes the number of replicas, moves replicas between disks and erases topics, with power cuts at each
-    /// step. With --planted: plants the bug of erasure.
+    /// An operator changes the replication factor, moves replicas between disks and erases topics, with power cuts at
+    /// each step. With --planted: plants the erasure bug.
     #[arg(long)]
     growth: bool,
-    /// The cluster heals itself, with one broker more: after a death, beside a flapping broker, or under any faults. With
-    /// --planted: plants the bugs of healing.
+    /// Tests self-healing with one extra broker: after a broker dies, while one is flapping, or under arbitrary faults.
+    /// With --planted: plants the self-healing bugs.
     #[arg(long)]
     healing: bool,
-    /// Adds consumer groups to the workload. With --planted: plants the bugs of groups.
+    /// Adds consumer groups to the workload. With --planted: plants the group bugs.
     #[arg(long)]
     groups: bool,
-    /// Adds work queues to the workload. With --planted: plants the bugs of queues.
+    /// Adds work queues to the workload. With --planted: plants the queue bugs.
     #[arg(long)]
     queues: bool,
-    /// Adds transactions of both protocols to the workload. With --planted: plants those of their bugs that random runs show.
+    /// Adds transactions in both protocols to the workload. With --planted: plants the transaction bugs that random
+    /// runs can detect.
     #[arg(long, conflicts_with = "secure")]
     transactions: bool,
-    /// Adds a bucket with faults. Records leave the disks at once, and some restore points are restored.
+    /// Adds a bucket with faults. Records are evicted from disk immediately, and some restore points are restored.
     #[arg(long, conflicts_with = "secure")]
     bucket: bool,
-    /// As `--bucket`, and the bucket loses objects for good. The cluster must repair it.
+    /// Like `--bucket`, but the bucket also loses objects permanently. The cluster must repair it.
     #[arg(long)]
     bucket_damage: bool,
-    /// Adds Kafka's clients to the workload, and with --queues a share group. With --planted: plants the bugs that only they can show.
+    /// Adds Kafka clients to the workload, and with --queues also a share group. With --planted: plants the bugs that
+    /// only Kafka clients can expose.
     #[arg(long)]
     kafka: bool,
-    /// Gives the brokers a cluster key, and adds an intruder whose password and rights change. With --planted: plants
-    /// the bugs of access control.
+    /// Gives the brokers a cluster key, and adds an intruder whose password and permissions change. With --planted:
+    /// plants the access control bugs.
     #[arg(long)]
     secure: bool,
     /// One broker's clock is wrong by hours to a year, with and without restarts. No record may expire early.
     #[arg(long, conflicts_with = "month")]
     wrong_clocks: bool,
-    /// Gives half of the records a deadline of their own. With --planted: plants the bug that sends expired records.
+    /// Gives half of the records their own deadline. With --planted: plants the bug that sends expired records.
     #[arg(long)]
     deadlines: bool,
-    /// Adds a producer that hides entries, commits, footers and segment files in its records. With --planted: plants the
-    /// bug that takes them for real.
+    /// Adds a producer that hides forged entries, write groups, footers and segment files in its records. With
+    /// --planted: plants the bug that mistakes them for real ones.
     #[arg(long, conflicts_with_all = ["growth", "month"])]
     forger: bool,
-    /// Adds consumers that seek, rewind and pause single partitions of a cold backlog.
+    /// Adds consumers that seek, rewind and pause individual partitions of a cold backlog.
     #[arg(long)]
     seeks: bool,
-    /// Each start of a broker draws other pools of reserved cores. With --planted: plants the bug of pools.
+    /// Picks different pools of reserved cores at each broker startup. With --planted: plants the pool bug.
     #[arg(long)]
     pools: bool,
-    /// Prints seed and hash of each run. A hash covers every event, effect and disk image, so two builds with equal
-    /// lines behave alike.
+    /// Prints the seed and hash of each run. The hash covers every event, effect and disk image, so two builds with
+    /// identical output behave the same.
     #[arg(long)]
     hashes: bool,
     /// Prints the last lines of the trace.
@@ -236,8 +239,8 @@ fn main() -> ExitCode {
         eprintln!("--calm, --blackout and --decay are for clusters: add --brokers 3");
         return ExitCode::from(2);
     }
-    // A panic is a finding and is printed with its seed. The default message would mix with the output of other
-    // threads.
+    // A panic counts as a failure and is printed with its seed. The default message would interleave with other
+    // threads' output.
     std::panic::set_hook(Box::new(|panic| {
         SEED.with(|seed| eprintln!("seed {}: {panic}", seed.get()));
     }));
@@ -340,7 +343,7 @@ struct Totals {
     days: [Day; DAYS as usize],
 }
 
-/// Number of failed seeds after which no further seed starts.
+/// No new seeds are started after this many have failed.
 const FAILURES_MAX: usize = 20;
 
 fn run(options: &Options, bug: Bug) -> ExitCode {
@@ -490,7 +493,8 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Bugs of transactions that seeds catch. `GrantDespiteStagedOffset` needs the rare order of events of its scenario.
+/// Transaction bugs that random seeds catch. `GrantDespiteStagedOffset` is missing because it needs the rare event
+/// order of its scenario.
 const TRANSACTION_BUGS: &[Bug] = &[
     Bug::NoConnectionFence,
     Bug::AppendBeforeJoin,
@@ -526,7 +530,8 @@ fn planted(options: &Options) -> ExitCode {
         let mut example = String::new();
         for start in STARTS {
             let caught = if bug == Bug::SupersededResurrected {
-                // The necessary truncation is too rare in a whole broker. The sweep produces nothing else.
+                // The truncation that triggers this bug is too rare in a whole broker, whereas the sweep produces
+                // nothing else.
                 long::lives_until_caught(bug, truncation, start, bound)
                     .map(|(count, sign)| (count, format!("sweep: {sign}")))
             } else {

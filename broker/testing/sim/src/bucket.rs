@@ -1,6 +1,7 @@
-//! An object store in memory. Clones share their objects, as the brokers of a cluster share their bucket.
+//! An in-memory object store. Clones share their objects, just as the brokers of a cluster share their bucket.
 //!
-//! It carries out each order at once and without faults. The worlds around it add delays, failures and flipped bits.
+//! It executes each request immediately and without faults. The simulated worlds that use it add delays, failures and
+//! bit flips.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use corelog_base::io::bucket::{
 use corelog_base::io::time::Wall;
 use corelog_history::{Bucket, PendingOrder};
 
-/// The URL that tests attach. All URLs name the same objects.
+/// The URL that tests attach. All URLs refer to the same objects.
 pub const BUCKET_URL: &str = "s3://simulated/corelog";
 
 #[derive(Clone, Debug, Default)]
@@ -27,7 +28,7 @@ struct Object {
 
 impl SimBucket {
     /// # Panics
-    /// If an object is replaced by other bytes (I28).
+    /// If an object is overwritten with different bytes (I28).
     pub fn execute(&self, order: &BucketOrder, now: Wall) -> BucketResult {
         let objects = &mut *self.0.borrow_mut();
         let error = |kind| BucketError::new(kind, order.name(), "");
@@ -66,7 +67,7 @@ impl SimBucket {
         Ok(BucketDone::Done)
     }
 
-    /// Runs work on the objects to its end.
+    /// Runs `work` against the objects to completion.
     pub fn run<T>(&self, now: Wall, work: impl AsyncFnOnce(Bucket) -> T) -> T {
         let bucket = Bucket::new(usize::MAX / 2).at(BUCKET_URL);
         let execute = |orders: Vec<PendingOrder>| {
@@ -75,22 +76,22 @@ impl SimBucket {
         bucket.run(work(bucket.clone()), execute)
     }
 
-    /// A bucket of its own with the present objects.
+    /// Returns an independent bucket with the current objects.
     pub fn snapshot(&self) -> Self {
         Self(Rc::new(RefCell::new(self.0.borrow().clone())))
     }
 
-    /// Forgets all that has happened since a snapshot.
+    /// Rolls back to a snapshot.
     pub fn set_back(&self, snapshot: &Self) {
         self.0.borrow_mut().clone_from(&snapshot.0.borrow());
     }
 
-    /// Adds the objects of a snapshot, as from their older versions.
+    /// Adds a snapshot's objects back, as if restoring them from older object versions.
     pub fn put_back(&self, snapshot: &Self) {
         self.0.borrow_mut().extend(snapshot.0.borrow().clone());
     }
 
-    /// The names that contain this text, in their order.
+    /// The object names that contain this text, sorted.
     pub fn names(&self, part: &str) -> Vec<Box<str>> {
         self.0.borrow().keys().filter(|name| name.contains(part)).cloned().collect()
     }
@@ -99,7 +100,7 @@ impl SimBucket {
         self.0.borrow().get(name).map(|object| object.content.clone())
     }
 
-    /// The size of all objects.
+    /// The total size of all objects.
     pub fn bytes(&self) -> usize {
         self.0.borrow().values().map(|object| object.content.len()).sum()
     }
@@ -112,7 +113,7 @@ impl SimBucket {
     }
 }
 
-/// The result of an order that has met no bucket, or whose answer was lost.
+/// The result of a request that did not reach the bucket, or whose response was lost.
 pub fn unavailable(order: &BucketOrder) -> BucketResult {
     Err(BucketError::new(BucketErrorKind::Unavailable, order.name(), "simulated failure"))
 }
@@ -124,7 +125,7 @@ fn list(objects: &BTreeMap<Box<str>, Object>, folder: &str) -> Vec<ListedObject>
         let (bytes, written_at) = (object.content.len() as u64, object.written_at.0);
         Some(ListedObject { name: name.into(), bytes, written_at })
     });
-    // A store promises no order.
+    // Object stores do not guarantee any listing order.
     listed.rev().collect()
 }
 

@@ -1,10 +1,10 @@
 //! A cluster for scripted tests: several brokers on one thread, with one clock and no random faults.
 //!
-//! Each broker is a [`World`]. A test causes a fault, such as [`Cluster::cut`] or [`Cluster::kill`], lets time go by
-//! with [`Cluster::pass`], and looks at the result. [`Cluster::run`] does only the work that takes no time.
+//! Each broker is a [`World`]. A test injects a fault, such as [`Cluster::cut`] or [`Cluster::kill`], advances time
+//! with [`Cluster::pass`], and checks the result. [`Cluster::run`] does only the work that takes no time.
 //!
-//! A *wire* is a connection between two brokers, and delivers bytes at once. A *cut* is a network partition: bytes wait,
-//! and neither broker is notified. A killed broker closes its connections, and restarts with its disk.
+//! Connections between brokers deliver bytes immediately. During a network partition, bytes are held back and neither
+//! broker is notified. A killed broker closes its connections, and restarts with its disk.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -26,42 +26,43 @@ use super::kafka::endpoint;
 use super::scene::{Client, Dial, Files, Frame, World, frame, topic_create};
 use super::wiretap::Wiretap;
 
-/// The brokers and their network. Methods name a broker by its index: index 0 has the broker id 1.
+/// The brokers and their network. Methods identify a broker by its index: index 0 has the broker id 1.
 pub struct Cluster {
     pub brokers: Vec<Member>,
     wires: Vec<Wire>,
-    /// Pairs of brokers between which nothing passes, the smaller first.
+    /// Pairs of brokers that are partitioned from each other, with the smaller index first.
     cuts: BTreeSet<(usize, usize)>,
     /// All frames that went from one broker to another, in order, except for `PeerHello`.
     pub said: Vec<Said>,
     /// Selects the frames that go to `withheld` instead of their receiver.
     filter: Option<Filter>,
     withheld: Vec<Said>,
-    /// Timers fire this much later, together with all that are due by then. That saves a large cluster most of its rounds.
+    /// Timers fire this much later, together with all others that are due by then. This saves a large cluster most of
+    /// its loop iterations.
     pub timer_slack: Nanos,
     config: Rc<dyn Fn(&mut ShardConfig)>,
 }
 
 type Filter = Box<dyn Fn(&Said) -> bool>;
 
-/// One broker. The cells are shared with the closure that configures its shards at each start.
+/// One broker. The cells are shared with the closure that configures its shards at each startup.
 pub struct Member {
     pub world: World,
     /// False while the broker is killed or frozen.
     pub is_alive: bool,
     shards: u16,
-    /// Counts the starts of the process.
+    /// How many times the process has started.
     life: Rc<Cell<u64>>,
     /// The age of the data directories. An old copy of them has a lower one.
     age: Rc<Cell<u32>>,
     /// Identifies the data, and changes when the disk is wiped.
     incarnation: Rc<Cell<u64>>,
-    /// Where the broker listens. The configurations of the other brokers keep its first address.
+    /// The broker's listen address. The other brokers' configurations keep its original address.
     address: Rc<Cell<SocketAddr>>,
 }
 
 impl Member {
-    /// Creates a broker without starting it. `listed`: the brokers in its configuration, including itself.
+    /// Creates a broker without starting it. `listed` gives the brokers in its configuration, including itself.
     fn new(
         at: usize,
         shards: u16,
@@ -114,16 +115,16 @@ pub struct Said {
     pub payload: Vec<u8>,
 }
 
-/// One end of a wire.
+/// One end of a connection between brokers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct End {
     broker: usize,
     client: Client,
-    /// Tells this connection from a later one that reuses its slot.
+    /// Distinguishes this connection from a later one that reuses its slot.
     generation: u32,
 }
 
-/// A connection between two brokers. `tap` cuts the bytes from the dialing side into frames.
+/// A connection between two brokers. `tap` splits the bytes from the dialing side into frames.
 #[derive(Debug)]
 struct Wire {
     dialed: End,
@@ -158,7 +159,7 @@ impl Cluster {
         Self::start(brokers, config)
     }
 
-    /// Starts a broker without a cluster, with one shard, on this disk and at this time.
+    /// Starts a standalone broker with one shard, on this disk and at this time.
     pub fn single(
         files: Files,
         bucket: SimBucket,
@@ -274,7 +275,7 @@ impl Cluster {
         client
     }
 
-    /// Sends a request over a connection of its own, and returns the reply that has come after `wait`.
+    /// Sends a request over a new connection, and returns the reply that has arrived after `wait`.
     pub fn call(&mut self, broker: usize, message: &impl Message, wait: Nanos) -> Frame {
         let client = self.ask(broker, message);
         if wait > Nanos(0) {
@@ -305,19 +306,19 @@ impl Cluster {
         (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.cut(broker, at));
     }
 
-    /// Ends [`Self::isolate`].
+    /// Undoes [`Self::isolate`].
     pub fn reconnect(&mut self, broker: usize) {
         (0..self.brokers.len()).filter(|at| *at != broker).for_each(|at| self.heal(broker, at));
     }
 
-    /// Stops the process of a broker, as SIGSTOP does. Its connections stay open and silent.
+    /// Suspends a broker's process, like SIGSTOP. Its connections stay open but silent.
     pub fn freeze(&mut self, broker: usize) {
         self.isolate(broker);
         self.brokers[broker].is_alive = false;
     }
 
-    /// Lets a frozen broker go on, still cut off. Its overdue timers run only when time passes, so that a request can come
-    /// first.
+    /// Resumes a frozen broker, which stays cut off. Its overdue timers run only when time advances, so that a request
+    /// can arrive first.
     pub fn thaw(&mut self, broker: usize) {
         self.brokers[broker].is_alive = true;
     }
@@ -327,7 +328,7 @@ impl Cluster {
         self.brokers[broker].world.counter(shard, name)
     }
 
-    /// Links of a shard to other brokers that are up.
+    /// Number of a shard's links to other brokers that are up.
     pub fn links_up(&self, broker: usize, shard: usize) -> u64 {
         self.brokers[broker].world.nodes[shard].shard.peer_links_up()
     }
@@ -337,7 +338,7 @@ impl Cluster {
         self.cuts.insert((a.min(b), a.max(b)));
     }
 
-    /// Bytes pass again, also those that waited.
+    /// Heals a network partition, and delivers the bytes that were held back.
     pub fn heal(&mut self, a: usize, b: usize) {
         self.cuts.remove(&(a.min(b), a.max(b)));
         self.run();
@@ -365,7 +366,7 @@ impl Cluster {
         self.run();
     }
 
-    /// Ends all connections between two brokers. Bytes in flight are lost.
+    /// Resets all connections between two brokers. Bytes in flight are lost.
     pub fn reset(&mut self, a: usize, b: usize) {
         for wire in self.take_wires(|wire| wire.is_between(a, b)) {
             self.hang_up(wire.dialed);
@@ -374,7 +375,7 @@ impl Cluster {
         self.run();
     }
 
-    /// Ends the process of a broker, as SIGKILL does. The other brokers see its connections close.
+    /// Kills a broker's process, like SIGKILL. The other brokers see its connections close.
     pub fn kill(&mut self, broker: usize) {
         self.brokers[broker].is_alive = false;
         self.brokers[broker].world.crash();
@@ -411,12 +412,12 @@ impl Cluster {
         self.restart(broker);
     }
 
-    /// Gives a killed broker another address for its next start.
+    /// Gives a killed broker a new address for its next startup.
     pub fn move_to(&mut self, broker: usize, address: SocketAddr) {
         self.brokers[broker].address.set(address);
     }
 
-    /// Increases the age of the broker's disks, which they keep for the next start.
+    /// Increases the age of the broker's disks. The new age persists across restarts.
     pub fn grow_older(&mut self, broker: usize) {
         let member = &mut self.brokers[broker];
         member.age.set(member.age.get() + 1);
@@ -425,7 +426,7 @@ impl Cluster {
         self.run();
     }
 
-    /// Starts the broker again with disks of this age: an old copy.
+    /// Restarts the broker with disks of this age, to simulate an old copy.
     pub fn restart_at_age(&mut self, broker: usize, age: u32) {
         self.brokers[broker].age.set(age);
         self.restart(broker);
@@ -439,7 +440,7 @@ impl Cluster {
                 member.world.run();
             }
 
-            // The brokers run again after each kind of progress. So the last bytes of a wire arrive before its close.
+            // The brokers run again after each kind of progress, so a connection's last bytes arrive before its close.
             if !self.move_bytes() && !self.end_wires() && !self.answer_dials() {
                 return;
             }
@@ -447,7 +448,7 @@ impl Cluster {
         panic!("the brokers never come to rest");
     }
 
-    /// Lets time pass, and fires the timers of all live brokers in the order of their deadlines.
+    /// Advances time, and fires the timers of all live brokers in deadline order.
     pub fn pass(&mut self, length: Nanos) {
         self.run();
         let end = self.now() + length;
@@ -518,7 +519,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers the pending bytes of all wires that are not cut. True if there were any.
+    /// Delivers the pending bytes on all connections that are not partitioned. Returns true if there were any.
     fn move_bytes(&mut self) -> bool {
         let mut has_moved = false;
         for at in 0..self.wires.len() {
@@ -558,7 +559,7 @@ impl Cluster {
         }
     }
 
-    /// Records the frames that these bytes complete, and returns the bytes that go on to the receiver.
+    /// Records the frames that these bytes complete, and returns the bytes to forward to the receiver.
     fn overhear(&mut self, at: usize, bytes: &[u8]) -> Vec<u8> {
         let wire = &mut self.wires[at];
         let mut passed = Vec::new();
@@ -588,7 +589,8 @@ impl Cluster {
         if self.filter.is_some() { passed } else { bytes.to_vec() }
     }
 
-    /// Closes the wires of which one end is closed, unless a cut hides that. True if there were any.
+    /// Closes the connections that are closed at one end, unless a network partition hides that. Returns true if there
+    /// were any.
     fn end_wires(&mut self) -> bool {
         let (kept, over): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.wires).into_iter().partition(|wire| {
@@ -603,7 +605,7 @@ impl Cluster {
         !over.is_empty()
     }
 
-    /// Handles all attempts to connect. True if there were any.
+    /// Handles all connection attempts. Returns true if there were any.
     fn answer_dials(&mut self) -> bool {
         let mut is_any = false;
         for broker in 0..self.brokers.len() {
@@ -616,7 +618,7 @@ impl Cluster {
     }
 
     fn answer_dial(&mut self, from: usize, dial: Dial) {
-        // An attempt across a cut is lost. A broker that is down or not ready refuses it.
+        // An attempt across a network partition is lost. A broker that is down or not ready refuses it.
         let to = (0..self.brokers.len()).find(|&to| self.brokers[to].address.get() == dial.address);
         let Some(to) = to.filter(|&to| !self.is_cut(from, to)) else {
             return self.world(from).drop_dial(dial);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Counters by name. A name that begins with a dot is not asked for in large runs.
+/// Counters by name. Counters whose name begins with a dot are not required in large runs.
 #[derive(Clone, Default, Debug)]
 pub struct Counts {
     by_name: BTreeMap<&'static str, u64>,

@@ -1,4 +1,4 @@
-//! Kafka's framing of messages and of batches, as a client sees it.
+//! Kafka's message and batch framing, as a client sees it.
 
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
 use corelog_kafka::codec::Records;
@@ -17,10 +17,10 @@ pub const SASL_VERSION: i16 = 2;
 
 /// Base offset, length, leader epoch and magic byte, which precede the checksum of a batch.
 const PREFIX_BYTES: usize = 17;
-/// The length in the prefix counts the bytes behind it.
+/// The length in the prefix counts the bytes after it.
 const LENGTH_END: usize = 12;
 
-/// A batch in a response to Fetch.
+/// A batch in a Fetch response.
 #[derive(Debug)]
 pub struct FetchedBatch<'a> {
     pub base_offset: u64,
@@ -28,12 +28,12 @@ pub struct FetchedBatch<'a> {
     pub view: BatchView<'a>,
 }
 
-/// The address that the broker with this index advertises to Kafka's clients.
+/// The address that the broker with this index advertises to Kafka clients.
 pub fn endpoint(broker: usize, layout: NodeLayout) -> KafkaEndpoint {
     KafkaEndpoint { host: format!("broker-{broker}").into(), port: KAFKA_PORT, layout }
 }
 
-/// Removes the first message from the received bytes, if it is complete. Returns it without its length.
+/// Removes the first message from the received bytes, if it is complete. Returns it without its length prefix.
 pub fn take_message(received: &mut Vec<u8>) -> Option<Vec<u8>> {
     let end = 4 + u32::from_be_bytes(*received.first_chunk()?) as usize;
     let message = received.get(4..end)?.to_vec();
@@ -41,7 +41,7 @@ pub fn take_message(received: &mut Vec<u8>) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// The correlation id of a response without its length.
+/// The correlation id of a response, which is given without its length prefix.
 pub fn correlation_of(response: &[u8]) -> Option<i32> {
     response.first_chunk().map(|bytes| i32::from_be_bytes(*bytes))
 }
@@ -55,7 +55,7 @@ pub fn records_of(batch: &[u8]) -> Records {
     Records::Bytes(parts.concat())
 }
 
-/// Cuts fetched records into their batches.
+/// Splits fetched records into their batches.
 ///
 /// # Panics
 /// If a batch is incomplete or fails its checksum.

@@ -1,11 +1,13 @@
-//! The simulator: brokers and their clients on one thread, on a virtual clock, from one seed.
+//! The simulator: brokers and their clients on one thread, with a virtual clock, driven by one seed.
 //!
-//! Enter at [`world::run`]: a seed's plan, one broker or several, from the start to the comparison of all records and disks.
-//! `workload/` has the applications, [`check`] the invariants, [`disk`] the disks, which lose unflushed data. The
-//! simulator carries out the effects of shards as the driver does, and delivers events at the times and with the faults of the plan.
+//! Start reading at [`world::run`], which runs a seed's plan on one or more brokers, from startup to the final
+//! comparison of all records and disks. `workload/` has the applications, [`check`] the invariants, and [`disk`] the
+//! disks, which lose data that was not fsynced. The simulator executes the shards' effects as the driver does, and
+//! delivers events with the timing and faults that the plan specifies.
 //!
-//! The rest works without chance. [`sweep`] crashes small logs after each step. [`scene`] is a broker for tests and fuzz targets,
-//! [`cluster`] several of them with a network, and [`stories`] are scenarios in them.
+//! The rest of the crate uses no randomness. [`sweep`] crashes small logs after each step. [`scene`] is a broker for
+//! tests and fuzz targets, [`cluster`] connects several of them with a network, and [`stories`] are scenarios built on
+//! both.
 
 #![forbid(unsafe_code)]
 

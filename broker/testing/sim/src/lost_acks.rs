@@ -1,9 +1,9 @@
-//! I6 at length: one idempotent producer, the real client engine and the real shard, and a network that loses half of
-//! the answers by cutting connections; now and then a part of a request is lost as well, or the broker restarts. Every
-//! record must stand exactly once, at the offset that is its number in its partition.
+//! A long-running test of I6, with one idempotent producer, the real client engine and the real shard. The network
+//! loses half of the responses by dropping connections. Occasionally it also loses part of a request, or the broker
+//! restarts. Every record must be stored exactly once, at the offset that equals its number within its partition.
 //!
-//! Kept small so that a hundred million records take minutes: no history, no fetches; a record's number is its token,
-//! and an acknowledgment with any other offset shows a duplicate or a gap at once.
+//! The test is kept minimal so that a hundred million records take minutes: it records no history and does no fetches.
+//! A record's number is its token, so an acknowledgment with any other offset immediately reveals a duplicate or a gap.
 
 use std::collections::BTreeMap;
 
@@ -21,27 +21,27 @@ use super::threads::add_up;
 const MILLIS: u64 = 1_000_000;
 const TOPIC: &str = "sends";
 const PARTITIONS: u32 = 4;
-/// Retention of each partition: segments come and go, but not the producer's state.
+/// Retention of each partition. Segments expire, but the producer's state must survive.
 const KEPT_BYTES: u64 = 256 << 10;
-/// Handed over at once.
+/// Number of records passed to the producer in one burst.
 const BURST: u64 = 2_000;
-/// Cuts between two restarts of the broker.
+/// Number of dropped connections between two broker restarts.
 const RESTART_EVERY: u64 = 500;
-/// Sizes of values, one per run: batches of a hundred records, of twenty, of two.
+/// Value sizes, of which each run uses one. They give batches of a hundred, twenty or two records.
 const VALUE_BYTES: [usize; 4] = [32, 32, 192, 1_536];
 
-/// The counts of a run.
+/// The counters of a run.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Outcome {
     pub sends: u64,
     pub batches: u64,
     pub acks_given: u64,
-    /// Acknowledgments that were sent and did not arrive.
+    /// Acknowledgments that were sent but never arrived.
     pub acks_lost: u64,
-    /// Connections that ended in the middle of a request.
+    /// Connections that were dropped in the middle of a request.
     pub requests_cut: u64,
     pub restarts: u64,
-    /// Batches that came again and were recognised.
+    /// Retried batches that the broker recognized as duplicates.
     pub recognised: u64,
 }
 
@@ -57,7 +57,7 @@ impl Outcome {
     }
 }
 
-/// The broker's end of a connection, and the rest of the preamble, which a driver would take.
+/// The broker's end of a connection, and the remaining preamble bytes, which a real driver would consume.
 #[derive(Clone, Copy)]
 struct Link {
     client: Client,
@@ -71,22 +71,22 @@ struct Run {
     links: BTreeMap<LinkId, Link>,
     random: Random,
     value_bytes: usize,
-    /// By partition: records handed over, and acknowledged.
+    /// Number of records produced and acknowledged, per partition.
     produced: Vec<u64>,
     acknowledged: Vec<u64>,
     cuts: u64,
     outcome: Outcome,
 }
 
-/// Sends so many records on several threads, a producer on each. A line now and then through `say`; the first
-/// violation ends it.
+/// Sends `sends` records on several threads, with one producer per thread. Reports progress through `say`, and stops at
+/// the first violation.
 pub fn run_all(
     seed: u64,
     sends: u64,
     threads: usize,
     say: &(dyn Fn(&str) + Sync),
 ) -> Checked<Outcome> {
-    /// Records of one run: then another seed, another broker.
+    /// Number of records per run. Each run has its own seed and broker.
     const PART: u64 = 1_000_000;
     let parts = sends.div_ceil(PART);
     let send = |part: u64| {
@@ -154,7 +154,7 @@ impl Run {
             let mut record = Record::to(TOPIC).value(&value);
             record.partition = Some(partition as u32);
             if self.engine.produce(now, &record, token, &mut self.effects).is_err() {
-                // The budget is used up: batches in flight come first.
+                // The budget is exhausted, so the batches in flight have to complete first.
                 return;
             }
             self.produced[partition] += 1;
@@ -226,7 +226,7 @@ impl Run {
         link.preamble_left -= preamble;
         bytes.drain(..preamble);
         let client = link.client;
-        // One in fifty requests is cut.
+        // One in fifty requests is truncated.
         let is_cut = bytes.len() > 1_000 && self.random.chance(1, 50);
         if is_cut {
             bytes.truncate(bytes.len() / 2);
@@ -241,7 +241,7 @@ impl Run {
         }
     }
 
-    /// Delivers half of the broker's answers. Returns false if there are none.
+    /// Delivers half of the broker's responses. Returns false if there are none.
     fn deliver_answers(&mut self) -> bool {
         let mut has_answers = false;
         for (id, link) in self.links.clone() {
@@ -250,7 +250,7 @@ impl Run {
                 continue;
             }
             has_answers = true;
-            // Greetings and places are small, and must get through now and then.
+            // Only acknowledgments are lost, because hello replies and partition locations must get through.
             let acks = count_acks(&inbox);
             self.outcome.acks_given += acks;
             if acks > 0 && self.random.chance(1, 2) {
@@ -263,7 +263,7 @@ impl Run {
         has_answers
     }
 
-    /// The connection ends, with all that is under way.
+    /// Drops the connection, along with everything in flight on it.
     fn lose(&mut self, id: LinkId) {
         self.hang_up(id);
         self.event(Event::Closed { link: id });
@@ -299,7 +299,7 @@ impl Run {
         Ok(())
     }
 
-    /// No partition holds more than was sent.
+    /// Checks that no partition holds more records than were sent.
     fn check_ends(&mut self) -> Checked<()> {
         self.outcome.recognised += self.world.counter(0, "batches_duplicate");
         self.outcome.batches += self.world.counter(0, "batches_in");
@@ -317,7 +317,7 @@ impl Run {
     }
 }
 
-/// Acknowledgments among whole frames.
+/// Counts the acknowledgments in a sequence of complete frames.
 fn count_acks(mut bytes: &[u8]) -> u64 {
     use corelog_protocol::frame::{FrameHeader, FrameKind};
     let mut acks = 0;

@@ -1,10 +1,10 @@
-//! Planned actions in the order of time; at the same time, in the order of planning.
+//! Scheduled actions, ordered by time. Actions with the same time run in the order in which they were scheduled.
 
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub struct Queue<A> {
-    /// Actions by time and number.
+    /// Actions, keyed by time and sequence number.
     planned: BTreeMap<(u64, u64), A>,
     number: u64,
 }
@@ -16,7 +16,7 @@ impl<A> Default for Queue<A> {
 }
 
 impl<A> Queue<A> {
-    /// Plans an action for a virtual time in nanoseconds.
+    /// Schedules an action at a virtual time in nanoseconds.
     pub fn at(&mut self, at: u64, action: A) {
         self.number += 1;
         self.planned.insert((at, self.number), action);

@@ -19,7 +19,7 @@ impl Output for Disk {
     }
 }
 
-/// A read-only restore of the newest point.
+/// A request for a read-only restore of the latest restore point.
 pub fn request(now: Wall) -> Request {
     Request {
         cluster: ClusterId(0x5eed_0000 + now.0 as u128),
@@ -30,7 +30,7 @@ pub fn request(now: Wall) -> Request {
 }
 
 /// # Errors
-/// The restore is refused.
+/// Fails if the restore is rejected.
 pub fn restore_files(
     bucket: &SimBucket,
     request: &Request,
@@ -41,10 +41,10 @@ pub fn restore_files(
     Ok((disk.0, restored))
 }
 
-/// Returns a cluster of one broker that has just started. `config` changes its settings.
+/// Returns a single-broker cluster that has just started. `config` adjusts its settings.
 ///
 /// # Errors
-/// The restore is refused.
+/// Fails if the restore is rejected.
 pub fn restore(
     bucket: &SimBucket,
     request: &Request,

@@ -1,10 +1,10 @@
-//! Events and effects of steps, as a trace and its hash name them.
+//! Represents the events and effects of steps in the trace and in its hash.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_shard::effect::Effect;
 use corelog_shard::event::Event;
 
-/// Returns a number for an event: two runs of a seed have the same numbers.
+/// Maps an event to a number. Two runs of the same seed produce the same numbers.
 pub fn event_number(event: &Event) -> u64 {
     match event {
         Event::Start => 1,
@@ -41,7 +41,7 @@ pub fn event_number(event: &Event) -> u64 {
     }
 }
 
-/// Returns a number for an effect.
+/// Maps an effect to a number.
 pub fn effect_number(effect: &Effect) -> u64 {
     match effect {
         Effect::Receive { conn, .. } => 21 + (u64::from(conn.index) << 8),

@@ -1,4 +1,4 @@
-//! Small named scenarios for bugs that seeds meet too rarely. Each returns the first wrong answer.
+//! Small named scenarios for bugs that random seeds hit too rarely. Each returns the first wrong response as its error.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::produce::{PreviousSequence, Produce};
@@ -11,7 +11,7 @@ const DURABLE: Durability = Durability::QuorumDurable;
 
 /// Producer id, epoch and sequence of a batch.
 type Stamp = (u64, u16, u32);
-/// The base offset of a batch, or its refusal.
+/// The base offset of a batch, or the error code of its rejection.
 type Answer = Result<u64, ErrorCode>;
 
 /// One client of a broker that has one topic.
@@ -29,7 +29,8 @@ impl Story {
         Self { world, client, partition: topic.places[0].partition }
     }
 
-    /// `before`: it was sent before; under the former stamp, if one is given.
+    /// `before` is set if the batch is a retry. It contains the batch's previous epoch and sequence, if those were
+    /// different.
     fn send(
         &mut self,
         correlation: u64,
@@ -47,19 +48,19 @@ impl Story {
         self.world.send(self.client, &produce_with(head, correlation, &batch));
     }
 
-    /// Sends a batch and compares the answer: an offset or a refusal.
+    /// Sends a batch and checks that the response is the expected offset or error.
     fn expect(&mut self, producer: Stamp, text: &str, expected: Answer) -> Checked<()> {
         self.send(7, producer, text, None);
         self.expect_answer(producer, expected)
     }
 
-    /// The same of one that was sent before.
+    /// Like `expect`, for a batch that was sent before.
     fn expect_again(&mut self, producer: Stamp, text: &str, expected: Answer) -> Checked<()> {
         self.send(7, producer, text, Some(None));
         self.expect_answer(producer, expected)
     }
 
-    /// The same of one that was sent before under a stamp of the epoch before.
+    /// Like `expect`, for a batch that was sent before with `sequence` in the previous epoch.
     fn expect_renewed(
         &mut self,
         producer: Stamp,
@@ -83,7 +84,8 @@ impl Story {
     }
 }
 
-/// Retries, gaps, epochs, and a retry before its first copy is durable; then all of it after a restart.
+/// Covers retries, sequence gaps, epochs, and a retry that arrives before the original is durable. Then it covers the
+/// same after a restart.
 pub fn retries() -> Checked<()> {
     let mut story = Story::begin();
     story.expect((1, 0, 0), "a", Ok(0))?;
@@ -108,8 +110,8 @@ pub fn retries() -> Checked<()> {
     story.expect((1, 1, 1), "f", Ok(3))?;
     story.expect((1, 1, 3), "h", Err(ErrorCode::OutOfOrder))?;
     story.expect((1, 1, 2), "g", Ok(4))?;
-    // A producer that met a gap continues in the next epoch, with batches that are already in the log and batches that are
-    // not.
+    // After a sequence gap, the producer continues in the next epoch. Some of its batches are already in the log, and
+    // some are not.
     story.expect_renewed((1, 2, 0), 2, "g", Ok(4))?;
     story.expect_again((1, 1, 4), "j", Err(ErrorCode::OutOfOrder))?;
     story.expect_renewed((1, 2, 0), 4, "j", Ok(5))?;
@@ -118,9 +120,9 @@ pub fn retries() -> Checked<()> {
     story.expect_again((1, 1, 3), "i", Err(ErrorCode::ProducerFenced))
 }
 
-/// Retries a producer's first batch after so many other producers that its state is forgotten.
+/// Retries a producer's first batch after so many other producers have written that its state has been evicted.
 pub fn forgotten() -> Checked<()> {
-    /// More than a segment of 64 KiB has room for in its checkpoint.
+    /// More producers than fit in the checkpoint of a 64 KiB segment.
     const OTHERS: u64 = 64;
     let mut story = Story::begin();
     story.expect_again((1, 0, 0), "a", Ok(0))?;
@@ -132,7 +134,7 @@ pub fn forgotten() -> Checked<()> {
     story.world.crash_and_restart(1);
     story.client = story.world.client(0);
     story.expect_again((1, 0, 0), "a", Err(ErrorCode::UnknownProducer))?;
-    // A later producer is new even with a retry, and so is one that continues in a new epoch.
+    // A later producer counts as new even if it starts with a retry, and so does one that continues in a new epoch.
     story.expect_again((100, 0, 0), "c", Ok(1 + OTHERS))?;
     story.expect((1, 1, 0), "d", Ok(2 + OTHERS))?;
     story.expect_again((1, 1, 1), "e", Ok(3 + OTHERS))

@@ -1,5 +1,5 @@
-//! Long runs on several threads: each job runs on one, and whichever is free takes the next. A panic in a job is a
-//! finding of that job, reported with its text.
+//! Spreads long runs over several threads. Each job runs on one thread, and the next free thread takes the next job. A
+//! panic counts as a failure of its job, and is reported with its message.
 
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-/// Runs the jobs `0..count`, begun in this order, until one breaks: then those under way end, and no other
-/// begins.
+/// Starts the jobs `0..count` in order until one returns `Break`. After that, running jobs finish but no new ones
+/// start.
 pub fn share_out(threads: usize, count: u64, job: impl Fn(u64) -> ControlFlow<()> + Sync) {
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let work = || {
@@ -27,10 +27,11 @@ pub fn share_out(threads: usize, count: u64, job: impl Fn(u64) -> ControlFlow<()
     });
 }
 
-/// Adds up what the jobs `0..count` count. `on_done` gets the number of each job, its count, and the sum so far.
+/// Sums the counts returned by the jobs `0..count`. `on_done` receives each job's number, its count, and the sum so
+/// far.
 ///
 /// # Errors
-/// What the first job said that failed; no other is begun after it.
+/// The error of the first job that failed. No new job starts after that.
 pub fn add_up<C: Default + Send>(
     threads: usize,
     count: u64,
@@ -61,7 +62,7 @@ pub fn add_up<C: Default + Send>(
 /// Returns the result of `work`.
 ///
 /// # Errors
-/// The text of its panic.
+/// The panic message, if `work` panics.
 pub fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -1,4 +1,4 @@
-//! The events of a run as a hash, and as lines of text for the search for a cause.
+//! Records the events of a run as a hash, and as lines of text for debugging.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,7 +9,7 @@ const LINES_MAX: usize = 1_000_000;
 pub struct Trace {
     hash: u64,
     events: u64,
-    /// Kept only on request: text costs more than the simulation itself.
+    /// Kept only on request, because formatting text costs more than the simulation itself.
     lines: Option<VecDeque<String>>,
 }
 
@@ -26,7 +26,7 @@ impl Trace {
         }
     }
 
-    /// Adds a line of text, made only if lines are kept.
+    /// Adds a line of text, which is only formatted if lines are kept.
     pub fn line(&mut self, now: u64, text: impl FnOnce() -> String) {
         let Some(lines) = &mut self.lines else { return };
         if lines.len() == LINES_MAX {
@@ -51,7 +51,7 @@ impl Trace {
 /// A broken invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// As in the design: `I2`; or what else broke.
+    /// The invariant's number in the design, such as `I2`, or another label for what broke.
     pub invariant: &'static str,
     pub text: String,
 }

@@ -1,4 +1,5 @@
-//! The users and passwords of a run with a cluster key. PBKDF2 runs once for each password in a process, not in each seed.
+//! The users and passwords of a run with a cluster key. PBKDF2 runs once per password and process, rather than for each
+//! seed.
 
 use std::sync::LazyLock;
 
@@ -10,9 +11,9 @@ use corelog_protocol::secret::ExposeSecret;
 
 use crate::scene::PASSWORD;
 
-/// The user of the honest workloads. It always has the rights that they need.
+/// The user of the well-behaved workloads. It always has the permissions that they need.
 pub const APPLICATION: &str = "application";
-/// The user whose rights and passwords come and go.
+/// The user whose permissions and passwords keep changing.
 pub const INTRUDER: &str = "intruder";
 
 /// The only mechanism for which these users have verifiers.
@@ -66,7 +67,7 @@ impl Password {
         self.derived().verifier == *verifier
     }
 
-    /// The verifiers for an edit of a user.
+    /// The verifiers for creating or updating a user.
     pub fn verifiers(self) -> Vec<PasswordVerifier> {
         vec![PasswordVerifier { mechanism: SCRAM, verifier: self.derived().verifier.clone() }]
     }
@@ -76,7 +77,7 @@ pub fn principal(user: &str) -> Principal {
     Principal::user(user).expect("a valid name")
 }
 
-/// Does the driver's part of a login with PLAIN.
+/// Does the driver's part of a PLAIN login.
 pub fn verify(credential: &Credential) -> Verdict {
     let Credential::Password(check) = credential else {
         unreachable!("no simulated client sends a token")

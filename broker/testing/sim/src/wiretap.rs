@@ -1,4 +1,4 @@
-//! Cuts one direction of a connection into frames, so that checks do not depend on the shard or the client.
+//! Splits one direction of a connection into frames, so that checks do not depend on the shard or the client.
 
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader};
 
@@ -9,12 +9,12 @@ pub struct Wiretap {
     start: usize,
     /// Bytes of an unknown frame still to be skipped.
     skip: usize,
-    /// The stream is no longer understood.
+    /// Whether the stream can no longer be parsed.
     lost: bool,
 }
 
 impl Wiretap {
-    /// The first `skip` bytes are no frames.
+    /// Creates a wiretap that ignores the first `skip` bytes, which are not frames.
     pub fn behind(skip: usize) -> Self {
         Self { skip, ..Self::default() }
     }
@@ -32,7 +32,7 @@ impl Wiretap {
         self.buffer.extend_from_slice(&bytes[skipped..]);
     }
 
-    /// The next whole frame: its header and all of its bytes.
+    /// Returns the next complete frame: its header and all of its bytes.
     pub fn frame(&mut self) -> Option<(FrameHeader, &[u8])> {
         loop {
             if self.lost {
@@ -60,12 +60,12 @@ impl Wiretap {
         }
     }
 
-    /// The header of the frame that has not arrived whole.
+    /// The header of the frame that has only partly arrived.
     pub fn partial(&self) -> Option<FrameHeader> {
         FrameHeader::decode(self.buffer.get(self.start..)?, u32::MAX).ok()
     }
 
-    /// Whether bytes came that are no frames.
+    /// Whether the stream contained bytes that are not frames.
     pub fn is_lost(&self) -> bool {
         self.lost
     }

@@ -31,16 +31,16 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-// SAFETY: everything is passed on to the system's allocator; counting touches no heap.
+// SAFETY: every call is forwarded to the system allocator, and counting does not touch the heap.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
-        // SAFETY: the caller keeps `alloc`'s contract, which is the same.
+        // SAFETY: the caller upholds `alloc`'s contract, which is identical.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps `dealloc`'s contract, which is the same.
+        // SAFETY: the caller upholds `dealloc`'s contract, which is identical.
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -102,7 +102,7 @@ impl Memory for Pool {
     }
 }
 
-/// A shard with a simulated disk that completes every order immediately.
+/// A shard with a simulated disk that completes every request immediately.
 struct Rig {
     shard: Shard,
     pool: Pool,
@@ -129,7 +129,7 @@ impl Rig {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
         config.security = security;
         config.log.segment_bytes = 64 << 20;
-        // A small tail cache is soon full. After that its buffers are reused.
+        // A small tail cache fills quickly, after which its buffers are reused.
         config.memory_bytes = 16 << 20;
         let mut pool = Pool::default();
         let receive = pool.allocate(64 << 10);
@@ -292,7 +292,7 @@ fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rou
 #[test]
 fn produce_does_not_allocate_in_steady_state() {
     for level in [Durability::QuorumDurable, Durability::LeaderMemory, Durability::None] {
-        // Batches that linger share their commits, so the tail cache needs more of them to fill.
+        // Lingering batches share their write groups, so it takes more of them to fill the tail cache.
         let warm = if level == Durability::QuorumDurable { 7_500 } else { 30_000 };
         measure(level, 1, 1, warm, 4 * warm / 3);
         measure(level, 16, 16, 200, 200);
@@ -318,7 +318,7 @@ fn batch_larger_than_the_receive_buffer_does_not_allocate_in_steady_state() {
         rig.receive_in_pieces(conn, &frame);
     }
     assert_eq!(rig.shard.counters().acks_out, 3 * BATCHES);
-    // These batches fill one segment, and a roll allocates some forty times.
+    // These batches fill one segment, and a segment roll makes about forty allocations.
     let allocated = rig.allocated_in_step;
     assert!(allocated * 20 < BATCHES, "{allocated} allocations for {BATCHES} batches");
 }
@@ -338,7 +338,7 @@ fn quotas_of_a_batch_do_not_allocate() {
 }
 
 fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {
-    // The warm-up passes the first, small segments. A roll allocates some forty times.
+    // The warm-up gets past the initial small segments. A segment roll makes about forty allocations.
     const BATCHES: u64 = 7_500;
     let mut rig = Rig::with(Some(security()));
     let superuser = rig.connect_with(0, Transport::ClusterKey(KeyHolder::Superuser));

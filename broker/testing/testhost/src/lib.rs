@@ -1,4 +1,4 @@
-//! Adapts tests to the host: its file systems, its cores and its limit of open files.
+//! Adapts tests to the host: its file systems, its cores and its open file limit.
 //!
 //! A test that starts a real broker begins with [`real_directory`]. A test that cannot run on the host calls [`skip`].
 
@@ -20,7 +20,8 @@ const NO_SKIP: &str = "CORELOG_TEST_NO_SKIP";
 
 /// Descriptors that the brokers and clients of one test may need.
 const TEST_OPEN_FILES: u64 = 1024;
-/// Most tests that run brokers at once. More would gain nothing, since all pin their shards to the first cores.
+/// Maximum number of tests that run brokers concurrently. More would not help, since all of them pin their shards to
+/// the first cores.
 const SLOTS_MAX: u64 = 4;
 
 static SLOTS_TAKEN: Mutex<u64> = Mutex::new(0);
@@ -41,13 +42,14 @@ pub fn skip(reason: impl Display) {
 
 /// Returns a temporary directory on a file system with direct I/O. Without one, calls [`skip`] and returns `None`.
 ///
-/// Waits while too many other tests run brokers. Call it on the test's own thread, which keeps its slot until it ends.
+/// Waits while too many other tests are running brokers. Call it on the test's own thread, which keeps its slot until
+/// it ends.
 #[track_caller]
 pub fn real_directory() -> Option<TempDir> {
     thread_local!(static SLOT: Slot = Slot::take());
     SLOT.with(|_| {});
 
-    // The test's program lies in cargo's target folder.
+    // The test binary is in cargo's target folder.
     let mut target = env::current_exe().expect("the path of the test's program");
     target.pop();
 
@@ -79,7 +81,8 @@ pub fn cores(shards: usize) -> Vec<usize> {
     corelog_tuning::allowed_cores().into_iter().cycle().take(shards).collect()
 }
 
-/// Permission for one test to run brokers. The harness starts a test per core, and all share one limit of open files.
+/// A permit for one test to run brokers. The harness starts one test per core, and all of them share one open file
+/// limit.
 struct Slot;
 
 impl Slot {

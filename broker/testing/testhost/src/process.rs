@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::ops::{Deref, DerefMut};
 use std::process::{Child, Command};
 
-/// A [`Child`] that is killed when it is dropped, so also when its test panics.
+/// A [`Child`] that is killed when it is dropped, including when its test panics.
 #[derive(Debug)]
 pub struct TestProcess(Child);
 
@@ -17,10 +17,11 @@ impl TestProcess {
         Self(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
     }
 
-    /// Waits for the first line of the output, in which a broker names its address. Empty if the process ends before.
+    /// Waits for the first line of output, in which a broker prints its address. Returns an empty string if the process
+    /// exits first.
     ///
     /// # Panics
-    /// If the standard output is no pipe.
+    /// If stdout is not a pipe.
     pub fn first_line(&mut self) -> String {
         let output = self.0.stdout.as_mut().expect("the output is a pipe");
         let mut line = String::new();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder, BucketResult};
 
-/// Gives all kinds of orders to an empty bucket that never fails.
+/// Sends every kind of request to an empty bucket that never fails.
 ///
 /// # Panics
 /// At the first wrong result.
@@ -24,7 +24,7 @@ fn check_creation(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
     assert_eq!(execute(create(b"two")).map_err(|error| error.kind), Err(BucketErrorKind::Exists));
     assert_eq!(execute(get.clone()), Ok(BucketDone::Read("one".into())));
 
-    // A retry of `Put` meets the object of its first attempt.
+    // A retried `Put` finds the object from its first attempt.
     let put = BucketOrder::Put { name: name.into(), parts: vec!["three".into()] };
     assert_eq!(execute(put), Ok(BucketDone::Done));
     assert_eq!(execute(get), Ok(BucketDone::Read("three".into())));

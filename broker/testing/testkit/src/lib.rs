@@ -1,7 +1,7 @@
-//! Helpers that the tests of several crates and the simulator share: a memory pool that finds leaks, builders of bytes, and
-//! the suite of orders for buckets.
+//! Helpers shared by the simulator and the tests of several crates: a memory pool that detects leaks, builders for
+//! encoded bytes, and the test suite for bucket requests.
 //!
-//! No program that a user runs links this crate. It knows only `corelog-base` and the protocol.
+//! No user-facing program links this crate. It depends only on `corelog-base` and the protocol.
 
 #![forbid(unsafe_code)]
 
@@ -14,7 +14,7 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::ProducerId;
 pub use memory::SimMemory;
 
-/// A batch of `count` records with this text. `producer`: id, epoch and first sequence.
+/// A batch of `count` records with this text. `producer` is the id, epoch and first sequence.
 pub fn batch_of(producer: (u64, u16, u32), text: &str, count: u32) -> Vec<u8> {
     let (id, epoch, sequence) = producer;
     let mut builder = BatchBuilder::new(8 << 20, 10_000);
@@ -35,7 +35,7 @@ pub fn sealed(body: &[u8]) -> Vec<u8> {
     body
 }
 
-/// Asserts that `decode` rejects these bytes with any one bit flipped, and when they are cut short.
+/// Asserts that `decode` rejects these bytes with any one bit flipped, and when they are truncated.
 pub fn assert_rejects_damage<T>(bytes: &[u8], decode: impl Fn(&[u8]) -> Result<T, DecodeError>) {
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.to_vec();

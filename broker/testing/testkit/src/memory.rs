@@ -1,8 +1,7 @@
-//! The pool of a simulated shard: plain vectors that are counted, poisoned and checked.
+//! The memory pool of a simulated shard: plain vectors that are counted, poisoned and checked.
 //!
-//! A new slot is full of garbage and a freed one too, so that padding that was not zeroed, or a
-//! read after the last release, shows as wrong bytes. A stale generation, a release too many, or a
-//! write to a slot that is in flight panics.
+//! New and freed slots are both filled with garbage, so padding that was not zeroed, or a read after the last release,
+//! shows up as wrong bytes. A stale generation, an extra release, or a write to an in-flight slot causes a panic.
 
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
@@ -10,11 +9,11 @@ use corelog_base::io::random::Random;
 #[derive(Debug)]
 struct Buffer {
     bytes: Box<[u8]>,
-    /// End of the last disk read, unless the slot has changed since. Bytes beyond it must not be looked at.
+    /// End of the last disk read, unless the slot has changed since. Bytes beyond it must not be accessed.
     read_end: Option<usize>,
     generation: u32,
     references: u32,
-    /// Writes and sends under way: the bytes must not change.
+    /// Number of writes and sends in flight, during which the bytes must not change.
     pins: u32,
 }
 
@@ -29,7 +28,7 @@ impl Buffer {
     }
 }
 
-/// Slots by index; freed ones wait by size class for their next life.
+/// Slots by index. Freed slots are kept for reuse, by size class.
 #[derive(Debug)]
 pub struct SimMemory {
     buffers: Vec<Buffer>,
@@ -76,14 +75,13 @@ impl SimMemory {
         self.bytes_mut(slot)[start..start + bytes.len()].copy_from_slice(bytes);
     }
 
-    /// Makes the result of a disk read the slot's contents, which end with it, as in the driver.
+    /// Stores the result of a disk read in the slot. As in the driver, the slot's contents end where the read ends.
     pub fn deliver_read(&mut self, slot: Slot, bytes: &[u8]) {
         self.deliver(slot, 0, bytes);
         self.buffer_mut(slot).read_end = Some(bytes.len());
     }
 
-    /// Every slot that has a reference beside those of writes and sends in flight, in the order of
-    /// their indexes.
+    /// Returns every slot that has a reference other than those of in-flight writes and sends, in index order.
     pub fn leaks(&self) -> Vec<Leak> {
         let held =
             self.buffers.iter().enumerate().filter(|(_, buffer)| buffer.references > buffer.pins);
@@ -95,7 +93,7 @@ impl SimMemory {
         .collect()
     }
 
-    /// The most bytes that were ever held at once.
+    /// Peak memory usage, in bytes.
     pub fn used_bytes_max(&self) -> usize {
         self.used_max
     }
@@ -130,7 +128,7 @@ impl SimMemory {
 }
 
 fn poison(bytes: &mut [u8], word: u64) {
-    // Never a zero byte: zeros are what forgotten padding would like to find.
+    // Avoid zero bytes, because they would hide padding that was not zeroed.
     let word = (word | 0x0101_0101_0101_0101).to_le_bytes();
     let mut done = word.len().min(bytes.len());
     bytes[..done].copy_from_slice(&word[..done]);
@@ -153,7 +151,7 @@ impl Memory for SimMemory {
             let buffer = &mut self.buffers[index as usize];
             assert_eq!(buffer.references, 0);
             (buffer.references, buffer.read_end) = (1, None);
-            // The bytes of its last use are garbage enough for most of a large slot.
+            // For most of a large slot, the bytes from its last use are sufficient as garbage.
             for part in buffer.bytes.chunks_mut(64 << 10) {
                 let len = part.len().min(4096);
                 poison(&mut part[..len], word);
@@ -208,7 +206,7 @@ impl Memory for SimMemory {
         assert_eq!(buffer.pins, 0, "{slot:?} was freed while it is written or sent");
         buffer.generation += 1;
         let bytes = buffer.bytes.len();
-        // The head is enough to make a late reader stumble; all of it would double the cost.
+        // Poisoning the start is enough to trip up a late reader. Poisoning everything would double the cost.
         poison(&mut buffer.bytes[..64], 0xdead_dead_dead_dead);
         self.free[bytes.trailing_zeros() as usize].push(slot.index);
         self.used -= bytes;

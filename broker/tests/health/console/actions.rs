@@ -1,4 +1,5 @@
-//! Every action: once with its dialog, and once with the command line that the dialog shows. Both must have the same effect.
+//! Runs every action twice: through its dialog, and with the command line that the dialog shows. Both must have the
+//! same effect.
 
 use std::process::Command;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub const FORMS: [(&str, &str); 11] = [
     ("queue/redrive", r#"{"topic":"orders","queue":"default"}"#),
 ];
 
-/// Sends each action from the page, as a user could do without its button. Returns the statuses.
+/// Posts each action directly from the page, as a user could do without its button. Returns the HTTP statuses.
 pub fn post_all(browser: &Browser) -> Vec<u64> {
     let post = |(name, form): &(&str, &str)| {
         let body = json!(form.replace("{}", &json!(ATTACK).to_string()));
@@ -66,7 +67,7 @@ impl Actor<'_> {
         }
     }
 
-    /// Waits for a text of the preview, and carries out the action.
+    /// Waits for a text in the preview, and executes the action.
     fn finish(&self, name: &str, preview: &str, result: &str) {
         let (browser, broker) = (&self.scene.browser, &self.scene.brokers[0]);
         browser.sees("dialog button.primary:enabled, .preview", preview);
@@ -167,7 +168,7 @@ impl Actor<'_> {
             .map(|partition| partition.committed.unwrap().offset.0);
         assert_eq!(offsets.collect::<Vec<_>>(), [3, 0, 0]);
 
-        // A static member stays in its group when its client has gone.
+        // A static member stays in its group after its client has gone.
         let other = corelog::Client::builder()
             .address(self.scene.brokers[0].address)
             .profile(&self.scene.profile)

@@ -1,4 +1,4 @@
-//! The graphs of a cluster under load, and the way from a slow moment to its cause.
+//! The graphs of a cluster under load, and drilling down from a slow moment to its cause.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,7 +13,7 @@ fn pause_of_another_broker_shows_as_a_slow_moment_with_its_cause() {
     brokers[0]
         .set("CORES", format!("{0},{0}", corelog_tuning::allowed_cores()[0]))
         .set("RUNTIME_SHARE_CORES", true);
-    // The pause shall cause no election.
+    // The pause must not trigger an election.
     brokers.iter_mut().for_each(|broker| _ = broker.set("CLUSTER_DETECT_MS", 10_000));
     let client = start(&mut brokers);
     let _load = load::start(&client);
@@ -51,7 +51,7 @@ fn pause_of_another_broker_shows_as_a_slow_moment_with_its_cause() {
                 write_orders(&client, b"steady");
             }
         });
-        // Other causes may have made a slower moment.
+        // Something else may have caused an even slower moment.
         browser.evaluate(
             "[...document.querySelectorAll('tbody tr')].find(row => row.textContent.includes(' sstolen core'))\
              ?.querySelector('a').getAttribute('href')",

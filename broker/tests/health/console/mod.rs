@@ -1,4 +1,4 @@
-//! The console in a real browser. Names and records that clients can choose are hostile in most tests.
+//! The console in a real browser. In most tests, the names and records that clients control contain hostile input.
 
 mod actions;
 mod graphs;
@@ -17,7 +17,7 @@ use crate::browser::{Browser, ENTER};
 use crate::cluster::{Broker, prepared};
 use crate::until;
 
-/// Markup, a shell's quotes and substitution, the separators of an address, and a reversal of the text's direction.
+/// Contains markup, shell quotes and substitution, URL separators, and a right-to-left override.
 const ATTACK: &str = "-<img src=x onerror=window.attacked=1>'$(id)\"&#?\u{202e}";
 /// The same text, as the console shows it.
 const ATTACK_SHOWN: &str = "-<img src=x onerror=window.attacked=1>'$(id)\"&#?\\u202e";
@@ -73,7 +73,7 @@ impl<const N: usize> Scene<N> {
         Self { browser: Browser::start(), client, profile, brokers }
     }
 
-    /// Logs out first, if a user is logged in.
+    /// Logs out first if a user is logged in.
     fn log_in(&self, user: &str) {
         match self.browser.text("#source").is_empty() {
             true => self.browser.open(self.brokers[0].admin),
@@ -85,7 +85,7 @@ impl<const N: usize> Scene<N> {
     }
 }
 
-/// The address of a page, with `{}` in the place of the hostile name.
+/// The address of a page, where `{}` stands for the hostile name.
 fn hostile(address: &str) -> String {
     address.replace("{}", &form_urlencoded::byte_serialize(ATTACK.as_bytes()).collect::<String>())
 }

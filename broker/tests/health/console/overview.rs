@@ -1,4 +1,4 @@
-//! The figures that an operator sees first: of the cluster, of a topic, and of its lane.
+//! The figures that an operator sees first, for the cluster, a topic, and its lane.
 
 use corelog::{Offset, Record, TopicConfig, TopicSettings};
 

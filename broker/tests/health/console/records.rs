@@ -23,7 +23,7 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
     let sample = Record::to("samples").partition(0);
     let send = |record: Record<'_>| {
         client.producer().send(&record).unwrap().wait().unwrap();
-        // Each record gets an append time of its own.
+        // Gives each record a distinct append time.
         std::thread::sleep(Duration::from_millis(2));
     };
     send(
@@ -95,7 +95,7 @@ fn records_of_all_partitions_are_browsed_decoded_searched_and_tailed() {
     browser.visit("topic?topic=samples&tab=live&text=new");
     browser.sees(".scan", "Live · 0 new");
     assert_eq!(browser.evaluate("document.querySelector('[name=in]').value"), "");
-    // The tail may still be looking up the ends of the partitions.
+    // The tail may still be looking up the partitions' end offsets.
     until(
         || (send(sample.partition(1).value("new")), browser.text("summary")).1,
         |shown| shown.contains("new"),
@@ -133,7 +133,7 @@ fn long_search_shows_its_progress_and_can_be_stopped_and_continued() {
     }
     browser.open(brokers[0].admin);
     browser.sees("main", "Brokers up");
-    // The page itself clicks, since the search could end before a busy machine has passed on a click.
+    // Click from within the page, since on a busy machine the search could finish before an external click arrives.
     browser.evaluate(
         "void setInterval(() => document.querySelector('.scan progress:not([hidden])') && \
         !window.clicked && (window.clicked = true, document.querySelector('.scan \

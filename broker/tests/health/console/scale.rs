@@ -1,5 +1,5 @@
-//! Measures the console on a large cluster. Prints figures, and asserts no time.
-//! `.ci/long console` runs it with a release build of the broker.
+//! Measures the console on a large cluster. Prints figures, but makes no assertions about timing. `.ci/long console`
+//! runs it with a release build of the broker.
 
 use std::time::{Duration, Instant};
 
@@ -66,7 +66,7 @@ fn lists_of_10_000_topics_and_1_000_groups() {
         ("graphs", "Busy share"),
         ("topic?topic=topic-5", "1 shown"),
     ] {
-        // The page takes the time itself, from the change of its address until it has the text.
+        // The page measures the time itself, from the address change until the text appears.
         let script = format!(
             "new Promise(done => {{ const begun = performance.now(); location.hash = {address:?}; \
              const timer = setInterval(() => content.textContent.includes({text:?}) && \

@@ -22,10 +22,10 @@ use crate::kafka_nodes::ask;
 use crate::recover::copy;
 use crate::support::{PATIENCE, eventually, real_directory, send_numbered, small_config};
 
-/// The offsets that a partition skips in a restore.
+/// Size of a partition's offset jump in a restore.
 const GAP: u64 = 1_000_000_000;
 
-/// Runs `corelogd restore` in `root`, with its bucket. Returns what it has printed: the report, or the refusal.
+/// Runs `corelogd restore` in `root`, with the bucket there. Returns its output: the report, or the error.
 pub fn restore(root: &Path, options: &str) -> Result<String, String> {
     corelogd(root, &format!("restore {} {options}", url_in(root)))
 }
@@ -130,7 +130,7 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
         other => Err(other),
     });
     assert_eq!((values(&client, "orders"), values(&client, "prices")), (orders, prices));
-    // The group had read three partitions to their ends, and goes on behind their gaps.
+    // The group had read three partitions to the end, and continues after their offset jumps.
     let restored = committed_offsets(&client, "billing");
     assert_eq!(restored[..3], offsets[..3]);
     assert!(restored[3..].iter().copied().eq(offsets[3..].iter().map(|old| old.advance(GAP))));
@@ -196,7 +196,7 @@ fn loss_is_refused_while_the_bucket_may_have_more_than_the_disks() {
     assert_eq!(values(&start(root, "older").0, "orders").len(), 20);
 }
 
-/// `rescue` makes the directory `new`, from the bucket or from `survivor`. Both have half of a transaction.
+/// `rescue` creates the directory `new`, from the bucket or from `survivor`. Both contain half of a transaction.
 fn clients_outlive(rescue: fn(&Path)) {
     let Some(root) = real_directory() else { return };
     let root = root.path();
@@ -256,7 +256,8 @@ fn clients_outlive(rescue: fn(&Path)) {
     let claim = BucketOperate { takes_over: true, ..BucketOperate::attach(&url_in(root)) };
     client.admin().operate_bucket(claim).unwrap();
 
-    // The id serves its next producer. A restore of the restored cluster has the records of both generations.
+    // The transactional id works for the next producer. A restore of the restored cluster has the records of both
+    // generations.
     let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
     let mut transaction = producer.begin();
     transaction.send(&Record::to("orders").partition(1).value("again")).unwrap();
@@ -346,7 +347,7 @@ fn restore_names_missing_records_and_is_repeated_after_its_failure() {
     let report = restore(root, "--data new --take-over --accept-lost-objects").unwrap();
     assert!(report.contains(".pack is missing"), "{report}");
 
-    // A crash before the restore's last step leaves all files, and the mark.
+    // A crash before the restore's last step leaves all files, and the marker.
     fs::write(pack, content).unwrap();
     fs::write(root.join("new/restore.unfinished"), "").unwrap();
     restore(root, "--data new --take-over").unwrap();

@@ -48,7 +48,7 @@ enum Protocol {
     Kafka,
 }
 
-/// A broker with the topic `orders`, and with the user `shop` that may write it.
+/// A broker with the topic `orders`, and the user `shop`, who may write to it.
 struct Secured {
     admin: Client,
     process: Process,
@@ -155,7 +155,7 @@ impl Secured {
         stream
     }
 
-    /// Sends the first message of a login. Returns the answer, unless it is a failure.
+    /// Sends the first message of a login. Returns the response, unless it is a failure.
     fn begin_login(
         &self,
         protocol: Protocol,
@@ -191,7 +191,7 @@ impl Secured {
         continue_login(&mut stream, protocol, proof).map(|_| stream)
     }
 
-    /// Returns the whole response of the admin port. Repeats the request while the broker is too busy for it.
+    /// Returns the admin port's whole response. Retries the request while the broker is too busy.
     fn http(&self, start: &str, headers: &str, body: &str) -> String {
         let host = self.admin_address;
         let request = format!(
@@ -307,7 +307,7 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// Logs in rightly and wrongly with each mechanism, and puts secrets into the wrong fields.
+/// Logs in with valid and invalid credentials for each mechanism, and puts secrets into the wrong fields.
 fn try_logins(broker: &Secured, protocol: Protocol, token: &str, bad_tokens: &[String]) {
     let attempts =
         [("shop", PASSWORD, true), ("shop", WRONG_PASSWORD, false), (PASSWORD, "shop", false)];
@@ -329,7 +329,7 @@ fn try_logins(broker: &Secured, protocol: Protocol, token: &str, bad_tokens: &[S
     }
 }
 
-/// The same at the admin port. Returns the secrets of a session: its cookie and its token.
+/// Does the same on the admin port. Returns the secrets of a session: its cookie and its token.
 fn try_console_logins(broker: &Secured, token: &str, bad_tokens: &[String]) -> [String; 2] {
     let status = |response: String| response[9..12].to_owned();
     let form = |user, password| json!({ "user": user, "password": password }).to_string();
@@ -426,7 +426,7 @@ fn marked_secrets_reach_no_log_metric_audit_line_data_file_or_command_line() {
     let places_with = |text: &str| -> Vec<&String> {
         places.iter().filter(|(_, content)| content.contains(text)).map(|(name, _)| name).collect()
     };
-    // The search does see the levels below `info`, the metrics, and the records in the data files.
+    // Confirms that the search covers the log levels below `info`, the metrics, and the records in the data files.
     assert_eq!(places_with(" DEBUG "), ["log"]);
     assert_eq!(places_with("corelog_audit_dropped_events_total 0"), ["metrics"]);
     assert!(places_with("OAUTHBEARER").iter().any(|name| name.contains("/data/")));
@@ -435,7 +435,7 @@ fn marked_secrets_reach_no_log_metric_audit_line_data_file_or_command_line() {
     }
 }
 
-/// With a topic that takes no lines. `corelog_driver::audit` tests a million denials.
+/// The audit topic accepts no lines here. `corelog_driver::audit` tests a million denials.
 #[test]
 fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_up() {
     const ROUNDS: u64 = 30;
@@ -464,7 +464,7 @@ fn flood_of_denials_and_an_unwritable_topic_stop_no_producer_and_the_lines_add_u
     alter(ConfigChange::delete("max.message.bytes"));
     broker.stored_lines_until("secret-0-0");
 
-    // A stop writes the counts of the open window.
+    // A shutdown writes out the counts of the open window.
     broker.process.signal(libc::SIGTERM);
     broker.process.logged("corelogd: stopped");
     let lines = broker.logged_lines();
@@ -515,7 +515,7 @@ fn recovery_advises_a_review_of_users_and_is_audited_as_each_start_is() {
     drop((broker.admin, broker.process));
     let mut recover = Command::new(env!("CARGO_BIN_EXE_corelogd"));
     recover.arg("recover").arg(folder.join("data")).arg("--yes");
-    // The kernel may release the killed broker's lock a moment after its end.
+    // The kernel may release the killed broker's lock a moment after it has exited.
     let output = eventually(PATIENCE, || {
         let output = recover.output().unwrap();
         if output.status.success() { Ok(output) } else { Err(output) }

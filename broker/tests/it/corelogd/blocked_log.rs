@@ -18,7 +18,7 @@ use super::write_config;
 use crate::support::raw::RawClient;
 use crate::support::{PATIENCE, eventually, real_directory};
 
-/// A pipe that takes no further byte.
+/// A pipe that cannot accept another byte.
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&writer, true).unwrap();
@@ -63,7 +63,7 @@ fn broker_serves_while_nobody_reads_its_log_and_reports_the_dropped_lines() {
     let address = status.next().unwrap().split(' ').nth(3).unwrap().to_owned();
     let console = status.find_map(|line| Some(line.split_once("http://")?.1.to_owned())).unwrap();
 
-    // The shard logs each refused deletion, with the name of the topic. Together they exceed the queue.
+    // The shard logs each rejected deletion with the topic's name. Together, these lines overflow the queue.
     let mut request = Vec::new();
     TopicDelete { name: "t".repeat(240), timeout_ms: 0 }.encode(2, &mut request);
     let mut raw = RawClient::connect(&address);
@@ -118,7 +118,7 @@ fn refused_start_exits_while_stderr_is_blocked() {
     }
 }
 
-/// Freezes the thread of the first shard until the process ends. `None` if the host forbids that.
+/// Freezes the first shard's thread until the process exits. Returns `None` if the host forbids that.
 fn end_after_a_hang(directory: &Path, stderr: impl Into<Stdio>) -> Option<ExitStatus> {
     let mut command = corelogd(directory, "runtime.watchdog_ms = 5000", stderr);
     let no_core_file = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
@@ -147,7 +147,7 @@ fn end_after_a_hang(directory: &Path, stderr: impl Into<Stdio>) -> Option<ExitSt
         return None;
     }
 
-    // A traced thread stays until its tracer has waited for it.
+    // A traced thread lingers until its tracer has waited for it.
     Some(eventually(PATIENCE, || {
         for thread in &threads {
             // SAFETY: no status is requested.

@@ -1,5 +1,5 @@
-//! Valid batches that are built to cost the broker as much time as possible. A shard that stalls loses its lanes, and
-//! the watchdog ends its process.
+//! Valid batches crafted to cost the broker as much time as possible. A shard that stalls loses its lanes, and the
+//! watchdog kills its process.
 
 use corelog::{Record, TopicSettings};
 use corelog_protocol::batch::{
@@ -26,7 +26,7 @@ fn sealed(compression: Compression, records: &[u8]) -> Vec<u8> {
     batch
 }
 
-/// 760,000 deflate blocks without content, in front of a small record.
+/// 760,000 empty deflate blocks, followed by a small record.
 fn empty_blocks() -> Vec<u8> {
     const GZIP_HEADER_BYTES: usize = 10;
     const FOUR_EMPTY_BLOCKS: [u8; 5] = [0x02, 0x08, 0x20, 0x80, 0x00];
@@ -55,7 +55,7 @@ fn other_client_is_served_between_costly_batches() {
     let Some(directory) = real_directory() else { return };
     let broker = Process::start(&write_config(directory.path(), ""), |command| command);
     let client = broker.client();
-    // The broker opens each batch of a compacted topic.
+    // The broker decodes each batch of a compacted topic.
     client.admin().create_topic_with("prices", TopicSettings::compacted(1)).unwrap();
     let partition = client.admin().describe_topic("prices").unwrap().places[0].partition;
     let producer = client.producer();

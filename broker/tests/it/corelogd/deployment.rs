@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::write_config;
 use crate::support::{PATIENCE, eventually, real_directory};
 
-/// Calls to take out of the profile, for each backend.
+/// System calls to remove from the profile, for each backend.
 const WITH_AND_WITHOUT_IO_URING: [&[&str]; 2] = [&[], &["io_uring_setup"]];
 
 /// A broker with JSON logs under the seccomp profile. Killed when dropped.
@@ -26,7 +26,7 @@ struct Service {
 
 impl Service {
     fn start(directory: &Path, options: &[&str], filter: BpfProgram) -> Self {
-        // The path of a socket has at most 107 bytes, and `directory` may lie deep in the target folder.
+        // A socket path is limited to 107 bytes, and `directory` may be deep inside the target folder.
         let socket_folder = tempfile::tempdir().unwrap();
         let socket = socket_folder.path().join("notify");
         let notifications = UnixDatagram::bind(&socket).unwrap();
@@ -52,7 +52,8 @@ impl Service {
         String::from_utf8_lossy(&bytes[..len]).into()
     }
 
-    /// Waits for the end. Returns the exit code, and the lines of stderr and stdout, which must all be JSON.
+    /// Waits for the process to exit. Returns the exit code, and the lines of stderr and stdout, which must all be
+    /// JSON.
     fn end(mut self) -> (Option<i32>, Vec<Value>) {
         let mut text = std::io::read_to_string(self.child.stderr.take().unwrap()).unwrap();
         text += &std::io::read_to_string(self.child.stdout.take().unwrap()).unwrap();
@@ -91,7 +92,7 @@ fn profile_without(forbidden: &[&str]) -> BpfProgram {
     compile(rules.into()).unwrap()
 }
 
-/// Rolls segments, restarts, reads the records back, and has their segments removed.
+/// Rolls segments, restarts, reads the records back, and gets their segments removed.
 fn serves_through_a_restart(directory: &Path, options: &[&str], forbidden: &[&str]) {
     let value = vec![7; 500_000];
     for is_restart in [false, true] {

@@ -1,4 +1,4 @@
-//! `corelogd` on a host that refuses io_uring or other calls, or has too little locked memory.
+//! `corelogd` on a host that denies io_uring or other system calls, or has too little locked memory.
 
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -60,7 +60,8 @@ fn serve_a_record(command: &mut Command) -> (&'static str, String) {
     (backend.expect(&log), log)
 }
 
-/// By default the broker runs on threads, and names the `cure` once. If the settings demand io_uring, it does not start.
+/// By default, the broker falls back to threads and logs the `cure` once. If the settings require io_uring, it does not
+/// start.
 fn assert_falls_back(confine: impl Fn(&mut Command), reason: FatalReason, cure: &str) {
     let Some(directory) = real_directory() else { return };
     let confined = |settings| {
@@ -98,7 +99,7 @@ fn broker_falls_back_with_64_kib_of_locked_memory() {
     }
 }
 
-/// Newer kernels count rings as locked memory, and older ones do not. So either backend is right.
+/// Newer kernels count rings as locked memory and older ones do not, so either backend is correct.
 #[test]
 fn broker_starts_if_locked_memory_suffices_only_for_some_shards() {
     let Some(directory) = real_directory().filter(|_| has_io_uring()) else { return };

@@ -51,7 +51,7 @@ impl Process {
         assert_eq!(unsafe { libc::kill(self.child.id() as i32, signal) }, 0);
     }
 
-    /// Waits until the log has this text, and returns how often.
+    /// Waits until the log contains this text, and returns the number of occurrences.
     pub fn logged(&self, text: &str) -> usize {
         eventually(PATIENCE, || {
             let log = fs::read_to_string(&self.log).unwrap();
@@ -91,8 +91,8 @@ fn start_names_an_unwritable_file_or_folder() {
     for path in [file, data.join("lanes/1"), data] {
         fs::set_permissions(&path, Permissions::from_mode(0o500)).unwrap();
         let mut command = corelogd(&config);
-        // Takes CAP_DAC_OVERRIDE from root. For other users the call fails, and is not needed.
-        // SAFETY: between fork and exec, one system call that allocates nothing.
+        // Drops root's CAP_DAC_OVERRIDE. For other users the call fails, and is not needed. SAFETY: between fork and
+        // exec, one system call that allocates nothing.
         unsafe {
             command.pre_exec(|| {
                 libc::prctl(libc::PR_CAPBSET_DROP, 1, 0, 0, 0);
@@ -188,7 +188,7 @@ fn listener_takes_a_host_name_and_an_ipv6_address() {
 #[test]
 fn each_insecure_listener_warns_once() {
     let Some(directory) = real_directory() else { return };
-    // The broker gets a network of its own, which no other host reaches.
+    // The broker gets its own network namespace, which no other host can reach.
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|it| it.success()) {
         return skip("no network namespace");
     }
@@ -222,7 +222,7 @@ fn records_are_stored_once_while_the_broker_is_throttled_suspended_stopped_and_k
             deliveries.push(client.producer().send(&Record::to("t").value(&value)).unwrap());
         }
     };
-    // A tenth of the time, as under a CPU quota. The last pause is long enough for a second connection.
+    // The broker runs a tenth of the time, as under a CPU quota. The last pause is long enough for a second connection.
     for pause_ms in [90, 90, 90, 90, 1_500] {
         broker.signal(libc::SIGSTOP);
         send();

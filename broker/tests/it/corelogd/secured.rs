@@ -1,4 +1,4 @@
-//! `corelogd` with a cluster key: `init`, `rotate-key`, reloads, and the starts that it refuses.
+//! `corelogd` with a cluster key: `init`, `rotate-key`, reloads, and the cases in which it refuses to start.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -100,7 +100,7 @@ fn init_gives_a_cluster_whose_key_rotates_without_a_restart() {
     assert!(again.contains("exists, and a running cluster may need it"), "{again}");
 
     let broker = start_initialized(folder);
-    // This profile does not follow its file.
+    // This profile is not reloaded when its file changes.
     let first = Profile::from_toml(&fs::read_to_string(&profile).unwrap()).unwrap();
     assert_eq!(first.addresses, [address.as_str()]);
     assert_eq!(principal(&first, &address).unwrap(), "User:admin");
@@ -149,7 +149,7 @@ fn running_client_survives_a_restart_after_the_key_and_its_password_were_rotated
     let rotated = Profile::load(&path).unwrap().login(Some(Login::password("admin", "second")));
     rotated.save(&folder.join("next.profile")).unwrap();
     fs::rename(folder.join("next.profile"), &path).unwrap();
-    // A further rotation ends the first password at once, and keeps the one in the file.
+    // Another rotation revokes the first password immediately, and keeps the one in the file.
     client(&rotated, &address).admin().rotate_user("admin", "third", hour).unwrap();
 
     drop(broker);
@@ -175,7 +175,7 @@ fn secured_cluster_keeps_its_records_and_never_starts_without_the_key() {
     let segment = fs::read_dir(lanes.join("0")).unwrap().next().unwrap().unwrap().path();
     assert_eq!([&folder.join("data"), &lanes, &lanes.join("0")].map(|path| mode(path)), [0o700; 3]);
     assert_eq!([&segment, &folder.join("data/corelog.meta")].map(|path| mode(path)), [0o600; 2]);
-    // As an earlier version has left it.
+    // Set the permissions as an earlier version would have left them.
     fs::set_permissions(&lanes, fs::Permissions::from_mode(0o755)).unwrap();
 
     succeed_in(folder, &["init", "--config", "corelogd.toml"]);
@@ -260,7 +260,7 @@ fn renewed_certificate_reaches_new_connections_and_breaks_no_open_one() {
     fs::rename(folder.join("next"), folder.join("current")).unwrap();
     eventually(PATIENCE, || principal(&new, &address));
     assert!(principal(&old, &address).is_err());
-    // This client could not connect again, so its connection has survived.
+    // This client would not be able to reconnect, so its connection must have survived.
     assert_eq!(send().offset, Some(corelog::Offset(1)));
 }
 

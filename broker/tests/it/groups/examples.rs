@@ -1,4 +1,4 @@
-//! Runs the client's example programs, each as a process of this test program.
+//! Runs the client's example programs, each as a separate process of this test binary.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! The lag of a group counts only the records that it will get.
+//! A group's lag counts only the records that the group will receive.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use corelog::{Offset, Position, Record, TopicSettings};
 use super::Host;
 use crate::support::{PATIENCE, eventually};
 
-/// Commits the offset for the group `g`, and waits until both ways to its lag show so many records.
+/// Commits the offset for the group `g`, and waits until both ways of querying its lag report `records`.
 #[track_caller]
 fn await_lag(host: &Host, topic: &str, committed: u64, records: u64) {
     let admin = host.admin();

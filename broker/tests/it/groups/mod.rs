@@ -86,7 +86,7 @@ fn next(member: &mut GroupConsumer) -> (u32, u64) {
     (record.partition(), record.offset().0)
 }
 
-/// Handles rebalances, expects no record, and returns the number of partitions.
+/// Handles rebalances, asserts that no record arrives, and returns the number of partitions.
 fn idle(member: &mut GroupConsumer) -> usize {
     let count = member.assignment().len();
     assert!(member.recv_blocking(Duration::ZERO).unwrap().is_none());
@@ -226,7 +226,7 @@ fn group_that_starts_at_the_end_reads_later_partitions_and_topics_from_their_beg
 fn end_of_a_partition_without_a_commit_is_its_end_when_the_group_began() {
     let Some(mut host) = Host::start(1) else { return };
     host.send("t", 0, 3);
-    // This member begins the group, and commits nothing.
+    // This member starts the group, and commits nothing.
     let (first, _) = host.join(|it| it.commits = Commits::Manual);
     until(|| !first.assignment().is_empty());
     first.close().wait().unwrap();

@@ -27,7 +27,7 @@ fn next(worker: &mut QueueWorker) -> Job {
     worker.recv_blocking(PATIENCE).unwrap().expect("a job")
 }
 
-/// Offset and number of the delivery.
+/// The job's offset and delivery count.
 fn id(job: &Job) -> (u64, u32) {
     (job.receipt().offset.0, job.deliveries())
 }
@@ -234,7 +234,7 @@ fn finished_jobs_of_a_deleted_queue_run_again_only_in_a_replay() {
     host.send("t", 0, 2);
     next(&mut host.client.queue(config(|_| {})).unwrap()).accept().wait().unwrap();
     host.admin().delete_queue("t", "default").unwrap();
-    // Another queue causes snapshots, which must keep the rest of the deleted one.
+    // Another queue triggers snapshots, which must preserve the remaining state of the deleted one.
     host.send("t", 0, 100);
     let mut other = host.client.queue(QueueConfig::named("t", "other")).unwrap();
     (0..100).for_each(|_| next(&mut other).accept().wait().unwrap());

@@ -9,7 +9,7 @@ use super::{Host, PATIENCE, until};
 
 const MOMENT: Duration = Duration::from_millis(20);
 
-/// The numbers of records that are not stored, and of those with an unknown outcome.
+/// Returns the number of records that were not stored, and the number with an unknown outcome.
 fn failed(outcome: Result<(), Error>) -> (u64, u64) {
     match outcome {
         Err(Error::RecordsFailed(topics)) if topics.len() == 1 => {
@@ -75,7 +75,7 @@ fn expired_records_are_not_stored_after_an_outage_and_their_neighbours_are() {
 #[test]
 fn each_handle_closes_without_a_broker_and_says_what_is_left() {
     let Some(mut host) = Host::start(1) else { return };
-    // Only the times of the calls below can end their waits.
+    // Use long client timeouts, so that only the timeouts of the calls below can end their waits.
     let patient = Client::builder().address(host.config.listen).delivery_timeout(100 * PATIENCE);
     host.client =
         patient.configure(|config| config.request_nanos_max = u64::MAX / 4).connect().unwrap();

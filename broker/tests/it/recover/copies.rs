@@ -1,4 +1,4 @@
-//! Backups that are tested beside their live cluster, and new clusters from several brokers.
+//! Testing backups alongside their live cluster, and forming new clusters from several brokers.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ fn start_filled(folder: &Path, brokers: usize) -> LocalCluster {
     cluster
 }
 
-/// Waits until the cluster has registered this age of all its brokers. The age grows soon after each start.
+/// Waits until the cluster has registered this age for all its brokers. The age increases soon after each startup.
 fn wait_for_age(cluster: &LocalCluster, age: u64) {
     for broker in cluster.brokers().iter().flatten() {
         eventually(PATIENCE, || match broker.counters().total("age_registered") {
@@ -98,7 +98,7 @@ fn recover_with_surveys(directories: &[PathBuf], folder: &Path) -> String {
     let recover = |directory: &Path, options: &[&str], files: &[PathBuf]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_corelogd"));
         command.arg("recover").arg(directory).args(options).args(files);
-        // The child of another test may hold a stopped broker's lock for a moment.
+        // Another test's child process may briefly hold a stopped broker's lock.
         eventually(PATIENCE, || match command.output().expect("it runs") {
             output if output.status.success() => Ok(String::from_utf8(output.stdout).unwrap()),
             output => Err(output),
@@ -122,7 +122,7 @@ fn recover_with_surveys(directories: &[PathBuf], folder: &Path) -> String {
 }
 
 fn drill(live: &LocalCluster, backup: &Path, hosts: &Path) {
-    // The operator starts the copies as they are, then says that they have moved.
+    // The operator first starts the copies as they are, and then declares that they have moved.
     let live_id = &live.config(0).cluster.id;
     let (mut moved, refused) = (Vec::new(), refused_calls(live));
     for config in configs(&restore(backup, hosts), live_id) {
@@ -149,7 +149,7 @@ fn drill(live: &LocalCluster, backup: &Path, hosts: &Path) {
     assert_eq!(refused_calls(live), refused, "the new cluster calls only its own brokers");
 }
 
-/// Ends the load also if a drill fails.
+/// Stops the load even if a drill fails.
 struct EndOfLoad<'a>(&'a AtomicBool);
 
 impl Drop for EndOfLoad<'_> {

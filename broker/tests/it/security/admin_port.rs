@@ -92,7 +92,7 @@ impl Port {
         Some(Self { address, admin, client, cluster, _folder: folder })
     }
 
-    /// `headers`: lines with their ends. Repeats the request while the broker is too busy for it.
+    /// `headers` are complete lines, including line endings. Retries the request while the broker is too busy.
     fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
         let request =
             format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n{headers}\r\n{body}", self.address);
@@ -106,7 +106,7 @@ impl Port {
         self.send("GET", path, headers, "")
     }
 
-    /// Repeats a request until its answer has a text. Lists come from reports and caches, which lag.
+    /// Retries a request until its response contains `text`, because lists come from reports and caches, which lag.
     fn get_containing(&self, path: &str, headers: &str, text: &str) -> String {
         eventually(PATIENCE, || {
             let answer = self.get(path, headers);
@@ -114,7 +114,7 @@ impl Port {
         })
     }
 
-    /// The headers with which the console's own page posts.
+    /// The headers that the console's own page sends with a POST.
     fn own_page(&self) -> String {
         format!("Origin: http://{}\r\nContent-Type: application/json\r\n", self.address)
     }
@@ -181,7 +181,7 @@ fn without_a_login_only_the_login_page_and_one_word_probes_answer() {
     }
 }
 
-/// The findings of a probe would name brokers and topics.
+/// The problems behind a failed probe would reveal broker and topic names.
 #[test]
 fn probes_of_a_cluster_without_a_quorum_answer_with_one_word() {
     let Some(folder) = real_directory() else { return };
@@ -198,7 +198,7 @@ fn probes_of_a_cluster_without_a_quorum_answer_with_one_word() {
     }
 }
 
-/// A user gets only what its rules allow.
+/// A user gets only what its ACL rules allow.
 #[test]
 fn weak_user_sees_only_its_own_topics_groups_and_queues() {
     let Some(port) = Port::start() else { return };
@@ -285,7 +285,7 @@ fn revoked_rule_and_ended_password_hold_for_the_next_request() {
     assert_eq!(port.get("/api/session", &cookie).status, 401, "the new user is another one");
 }
 
-/// Another site can neither log a browser in nor out.
+/// Another site cannot log a browser in or out.
 #[test]
 fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
     let Some(port) = Port::start() else { return };
@@ -315,7 +315,7 @@ fn post_needs_the_own_origin_json_and_the_token_of_the_session() {
             "{page}"
         );
     }
-    // A script needs no `Origin`, but a form must not pass for one.
+    // A script needs no `Origin`, but a form must not be mistaken for a script.
     let script = basic("shop", PASSWORD) + "Content-Type: text/plain\r\n";
     assert_eq!(port.post("/api/produce", &script, "{}").status, 403);
     for wrong in ["", "X-Corelog-Token: guess\r\n"] {
@@ -366,7 +366,7 @@ fn endless_body_is_refused_before_and_after_a_login() {
             let mut stream = connect(port.address);
             stream.set_write_timeout(Some(PATIENCE)).unwrap();
             write!(stream, "{start} HTTP/1.1\r\n{cookie}Content-Length: 10\r\n\r\n").unwrap();
-            // Only the kernel's buffers take bytes until the broker closes the connection.
+            // Until the broker closes the connection, only the kernel's buffers accept bytes.
             assert!((0..1024).any(|_| stream.write_all(&[b' '; 64 << 10]).is_err()), "{start}");
         }
         assert_eq!(port.get("/livez", "").status, 200);
@@ -382,7 +382,7 @@ fn flood_from_one_address_does_not_close_the_probe_of_another() {
         socket.connect(&port.address.into())?;
         let mut probe = std::net::TcpStream::from(socket);
         let _flood: Vec<_> = (0..100).map(|_| connect(port.address)).collect();
-        // Connections are accepted in order, so the broker has seen the whole flood after this answer.
+        // Connections are accepted in order, so the broker has seen the whole flood after this response.
         let mut last = connect(port.address);
         last.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
         _ = last.read_to_end(&mut Vec::new());
@@ -445,8 +445,8 @@ fn bearer_token_has_the_rights_of_its_own_principal_only() {
     assert_eq!(port.get("/metrics", &expired).status, 401);
 }
 
-/// Follows a scan to its end, and returns the partitions and offsets of its records with their append times.
-/// Fails if the scan gives up a partition, as it does after a stall of the machine.
+/// Follows a scan to its end, and returns the partitions and offsets of its records with their append times. Fails if
+/// the scan abandons a partition, as it does after the machine stalls.
 fn scan_to_end(port: &Port, login: &str, query: &str) -> Result<Vec<(u64, u64, i64)>, String> {
     let (mut found, mut next) = (Vec::new(), Some(String::new()));
     while let Some(scan) = next {

@@ -1,4 +1,4 @@
-//! The names of clients' certificates, and the rules for them.
+//! The principal names of client certificates, and the rules for them.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ const TEST: &str = "CN=shop,OU=test,O=acme";
 
 struct Site {
     admin: Client,
-    /// The brokers that run with another `tls.principal` than at first.
+    /// The brokers that were restarted with a different `tls.principal`.
     restarted: Vec<Broker>,
     cluster: LocalCluster,
     authority: TestAuthority,
@@ -59,7 +59,7 @@ impl Site {
         Client::builder().profile(&profile).connect().unwrap()
     }
 
-    /// Waits until a broker gives the certificate of `shop` in this unit the expected name, or refuses it.
+    /// Waits until a broker maps the certificate of `shop` in this unit to the expected name, or rejects it.
     #[track_caller]
     fn await_name(&self, broker: usize, unit: &str, expected: Result<&str, ErrorCode>) {
         let expected = expected.map(|name| format!("User:{name}"));
@@ -87,7 +87,8 @@ impl Site {
         self.edit(AccessEdit::AddRule(rule(permission, name, topic)))
     }
 
-    /// Waits until a finding of this condition has the text. `None`: until there is no such finding.
+    /// Waits until a health problem with this condition contains the text. With `None`, waits until there is no such
+    /// problem.
     #[track_caller]
     fn await_finding(&self, condition: &str, text: Option<&str>) {
         eventually(PATIENCE, || {
@@ -176,7 +177,7 @@ fn mapped_certificate_never_has_the_name_of_a_user_with_a_password() {
 fn new_naming_waits_for_all_brokers_and_for_the_deny_that_it_would_void() {
     let Some(folder) = real_directory() else { return };
 
-    // A mapping rule lets no certificate in before the metadata has it. So the login proves that it is stored.
+    // A mapping rule admits no certificate until it is in the metadata, so the login proves that the rule is stored.
     let mut site = Site::start(folder.path(), 3, "RULE:^CN=shop,.*$/shop/");
     site.await_name(0, "test", Ok("shop"));
 
@@ -223,7 +224,7 @@ fn deny_for_a_reversed_subject_is_a_finding_until_the_usual_order_is_denied_too(
     site.add(Permission::Deny, &reversed, "deny-test").unwrap();
     site.await_finding("rule_never_matches", Some(&reversed));
 
-    // The finding moves on to a topic that the Deny for the usual order leaves open.
+    // The problem is now reported for a topic that the Deny rule with the usual order does not cover.
     site.add(Permission::Deny, &reversed, "short-name").unwrap();
     site.add(Permission::Deny, TEST, "deny-test").unwrap();
     site.await_finding("rule_never_matches", Some("short-name"));

@@ -1,4 +1,4 @@
-//! The ports of a broker with a key, before any login: handshakes, links between brokers, and the rotation of the key.
+//! The ports of a broker with a key, before any login: handshakes, links between brokers, and key rotation.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -63,7 +63,7 @@ fn client_with_topic(profile: &Profile) -> Client {
     client
 }
 
-/// Connects with TLS, and sends the preamble. `certificate`: a chain and its key, as PEM.
+/// Connects with TLS, and sends the preamble. `certificate` is a chain and its key, as PEM.
 fn connect_tls(
     address: SocketAddr,
     key: &ClusterKey,
@@ -100,7 +100,7 @@ fn connect_as(address: SocketAddr, key: &ClusterKey, holder: KeyHolder) -> TlsSt
     connect_tls(address, key, ALPN_KEY, Some(certificate))
 }
 
-/// Sends a frame. Returns the kind of the answer, or its error code. `Err(None)`: the connection has ended.
+/// Sends a frame. Returns the kind of the response, its error code, or `Err(None)` if the connection has closed.
 fn ask(stream: &mut (impl Read + Write), frame: &[u8]) -> Result<FrameKind, Option<ErrorCode>> {
     stream.write_all(frame).map_err(|_| None)?;
     let mut bytes = vec![0; FRAME_HEADER_BYTES];
@@ -123,7 +123,7 @@ fn hello(stream: &mut (impl Read + Write)) -> Result<FrameKind, Option<ErrorCode
     ask(stream, &frame)
 }
 
-/// Completes the Hello of a client whose certificate is its login, on a broker that may still be starting.
+/// Completes the Hello of a client that logs in with its certificate, on a broker that may still be starting.
 fn logged_in(connect: impl Fn() -> TlsStream) -> TlsStream {
     eventually(PATIENCE, || {
         let mut stream = connect();
@@ -153,7 +153,7 @@ fn flood_of_unfinished_handshakes_is_closed_and_a_client_from_another_address_ge
         return;
     };
     let ports = [cluster.addresses()[0], cluster.kafka_addresses()[0]];
-    // The broker in this process has raised the limit of open files, and other tests need some too.
+    // The broker in this process has raised the open file limit, and other tests need some too.
     let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let count = open_files.map_or(5_000, |limit| (limit / 4).min(5_000)) as usize;
     let mut flood = Vec::new();
@@ -201,7 +201,7 @@ fn peer_hello_without_the_certificate_of_that_broker_is_refused_and_the_real_lin
         PeerHello { version: PEER_VERSION, from, claim: PeerClaim::None }.encode_frame()
     };
     let (address, refused) = (first.address(), Err(Some(ErrorCode::AuthFailed)));
-    // Broker 2 is running. Broker 9 would be accepted as one that joins.
+    // Broker 2 is running. Broker 9 would be accepted as a joining broker.
     for frame in [claim(2), claim(9)] {
         assert_eq!(ask(&mut connect(address), &[preamble(), frame.clone()].concat()), refused);
         assert_eq!(ask(&mut connect_tls(address, &key, ALPN_CLIENT, None), &frame), refused);
@@ -257,7 +257,7 @@ fn key_is_rotated_under_load_and_the_old_key_loses_its_connections() {
         running(cluster).for_each(reload);
         key.authorities_pem()
     };
-    // After the first step, clients get a profile with both authorities.
+    // After the first step, clients get a profile with both CAs.
     let mut profile = cluster.admin_profile().expect("a profile");
     profile.tls.as_mut().expect("TLS").authorities_pem = rotate(&cluster);
     let (client, address) = (client_with_topic(&profile), cluster.addresses()[0]);
@@ -275,7 +275,8 @@ fn key_is_rotated_under_load_and_the_old_key_loses_its_connections() {
         rotate(&cluster);
     }
     assert_closed_by_broker(&mut thief);
-    // The links were made under the old authority too. With one broker down, both others need a new link for a quorum.
+    // The links were also established under the old CA. With one broker down, the other two need a new link to form a
+    // quorum.
     eventually(PATIENCE, || match total(&cluster, "driver_tls_distrusted") {
         0 | 1 => Err("no link was closed"),
         _ => Ok(()),

@@ -1,4 +1,4 @@
-//! The client's requests about users and rules, in a cluster of three brokers.
+//! The client's requests for users and ACL rules, in a three-broker cluster.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use corelog_broker::LocalCluster;
 
 use crate::support::{PATIENCE, eventually, real_directory, small_config};
 
-/// Logs in as `shop` at one broker. Returns the code of a refusal.
+/// Logs in as `shop` at one broker. Returns the error code if the login is rejected.
 fn log_in(cluster: &LocalCluster, broker: usize, password: &str) -> Result<(), ErrorCode> {
     let profile = cluster
         .admin_profile()
@@ -43,7 +43,7 @@ fn user_is_created_rotated_and_deleted_with_more_rules_than_one_page_holds() {
     admin.create_user("shop", "first", &edits).unwrap();
     assert_eq!(admin.list_rules().unwrap(), rules);
 
-    // On a loaded machine a broker may be late. The reply must then name it.
+    // On a loaded machine, a broker may lag. The reply must then name it.
     let reply = admin.rotate_user("shop", "second", Duration::from_secs(3600)).unwrap();
     let up_to_date =
         |broker: &usize| reply.brokers_behind.iter().all(|id| id.0 as usize != broker + 1);

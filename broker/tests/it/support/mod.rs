@@ -18,7 +18,7 @@ use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;
 pub use corelog_testhost::{has_io_uring, real_directory};
 
-/// Time limit for anything that a test waits for, also on a busy machine.
+/// Time limit for anything that a test waits for, long enough even for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Settings of a small broker with one shard.
@@ -27,7 +27,7 @@ pub fn small_config(directory: &Path) -> Config {
     config.shards = 1;
     config.free_bytes_min = 0;
     config.log.segment_bytes = 4 << 20;
-    // Tests count on their lanes, however many partitions they create.
+    // Tests rely on a fixed number of lanes, however many partitions they create.
     config.log.lanes_per_shard_max = 1;
     config
 }
@@ -48,7 +48,7 @@ pub fn reserve_address() -> SocketAddr {
     PORTS.with_borrow_mut(|ports| ports.reserve(any_port)).expect("a free port")
 }
 
-/// Retries until `attempt` succeeds. Right after a start the lanes have no leaders yet.
+/// Retries until `attempt` succeeds, because lanes have no leaders right after startup.
 #[track_caller]
 pub fn eventually<T, E: std::fmt::Debug>(
     time_max: Duration,
@@ -75,7 +75,7 @@ pub fn preamble() -> Vec<u8> {
     Preamble { shard: ShardId::ANY }.encode().to_vec()
 }
 
-/// Connects and completes the preamble and the greeting.
+/// Connects and completes the preamble and the hello.
 pub fn greet(address: SocketAddr) -> TcpStream {
     let mut stream = connect(address);
     let mut bytes = preamble();
@@ -86,7 +86,7 @@ pub fn greet(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Reads one frame, or returns `None` if the connection has ended. A reset counts as the end.
+/// Reads one frame, or returns `None` if the connection has been closed or reset.
 pub fn read_frame(stream: &mut TcpStream) -> Option<(FrameHeader, Vec<u8>)> {
     let mut bytes = vec![0; 32];
     stream.read_exact(&mut bytes).ok()?;

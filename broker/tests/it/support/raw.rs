@@ -1,4 +1,4 @@
-//! A connection that sends and receives the bytes of batches unchecked, which the client crate would never do.
+//! A connection that sends and receives raw batch bytes without checking them, which the client crate would never do.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -32,7 +32,8 @@ impl RawClient {
 
     /// Sends a batch without waiting for its acknowledgment.
     pub fn send_batch(&mut self, partition: PartitionId, batch: &[u8]) {
-        // The deadline counts from the arrival, so it must cover all earlier batches too, on a core that other tests share.
+        // The deadline is measured from arrival, so it must cover all earlier batches too, on a core that other tests
+        // share.
         let produce =
             Produce { timeout_ms: 300_000, ..Produce::new(partition, Durability::QuorumDurable) };
         let request = [&produce.encode_head(2, batch.len()), batch].concat();
@@ -65,7 +66,7 @@ impl RawClient {
         self.receive(kind)
     }
 
-    /// Returns control part and payload of the next answer, which must have this kind.
+    /// Returns the control part and payload of the next response, which must be of this kind.
     fn receive(&mut self, kind: FrameKind) -> (Vec<u8>, Vec<u8>) {
         let mut frame = vec![0; FRAME_HEADER_BYTES];
         self.0.read_exact(&mut frame).expect("an answer");

@@ -1,4 +1,4 @@
-//! Attaches a bucket, after showing which records will leave the disks, and detaches it.
+//! Attaches and detaches a bucket. Before attaching, shows which records will be evicted from local disks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,31 +13,33 @@ use crate::units::{Span, bytes, counted, millis};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input};
 
 const LOCAL_RETENTION_MS_DEFAULT: u64 = 24 * 3_600_000;
-/// Topics that a preview names.
+/// Maximum number of topics listed in a preview.
 const NAMED_TOPICS_MAX: usize = 10;
 
 input! {
-    /// Give the cluster a bucket, or change its settings. All records are uploaded, and old ones then leave the disks.
+    /// Attach a bucket for tiered storage, or change its settings. All records are uploaded, and old ones are then
+    /// evicted from local disks.
     ///
-    /// Each broker takes the credentials from its own environment, and proves that it can write, read and delete.
+    /// Each broker takes the credentials from its own environment, and verifies that it can write, read and delete.
     pub struct AttachBucket {
         /// s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER, or file:///PATH for a directory that all
-        /// brokers see.
+        /// brokers can access.
         pub url: String,
-        /// How long records stay on the disks, unless their topic has local.retention.ms. Default: as before, or 1d.
+        /// How long records stay on local disks, unless their topic sets local.retention.ms. Default: unchanged, or 1d.
         #[arg(long, value_name = "TIME")]
         pub local_retention: Option<Span>,
-        /// Time between two restore points. Default: as before, or 5m.
+        /// Interval between restore points. Default: unchanged, or 5m.
         #[arg(long, value_name = "TIME")]
         pub point_interval: Option<Span>,
-        /// How long restore points are kept. Default: as before, or 2d.
+        /// How long restore points are kept. Default: unchanged, or 2d.
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
-        /// Claim the bucket although it lacks objects, or another copy of this cluster has it. That copy can only read from then on.
+        /// Claim the bucket even if objects are missing, or another copy of this cluster owns it. That copy can only
+        /// read from then on.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,
-        /// Fail if the work has not ended after this time. It goes on then. Default: no limit.
+        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -120,7 +122,7 @@ impl Change for AttachBucket {
     }
 }
 
-/// Lists the topics whose old records will leave the disks, the largest first.
+/// Lists the topics whose old records will be evicted from local disks, largest first.
 fn eviction_preview(session: &Session, local_ms: u64) -> Result<Preview> {
     let mut sizes = BTreeMap::<TopicId, u64>::new();
     for space in
@@ -163,7 +165,7 @@ fn eviction_preview(session: &Session, local_ms: u64) -> Result<Preview> {
     )))
 }
 
-/// Says how much of a topic the disks will keep. `None`: all of it.
+/// Describes how much of a topic stays on local disks. Returns `None` if all of it does.
 fn local_limits(info: &TopicInfo, default_ms: u64) -> Option<String> {
     let config = |name: &str| {
         info.configs.iter().find(|config| config.name == name).map(|config| config.value.as_str())
@@ -187,7 +189,8 @@ fn local_limits(info: &TopicInfo, default_ms: u64) -> Option<String> {
 input! {
     /// Stop all writes to the bucket: uploads, restore points and deletions.
     ///
-    /// Records that have left the disks do not come back. They are still read from the bucket, so it must not be deleted.
+    /// Records that were evicted from local disks are not copied back. They are still read from the bucket, so it must
+    /// not be deleted.
     pub struct DetachBucket {}
 }
 

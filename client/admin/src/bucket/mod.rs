@@ -1,5 +1,5 @@
-//! Operations on the cluster's bucket. Each one records a request in the metadata, and then watches the status until the
-//! controller has done the work. So the work goes on if the command is interrupted.
+//! Tiered storage operations. Each one records a request in the metadata, and then polls the status until the
+//! controller has done the work, so the work continues even if the command is interrupted.
 
 mod attach;
 mod status;
@@ -21,9 +21,9 @@ use crate::{Change, Consent, ErrorKind, Operation, Preview, Result, Session, inp
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 input! {
-    /// Take a restore point now, and wait until it is in the bucket. It has all records that were acknowledged before.
+    /// Take a restore point now, and wait until it is in the bucket. It contains all previously acknowledged records.
     pub struct TakePoint {
-        /// Fail if the work has not ended after this time. It goes on then. Default: no limit.
+        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -61,11 +61,11 @@ fn upload_progress(activity: &BucketActivity) -> String {
 }
 
 input! {
-    /// Keep all restore points and objects, for example while a topic is copied back from an old point.
+    /// Keep all restore points and objects, for example while a topic is copied back from an old restore point.
     ///
-    /// The bucket grows meanwhile, and erasures do not end.
+    /// During the hold, the bucket keeps growing and erasures cannot finish.
     pub struct HoldBucket {
-        /// End the hold. Restore points that are too old then expire.
+        /// Release the hold. Restore points that are too old then expire.
         #[arg(long)]
         #[serde(default)]
         pub release: bool,
@@ -89,11 +89,12 @@ impl Change for HoldBucket {
 input! {
     /// Read every object that readers and restore points need, and repair the damage. This downloads the whole bucket.
     pub struct VerifyBucket {
-        /// Search only for the records that are known to be lost, and give up those that are still unreadable.
+        /// Search only for the records that are known to be lost, and accept the loss of those that are still
+        /// unreadable.
         #[arg(long)]
         #[serde(default)]
         pub accept_loss: bool,
-        /// Fail if the work has not ended after this time. It goes on then. Default: no limit.
+        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -147,7 +148,7 @@ impl VerifyBucket {
         if status.state == BucketState::Owner { Ok(status) } else { Err(given_up(&status)) }
     }
 
-    /// Has the cluster look again, and returns the loss that is left.
+    /// Makes the cluster check again, and returns the remaining loss.
     fn present_loss(&self, session: &Session) -> Result<Option<String>> {
         if session.admin.bucket()?.integrity == BucketIntegrity::Intact {
             return Ok(None);
@@ -178,7 +179,7 @@ impl Change for VerifyBucket {
         Ok(preview_of_loss(self.present_loss(session)?.as_deref()))
     }
 
-    /// Looks again also if the consent is given beforehand.
+    /// Checks again even if consent was given in advance.
     fn carry_out(&self, session: &Session, consent: Consent) -> Result<Bucket> {
         if !self.accept_loss {
             return self.run(session);
@@ -187,7 +188,7 @@ impl Change for VerifyBucket {
         let loss = loss.ok_or_else(|| ErrorKind::Refused.error("nothing was changed", NO_LOSS))?;
         consent.check(|| Ok(preview_of_loss(Some(&loss))))?;
 
-        // The question may have been open for a long time.
+        // The prompt may have been open for a long time.
         if session.admin.bucket()?.finding != loss {
             return Err(
                 ErrorKind::Refused.error("the loss has changed meanwhile", "repeat the command")
@@ -227,7 +228,7 @@ fn given_up(status: &BucketStatusReply) -> crate::Error {
     ErrorKind::Refused.error(message, "see `corelog bucket status`")
 }
 
-/// Sends a request that needs no further work, and returns the status that has it.
+/// Sends a request that needs no further work, and returns the status that reflects it.
 fn apply(session: &Session, action: BucketAction) -> Result<Bucket> {
     let version = session.admin.operate_bucket(BucketOperate::of(action))?;
 
@@ -248,16 +249,16 @@ fn wait_for_claim(
     })
 }
 
-/// Work that an operator has asked for.
+/// Work that an operator has requested.
 #[derive(Clone, Copy)]
 struct Wait {
     work: &'static str,
-    /// Version of the metadata that has the request.
+    /// Version of the metadata that contains the request.
     version: u64,
     time_max: Option<Span>,
 }
 
-/// Returns the first status for which `pending` returns no progress. Each new line of progress is shown.
+/// Returns the first status for which `pending` returns no progress message. Each new progress message is displayed.
 fn wait_until(
     session: &Session,
     wait: Wait,
@@ -270,7 +271,7 @@ fn wait_until(
 
     loop {
         let status = session.admin.bucket()?;
-        // After a reconnection, another broker answers, which may be behind.
+        // After a reconnect, the response comes from another broker, which may be lagging.
         let progress = match status.version < wait.version {
             true => Some("the answering broker has not got the request yet".into()),
             false => pending(&status),

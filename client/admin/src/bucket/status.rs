@@ -1,4 +1,4 @@
-//! The status of the bucket, as JSON and in sentences.
+//! The tiered storage status, as JSON and as text.
 
 use corelog::bucket::{BucketActivity, BucketIntegrity, BucketState, BucketStatusReply};
 
@@ -6,7 +6,7 @@ use crate::units::{bytes, count, counted, millis, rough_duration};
 use crate::{Operation, Result, Session, input, results};
 
 input! {
-    /// Show the bucket: its newest restore point, the backlog of uploads, its size, and its problems.
+    /// Show the tiered storage status: newest restore point, upload backlog, bucket size and problems.
     pub struct ShowBucket {}
 }
 
@@ -24,45 +24,45 @@ results! {
         state: &'static str = status.state.name(),
         url: Option<String> = unless_empty(&status.url),
         summary: String = summary(status),
-        /// Number of the cluster's claim on the bucket. Each restore and each attachment takes the next one.
+        /// Generation of the cluster's claim on the bucket. Each restore and each attach increments it.
         generation: u64 = status.generation,
-        /// How long records stay on the disks, unless their topic says otherwise.
+        /// How long records stay on local disks, unless their topic overrides it.
         local_retention_ms: u64 = status.local_retention_ms,
         point_interval_ms: u64 = status.point_interval_ms,
         points_kept_ms: u64 = status.points_kept_ms,
-        /// No restore point expires, and no object is deleted.
+        /// Whether the bucket is on hold, so that no restore point expires and no object is deleted.
         held: bool = status.is_held,
         /// Null until this generation has a restore point.
         newest_point: Option<RestorePoint> = RestorePoint::newest(status),
-        /// `pending`, `intact` or `damaged`. Records leave the disks only while the bucket is intact.
+        /// `pending`, `intact` or `damaged`. Records are evicted from local disks only while the bucket is intact.
         integrity: &'static str = status.integrity.name(),
-        /// One sentence for each thing that fails now.
+        /// One sentence for each current problem.
         problems: Vec<String> = problems(status),
-        /// Null if the broker has no current figures.
+        /// Null if the broker has no current statistics.
         activity: Option<BucketFigures> = status.activity.as_ref().map(BucketFigures::of),
     }
 
     struct RestorePoint(number: u64, time_ms: i64, age_ms: u64) {
         number: u64,
-        /// In UTC, as `corelogd restore --point` takes it.
+        /// In UTC, in the format that `corelogd restore --point` accepts.
         time: String = jiff::Timestamp::from_millisecond(time_ms).unwrap_or_default().to_string(),
         time_ms: i64,
         age_ms: u64,
     }
 
-    /// Sums over the reachable brokers. The counts of requests begin at each broker's start.
+    /// Totals over the reachable brokers. Request counts are since each broker's startup.
     struct BucketFigures(activity: &BucketActivity) {
         /// Estimate of the bytes that are not uploaded yet.
         backlog_bytes: u64 = activity.backlog_bytes,
         /// Records of topics with the policy `delete`.
         history_bytes: u64 = activity.history_bytes,
-        /// Compacted topics, queues, and the state of groups. They also stay on the disks.
+        /// Compacted topics, queues and group state. These also stay on local disks.
         backup_bytes: u64 = activity.backup_bytes,
         /// Partitions that have records only in the bucket.
         evicted_partitions: u32 = activity.evicted_partitions,
-        /// Lanes that the numbers above lack, because no leader has reported them.
+        /// Lanes that are missing from the numbers above, because no leader has reported them.
         lanes_unknown: u32 = activity.lanes_unknown,
-        /// Of the first disk that fills up at its present growth. Null if none grows.
+        /// Time until the first disk fills up at its current growth rate. Null if no disk is growing.
         seconds_until_full: Option<u64> = activity.seconds_until_full,
         puts: u64 = activity.puts,
         gets: u64 = activity.gets,
@@ -83,7 +83,7 @@ impl RestorePoint {
 }
 
 impl Bucket {
-    /// The facts for people, each with its label. Empty without a bucket.
+    /// Labeled, human-readable status lines. Empty if there is no bucket.
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         if self.url.is_none() || self.generation == 0 {
             return Vec::new();
@@ -193,7 +193,7 @@ fn problems(status: &BucketStatusReply) -> Vec<String> {
     if let Some(activity) = &status.activity {
         let mut failures =
             vec![&activity.read_failure, &activity.upload_failure, &activity.inspection_failure];
-        // A single attempt may be void, and is repeated at once.
+        // A single attempt may be invalid, in which case it is retried immediately.
         if status.point_age_ms().is_none_or(|age_ms| age_ms / 2 > status.point_interval_ms) {
             failures.push(&activity.point_failure);
         }

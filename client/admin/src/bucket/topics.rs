@@ -1,4 +1,4 @@
-//! The bytes in the bucket, by topic. Each lane's leader counts its own.
+//! Bucket usage by topic. Each lane's leader counts the bytes of its own lane.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,11 +11,11 @@ use corelog::{Admin, SpaceReply, TopicId};
 use crate::{ErrorKind, Operation, Result, Session, input, results};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The brokers keep a count for this long.
+/// The brokers cache a count for this long.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(60);
 
 input! {
-    /// List the topics by their bytes in the bucket, the largest first. The figures are up to a minute old.
+    /// List the topics by their size in the bucket, largest first. The figures are up to a minute old.
     ///
     /// Deleted topics, and objects that only older restore points need, are not counted.
     pub struct ListBucketTopics {}
@@ -53,7 +53,7 @@ impl Operation for ListBucketTopics {
     }
 }
 
-/// Asks all brokers until their replies cover every lane.
+/// Queries all brokers until their replies cover every lane.
 fn count_all_lanes(session: &Session) -> Result<Vec<SpaceReply>> {
     let lane_count = session.admin.cluster()?.lanes.len();
     let deadline = Instant::now() + COUNT_TIME_MAX.min(session.time_left());

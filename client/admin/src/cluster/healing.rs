@@ -1,4 +1,4 @@
-//! Shows, pauses and resumes healing.
+//! Shows, pauses and resumes self-healing.
 
 use corelog::cluster::{self, ClusterStatusReply, HealingState, HealingStatus};
 
@@ -6,7 +6,7 @@ use crate::units::{counted, rough_duration};
 use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 input! {
-    /// Show what the cluster does by itself about dead brokers, dead disks and new brokers.
+    /// Show what the cluster is doing automatically about dead brokers, dead disks and new brokers.
     pub struct ShowHealing {}
 }
 
@@ -32,7 +32,8 @@ impl Operation for ShowHealing {
 }
 
 input! {
-    /// Let the cluster begin no copy and move no vote by itself, until it is resumed. Copies that are running go on.
+    /// Pause self-healing. Until it is resumed, the cluster does not start copying replicas or move votes on its own.
+    /// Copies in progress continue.
     pub struct PauseHealing {}
 }
 
@@ -53,8 +54,8 @@ impl Change for PauseHealing {
 }
 
 input! {
-    /// End a pause of healing. Replicas that have been absent for long enough are rebuilt at once,
-    /// also if many brokers have vanished together.
+    /// Resume self-healing. Replicas that have been absent for long enough are rebuilt immediately, even if many
+    /// brokers disappeared at the same time.
     pub struct ResumeHealing {}
 }
 
@@ -84,11 +85,11 @@ results! {
         /// `too_many_absent`, `no_broker`, `no_room` or `no_quorum`.
         state: &'static str = healing.state.name(),
         summary: String = summary(healing),
-        /// Replicas that have been absent for too long, and have no complete successor yet.
+        /// Replicas that have been absent for too long, and have no complete replacement yet.
         replicas_lost: u32 = healing.replicas_lost,
-        /// Time until the work begins, while it is `waiting` or `settling`.
+        /// Time until the work begins, if the state is `waiting` or `settling`.
         wait_ms: u64 = healing.wait_ms,
-        /// The copies to other brokers that are running, also those of an operator.
+        /// Replicas that are being copied to other brokers, including copies started by an operator.
         copies: Vec<RunningCopy> = running_copies(status),
     }
 

@@ -18,17 +18,17 @@ pub use survey::{EVALUATION, Survey, survey};
 
 use crate::{Operation, Result, Session, input, results};
 
-/// Time limit for the brokers and lanes of a cluster with problems. A broker that has not caught up refuses to list
+/// Timeout for listing the brokers and lanes of an unhealthy cluster. A broker that has not caught up refuses to list
 /// them.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Returns the place in the book that explains a condition, as a path from the book's folder.
+/// Returns the book page that explains a condition, as a path relative to the book's folder.
 pub fn finding_page(condition: &str) -> String {
     format!("operating/findings.md#{condition}")
 }
 
 input! {
-    /// Show the problems of the cluster with the next step for each, and all brokers and lanes.
+    /// Show the cluster's problems with the next step for each, and all brokers and lanes.
     pub struct ShowStatus {}
 }
 
@@ -42,7 +42,8 @@ impl Operation for ShowStatus {
 }
 
 impl Survey {
-    /// Gets brokers and lanes from the same broker as the findings. `None`: a problem keeps it from listing them.
+    /// Gets the brokers and lanes from the broker that reported the problems. Returns `None` if a problem prevents it
+    /// from listing them.
     pub fn layout(&self, session: &Session) -> Result<Option<ClusterStatusReply>> {
         let admin = match &self.address {
             Some(address) => session.admin_at(address, session.timeout)?,
@@ -59,7 +60,7 @@ impl Survey {
 }
 
 results! {
-    /// Has only `health` if a problem keeps the brokers from listing the rest.
+    /// Contains only `health` if a problem prevents the brokers from listing the rest.
     struct ClusterStatus(survey: &Survey, status: Option<&ClusterStatusReply>) {
         health: Health = Health::of(&survey.health, &survey.silent),
         #[serde(flatten)]
@@ -69,12 +70,12 @@ results! {
     struct Health(health: &HealthReply, silent: &[BrokerId]) {
         /// `healthy`, `degraded` or `critical`.
         state: &'static str = health.state(),
-        /// The broker that sees it so.
+        /// The broker whose view this is.
         broker: u32 = health.broker.0,
         findings: Vec<Finding> = health.findings.iter().cloned().map(Finding::of).collect(),
-        /// Names hot partitions that share a lane. It changes no state, since nothing fails.
+        /// Names hot partitions that share a lane. This does not affect the health state, because nothing is failing.
         uneven_load: Option<String> = Some(health.uneven_load.clone()).filter(|text| !text.is_empty()),
-        /// The brokers that have not answered.
+        /// The brokers that did not respond.
         silent: Vec<u32> = numbers(silent),
     }
 
@@ -83,7 +84,7 @@ results! {
         severity: &'static str = finding.severity.name(),
         summary: String = finding.summary,
         advice: String = finding.advice,
-        /// The place in the book that explains this condition.
+        /// The page of the book that explains this condition.
         page: String = finding_page(&finding.condition),
         since_ms: i64 = finding.since_ms,
     }
@@ -91,11 +92,11 @@ results! {
     struct Layout(status: &ClusterStatusReply) {
         /// Version of the metadata.
         version: u64 = status.version,
-        /// The broker that has answered.
+        /// The broker that responded.
         me: u32 = status.me.0,
         cluster_version: u16 = status.cluster_version,
         replicas_wanted: u8 = status.replicas_wanted,
-        /// Absent without a cluster, or if the controller could not be asked.
+        /// Absent without a cluster, or if the controller could not be queried.
         healing: Option<Healing> = status.healing.map(|healing| Healing::of(healing, status)),
         metadata_leader: Option<u32> = status.metadata_leader.map(|id| id.0),
         voters: Vec<u32> = numbers(&status.voters),
@@ -114,7 +115,7 @@ results! {
         draining: bool = broker.is_draining,
         cluster_version: u16 = broker.cluster_version,
         disks: Vec<Disk> = broker.disks.iter().map(Disk::of).collect(),
-        /// The lanes that it leads.
+        /// The lanes that this broker leads.
         leads: Vec<u32> = status.led_by(broker.id).map(|lane| lane.lane.0).collect(),
         load: Option<LeaderLoad> = load_of_broker(status, broker.id).map(LeaderLoad::of),
     }
@@ -133,7 +134,7 @@ results! {
         serving: bool = lane.is_serving,
         moving_to: Option<u32> = lane.moving_to.map(|id| id.0),
         replicas: Vec<Replica> = lane.replicas.iter().map(Replica::of).collect(),
-        /// During a reassignment: the former replicas.
+        /// The previous replicas, during a reassignment.
         before: Vec<u32> = numbers(&lane.before),
         adding: Vec<Replica> = lane.adding.iter().map(Replica::of).collect(),
         erasing: bool = lane.is_erasing,
@@ -142,7 +143,7 @@ results! {
 
     struct Replica(replica: &ReplicaStatus) {
         broker: u32 = replica.broker.0,
-        /// Number of entries that it lacks.
+        /// Number of entries that this replica is behind.
         behind: Option<u64> = replica.behind,
         caught_up: bool = replica.is_caught_up,
         disk: u16 = replica.files.disk,

@@ -15,7 +15,7 @@ input! {
 results! {
     struct Pool(name: PoolName, status: &ClusterStatusReply, topics: BTreeSet<String>) {
         name: String = name.to_string(),
-        /// All brokers, also those that lack the pool.
+        /// All brokers, including those that lack the pool.
         brokers: Vec<PoolOnBroker> = status.brokers.iter().map(|broker| PoolOnBroker::of(name, broker)).collect(),
         lanes: Vec<u32> = lanes_of(name, status),
         /// All topics with a partition in these lanes, unless they are internal or hidden from the user.
@@ -50,7 +50,8 @@ impl Operation for ListPools {
         let mut topics: BTreeMap<PoolName, BTreeSet<String>> =
             names.map(|name| (name, BTreeSet::new())).collect();
 
-        // The topics of a given lane have no config that names the pool, so only their places tell.
+        // Topics that were assigned to a lane explicitly have no config that names the pool, so only their placement
+        // shows it.
         if status.lanes.iter().any(|lane| lane.class.purpose.pool().is_some()) {
             for topic in session.admin.list_topics()? {
                 let places = match session.admin.describe_topic(&topic.name) {

@@ -1,4 +1,5 @@
-//! Previews of the changes that remove copies or bytes. They can take hours, so only the command line runs them.
+//! Previews of the changes that remove replicas or data. These changes can take hours, so only the command line runs
+//! them.
 
 use corelog::cluster::ClusterStatusReply;
 use corelog::{BrokerId, LaneId};
@@ -6,7 +7,7 @@ use corelog::{BrokerId, LaneId};
 use crate::Preview;
 use crate::units::{bytes, counted};
 
-/// Gives every lane `count` copies.
+/// Previews setting the replication factor of every lane to `count`.
 pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
     let mut copies = 0;
     let mut dropped = 0;
@@ -32,7 +33,7 @@ pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
     }
 }
 
-/// Leaves a lane with one copy, on any broker.
+/// Previews reducing a lane to a single replica, on any broker.
 pub fn only_copy(status: &ClusterStatusReply, lane: LaneId) -> Preview {
     let copies = status.lane(lane).map_or(0, |lane| lane.replicas.len() as u64);
     if copies <= 1 {
@@ -45,7 +46,7 @@ pub fn only_copy(status: &ClusterStatusReply, lane: LaneId) -> Preview {
     )
 }
 
-/// Removes a broker from the cluster.
+/// Previews removing a broker from the cluster.
 pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
     let count = status.lanes.iter().filter_map(|lane| lane.replica(broker)).count() as u64;
     let text = format!(
@@ -55,7 +56,7 @@ pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
     Preview::default().loss(count, "copies", text).note("Other brokers get new copies first.")
 }
 
-/// Adds the erasure of deleted topics to a preview: in these lanes, or in all if none is named.
+/// Adds the erasure of deleted topics to a preview, for these lanes, or for all lanes if none is given.
 pub fn erasure(mut preview: Preview, status: &ClusterStatusReply, lanes: &[LaneId]) -> Preview {
     let chosen = status.lanes.iter().filter(|lane| lanes.is_empty() || lanes.contains(&lane.lane));
     let size = chosen.clone().filter_map(|lane| lane.bytes()).sum();

@@ -1,6 +1,7 @@
-//! Asks all brokers for their health, and makes one story of the answers.
+//! Queries the health of all brokers, and merges the responses into one consistent report.
 //!
-//! A broker cannot tell a dead peer from a cut network. A client can: a broker that answers it is running.
+//! A broker cannot distinguish a dead peer from a network partition. A client can, because any broker that responds to
+//! it is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -13,35 +14,35 @@ use crate::place::wall_ms;
 use crate::units::listed;
 use crate::{Result, Session};
 
-/// Time for the answers of the other brokers.
+/// Timeout for the other brokers' responses.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Brokers evaluate their health once a second. After this time they have noticed a peer that has just started.
+/// Brokers evaluate their health once a second, so after this time they will have noticed a peer that has just started.
 pub const EVALUATION: Duration = Duration::from_millis(1_500);
 
 const CUT_OFF: &str = "broker_cut_off";
-/// Findings whose advice is to start or replace their broker.
+/// Problems whose advice is to start or replace the affected broker.
 const TAKEN_FOR_DEAD: [&str; 2] = ["broker_unreachable", "replica_missing"];
 
-/// The health of the cluster, from the answers of all brokers.
+/// The cluster's health, based on the responses of all brokers.
 pub struct Survey {
-    /// The answer of the best connected broker, corrected by the other brokers' answers.
+    /// The response of the best-connected broker, corrected using the other brokers' responses.
     pub health: HealthReply,
-    /// Where that broker has answered, unless it is the one that was asked first.
+    /// The address at which that broker responded, unless it is the one that was queried first.
     pub address: Option<String>,
-    /// Brokers that have not answered.
+    /// Brokers that did not respond.
     pub silent: Vec<BrokerId>,
 }
 
 struct Answer {
     health: HealthReply,
-    /// `None` for the first answer, which may have come through any of the configured addresses.
+    /// `None` for the first response, which may have come through any of the configured addresses.
     address: Option<String>,
 }
 
-/// For each broker that has answered, the other brokers that have answered and have no contact with it.
+/// Maps each responding broker to the other responding brokers that have no contact with it.
 type Cuts = BTreeMap<BrokerId, BTreeSet<BrokerId>>;
 
-/// `configured`: the addresses that the user has given, separated by commas.
+/// `configured` is the comma-separated list of addresses that the user gave.
 pub fn survey(session: &Session, configured: &str) -> Result<Survey> {
     let mut answers = ask_all(session, configured)?;
     if !cuts(&answers).is_empty() || !hidden(&answers).is_empty() {
@@ -51,7 +52,7 @@ pub fn survey(session: &Session, configured: &str) -> Result<Survey> {
     Ok(combine(&answers))
 }
 
-/// Returns at least one answer, and at most one of each broker.
+/// Returns at least one response, and at most one per broker.
 fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     let first = session.admin.health()?;
     let mut addresses: BTreeSet<&str> = first.peers.iter().map(|peer| &*peer.address).collect();
@@ -67,7 +68,7 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     Ok(of_one_cluster(first, others))
 }
 
-/// Keeps one answer of each peer of the first broker. A restored broker may run at the address of such a peer.
+/// Keeps one response from each of the first broker's peers. A restored broker may be running at such a peer's address.
 fn of_one_cluster(mut first: HealthReply, mut others: Vec<Answer>) -> Vec<Answer> {
     let is_foreign = |answer: &mut Answer| {
         let (own, other) = (&first.cluster, &answer.health.cluster);
@@ -116,7 +117,7 @@ fn cuts(answers: &[Answer]) -> Cuts {
     cuts
 }
 
-/// The brokers that have not answered, although all that have answered have contact with them.
+/// The brokers that did not respond, even though all responding brokers are in contact with them.
 fn hidden(answers: &[Answer]) -> Vec<&Peer> {
     let peers = || answers.iter().flat_map(|answer| &answer.health.peers);
     let is_running = |id| peers().filter(|peer| peer.broker == id).all(|peer| peer.is_reachable);
@@ -148,7 +149,7 @@ fn is_cut_off(health: &HealthReply) -> bool {
     health.findings.iter().any(|finding| finding.condition == CUT_OFF)
 }
 
-/// The broker's finding that it has not joined the other brokers since its start, or no longer follows them.
+/// The problem that a broker reports if it has not joined the other brokers since startup, or no longer follows them.
 fn not_ready(health: &HealthReply) -> Option<&Finding> {
     not_ready_finding_about(health, health.broker)
 }
@@ -178,7 +179,8 @@ fn combine(answers: &[Answer]) -> Survey {
         !(TAKEN_FOR_DEAD.contains(&&*finding.condition) && is_about_cut_broker(finding))
     });
 
-    // An unreachable broker that is known not to be ready waits with an empty data directory. The network is not at fault.
+    // An unreachable broker that is known not to be ready is waiting with an empty data directory. The network is not
+    // at fault.
     for peer in health.peers.iter().filter(|peer| !peer.is_reachable) {
         if not_ready_finding_about(&health, peer.broker).is_some() {
             cuts.remove(&peer.broker);
@@ -188,7 +190,7 @@ fn combine(answers: &[Answer]) -> Survey {
 
     let mut added = cut_findings(answers, cuts);
     added.extend(hidden(answers).into_iter().map(hidden_finding));
-    // Even the best connected broker has no quorum, and the silent ones are too few for one.
+    // Even the best-connected broker has no quorum, and the unresponsive brokers are too few to form one.
     if is_cut_off(&health) && silent.len() < answers.len() {
         let position = health.findings.iter().position(|finding| finding.condition == CUT_OFF);
         added.extend(position.map(|position| Finding {
@@ -205,7 +207,7 @@ fn combine(answers: &[Answer]) -> Survey {
     Survey { health, address: best.address.clone(), silent }
 }
 
-/// Names each cut once, from the side of the broker that has the most.
+/// Reports each broken link once, from the side of the broker that has the most of them.
 fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
     let mut findings = Vec::new();
     while let Some((&broker, others)) = cuts.iter().rev().max_by_key(|(_, others)| others.len())
@@ -245,7 +247,7 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    /// The answer of one of three brokers, with the findings that it has if it lacks these peers.
+    /// The response of one of three brokers, with the problems that it reports if it cannot reach these peers.
     fn answer(broker: u32, unreachable: &[u32]) -> Answer {
         let finding = |condition: &str, severity, subject: u32| Finding {
             condition: condition.into(),

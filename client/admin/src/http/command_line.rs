@@ -1,12 +1,12 @@
-//! The command of `corelog` that does the same as an HTTP request, quoted for a shell.
+//! Builds the shell-quoted `corelog` command that is equivalent to an HTTP request.
 
 use serde_json::Value;
 
 use crate::shell::quoted;
 
-/// Returns the arguments for the fields of a request, and then `last_options`, which are quoted already.
+/// Returns the arguments for a request's fields, followed by `last_options`, which are already quoted.
 ///
-/// Each field has the name of an argument, since both come from one struct.
+/// Each field has the same name as an argument, because both are derived from one struct.
 pub(super) fn arguments(
     definition: &clap::Command,
     fields: &Value,

@@ -14,7 +14,7 @@ use crate::{
     Change, Consent, DryRun, Error, ErrorKind, Operation, Preview, Result, Session, results,
 };
 
-/// An operation without its types.
+/// A type-erased operation.
 pub struct Route {
     /// The path below `/api/`.
     pub name: &'static str,
@@ -22,12 +22,13 @@ pub struct Route {
     signature: Signature,
 }
 
-/// The functions return the JSON of the answer.
+/// The functions return the JSON response.
 #[derive(Clone, Copy)]
 pub enum Handler {
     /// Takes the query of a GET.
     Report(fn(&Session, &str) -> Result<String>),
-    /// Both take the body of a POST. A preview also takes the route's name and the broker's address, for its command.
+    /// Both take the body of a POST. A preview also takes the route's name and the broker's address, to build the
+    /// equivalent command.
     Change {
         preview: fn(&Session, &[u8], &str, SocketAddr) -> Result<String>,
         carry_out: fn(&Session, &[u8], Consent) -> Result<String>,
@@ -36,7 +37,7 @@ pub enum Handler {
 
 results! {
     struct PreviewAnswer(preview: Preview, command: String) {
-        /// The command of `corelog` that makes the same change.
+        /// The `corelog` command that makes the same change.
         command: String,
         #[serde(flatten)]
         dry_run: DryRun = DryRun::of(preview),
@@ -44,7 +45,7 @@ results! {
 
     struct ErrorAnswer(message: String, preview: Option<Preview>) {
         error: ErrorMessage = ErrorMessage::of(message),
-        /// With status 428: the consequences that need a confirmation.
+        /// With status 428, the consequences that need confirmation.
         #[serde(skip_serializing_if = "Option::is_none")]
         preview: Option<Preview>,
     }

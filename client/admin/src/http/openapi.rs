@@ -62,7 +62,7 @@ impl OpenApi {
         document
     }
 
-    /// Adds a route whose input is its query. By default, the comment of the input's type describes it.
+    /// Adds a route whose input is its query string. By default, its description is the input type's doc comment.
     pub fn add_get(&mut self, name: &str, description: Option<&str>, signature: Signature) {
         let input = (signature.input)(&mut self.inputs).to_value();
         let required = input["required"].as_array();
@@ -120,7 +120,7 @@ impl OpenApi {
     }
 
     pub fn finish(mut self) -> Value {
-        // A request that is refused before its path is known gets a plain text.
+        // A request that is refused before its path is known gets a plain-text response.
         let error = self.outputs.subschema_for::<ErrorAnswer>();
         let content = json!({ "application/json": { "schema": error }, "text/plain": {} });
         let responses = ERRORS.map(|(status, text)| {

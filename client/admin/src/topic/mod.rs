@@ -16,10 +16,10 @@ pub use settings::{AlterTopic, CreateTopic, Created};
 
 use crate::{Error, ErrorKind, Operation, Result, Session, input, results};
 
-/// Time for a leader to report its offsets. An election takes less.
+/// Timeout for a leader to report its offsets. Longer than an election takes.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The offsets of a partition, or the reason for which they are unknown.
+/// A partition's offsets, or the reason why they are unknown.
 pub type Bounds = Result<PartitionOffsets, String>;
 
 results! {
@@ -28,17 +28,17 @@ results! {
         id: u32 = id.0,
         partitions: u32 = settings.partitions,
         replicas: u8 = settings.replicas,
-        /// Null: unlimited.
+        /// Null means unlimited.
         retention_ms: Option<u64> = settings.retention_ms,
-        /// For each partition. Null: unlimited.
+        /// Per partition. Null means unlimited.
         retention_bytes: Option<u64> = settings.retention_bytes,
         policy: &'static str = settings.cleanup.policy.name(),
         compaction_lag_ms_min: u64 = settings.cleanup.lag_ms_min,
         compaction_lag_ms_max: Option<u64> = settings.cleanup.lag_ms_max,
         tombstone_grace_ms: u64 = settings.cleanup.tombstone_ms,
-        /// No client can delete the topic.
+        /// Whether the topic is protected against deletion by any client.
         protected: bool = configs.get(PROTECTED_CONFIG).is_some_and(|value| value == "true"),
-        /// The configs that are set but not in force, each with the reason.
+        /// The configs that are set but have no effect, each with the reason.
         configs_without_effect: BTreeMap<String, &'static str> = configs
             .iter()
             .filter_map(|(name, value)| Some((name.clone(), NoEffect::of(name, value, has_bucket)?.reason())))
@@ -52,9 +52,9 @@ results! {
         id: u32 = topic.id.0,
         partitions: u32 = topic.partitions,
         replicas: u8 = topic.replicas,
-        /// Sum of all replicas.
+        /// Total over all replicas.
         disk_bytes: u64 = sizes.get(&topic.id).copied().unwrap_or(0),
-        /// False if a broker has not answered, or if the user may not see sizes.
+        /// False if a broker did not respond, or if the user may not see sizes.
         disk_bytes_complete: bool = is_complete,
     }
 
@@ -78,7 +78,7 @@ results! {
         log_start: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.log_start.0),
         /// The high watermark.
         committed_end: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.committed_end.0),
-        /// The reason for which the offsets are null.
+        /// The reason why the offsets are null.
         problem: Option<String> = bounds.err(),
     }
 
@@ -104,7 +104,7 @@ impl From<&TopicInfo> for Topic {
 }
 
 input! {
-    /// List all topics, with the bytes that all their replicas take on disk.
+    /// List all topics, with their disk usage across all replicas.
     pub struct ListTopics {}
 }
 
@@ -124,7 +124,7 @@ impl Operation for ListTopics {
                     *sum = sum.saturating_add(space.live).saturating_add(space.dead);
                 }
             }
-            // An ordinary user may list its topics, but may not see the cluster. That is no fault.
+            // An ordinary user may list their topics but may not describe the cluster, which is not an error.
             Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::AccessDenied) => {}
             Err(error) => session.warn(format!("the sizes are unknown: {error}")),
         }
@@ -172,7 +172,7 @@ impl Operation for DescribeTopic {
     }
 }
 
-/// Asks the leaders of a topic for offsets. A lane or broker that fails costs one timeout, not one per partition.
+/// Queries a topic's leaders for offsets. A failed lane or broker costs one timeout, not one per partition.
 pub struct OffsetLookup<'a> {
     admin: Admin,
     topic: &'a str,

@@ -11,9 +11,10 @@ use crate::place::Place;
 use crate::units::{Span, counted};
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
-/// A count asks each partition in turn, so it needs more time than one request.
+/// Counting queries the partitions one by one, so it needs more time than a single request.
 const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
-/// A deletion may have to free a full disk while the bucket fails, so it waits only this long for its point.
+/// A deletion may be needed to free a full disk while the bucket is unavailable, so it waits only this long for its
+/// restore point.
 const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 
 input! {
@@ -38,7 +39,8 @@ results! {
 }
 
 impl TrimTopic {
-    /// Finds the new start of each partition. So all positions are checked before the first record is deleted.
+    /// Determines each partition's new log start offset, so that all positions are validated before any record is
+    /// deleted.
     fn plan(&self, session: &Session) -> Result<Vec<(u32, PartitionOffsets)>> {
         let topic = &self.topic;
         let last = session.admin.describe_topic(topic)?.settings.partitions.saturating_sub(1);
@@ -122,7 +124,7 @@ impl Change for ProtectTopic {
 }
 
 input! {
-    /// Lift the protection of a topic, so that it can be deleted again.
+    /// Remove a topic's deletion protection.
     pub struct UnprotectTopic {
         /// Name of the topic.
         pub topic: String,
@@ -145,7 +147,7 @@ impl Change for UnprotectTopic {
 }
 
 input! {
-    /// Delete a topic and its records. With a bucket, take a restore point first, or warn if that fails.
+    /// Delete a topic and its records. With tiered storage, take a restore point first, or warn if that fails.
     pub struct DeleteTopic {
         /// Name of the topic.
         pub topic: String,
@@ -171,12 +173,12 @@ impl Operation for DeleteTopic {
 }
 
 impl DeleteTopic {
-    /// Returns the number of the point, or `None` if the cluster has no bucket.
+    /// Returns the restore point's number, or `None` if the cluster has no bucket.
     fn take_point(&self, session: &Session) -> Result<Option<u64>> {
         if session.admin.bucket()?.state == BucketState::None {
             return Ok(None);
         }
-        // A mistyped name is not worth a point.
+        // Do not take a restore point for a mistyped name.
         session.admin.describe_topic(&self.topic)?;
 
         let ms = POINT_TIME_MAX.min(session.time_left() / 2).as_millis() as u64;
@@ -214,7 +216,8 @@ impl Change for DeleteTopic {
     }
 }
 
-/// Counts the records before a position, as a number and in words. There is no number if a leader does not answer.
+/// Counts the records before a position, and returns the count as a number and as text. There is no number if a leader
+/// does not respond.
 pub(super) fn count_records(
     session: &Session,
     info: &TopicInfo,

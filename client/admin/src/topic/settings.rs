@@ -1,4 +1,4 @@
-//! Creates topics and changes their settings. A change of the settings can delete records too.
+//! Creates topics and changes their settings. Changing the settings can also delete records.
 
 use clap::Args;
 use clap::builder::RangedI64ValueParser;
@@ -18,11 +18,11 @@ use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, resul
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 struct Retention {
-    /// Time for which records are kept, as in 12h or 7d, or "forever". New topics: the cluster's default, normally 30d,
+    /// How long records are kept, as in 12h or 7d, or "forever". New topics get the cluster's default, normally 30d,
     /// unless the policy is compact or queue.
     #[arg(long, value_name = "TIME")]
     retention: Option<Age>,
-    /// Minimum size up to which each partition is kept, as in 500MiB or 10GiB, or "unlimited".
+    /// Size-based retention: each partition keeps at least this much, as in 500MiB or 10GiB, or "unlimited".
     #[arg(long, value_name = "BYTES")]
     retention_bytes: Option<Bytes>,
     /// Which records are removed: delete (beyond the retention; default), compact (all but the latest of each key),
@@ -30,10 +30,10 @@ struct Retention {
     /// without a key.
     #[arg(long, value_name = "POLICY")]
     policy: Option<Policy>,
-    /// Compaction leaves records alone that are younger than this. Default 0s.
+    /// Records younger than this are not compacted. Default 0s.
     #[arg(long, value_name = "TIME")]
     compaction_lag_min: Option<Span>,
-    /// Records of this age are due for compaction. Default "forever": compact once enough new data has gathered.
+    /// Records of this age are due for compaction. Default "forever": compact once enough new data has accumulated.
     #[arg(long, value_name = "TIME")]
     compaction_lag_max: Option<Age>,
     /// Minimum time for which compaction keeps a tombstone, a record with a null value. Default 1d.
@@ -73,7 +73,8 @@ impl Retention {
     }
 }
 
-/// Warns of the configs that a broker accepts, although the topic may then take more space than its owner expects.
+/// Warns about configs that the broker accepts but ignores, if the topic may then use more space than its owner
+/// expects.
 fn warn_of_costly(session: &Session, configs: &[Pair], topic: &TopicInfo) {
     for Pair { name, value } in configs {
         if let Some(NoEffect::Costly(reason)) =
@@ -84,7 +85,7 @@ fn warn_of_costly(session: &Session, configs: &[Pair], topic: &TopicInfo) {
     }
 }
 
-/// Parses a number of partitions within the limit of a topic.
+/// Parses a partition count, up to the per-topic limit.
 fn partitions() -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_PER_TOPIC_MAX))
 }
@@ -104,14 +105,14 @@ input! {
         #[arg(long = "config", value_name = "NAME=VALUE")]
         #[serde(default)]
         configs: Vec<Pair>,
-        /// Put each partition into the lane of this topic's partition with the same number, so that one atomic write can
-        /// reach both. If that topic has fewer partitions, their lanes repeat.
+        /// Put each partition into the same lane as the given topic's partition with the same number, so that one
+        /// atomic write can cover both. If that topic has fewer partitions, its lanes are reused in order.
         #[arg(long, value_name = "TOPIC")]
         beside: Option<String>,
         /// Serve the topic on the cores that the brokers reserve under this name. It cannot be changed later.
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
-        /// Succeed if the topic exists already, whatever its settings.
+        /// Succeed if the topic already exists, regardless of its settings.
         #[arg(long)]
         #[serde(default)]
         if_missing: bool,
@@ -122,7 +123,7 @@ results! {
     struct Created(info: &TopicInfo, existed: bool) {
         #[serde(flatten)]
         topic: Topic = info.into(),
-        /// The topic was there before, and keeps its settings.
+        /// Whether the topic already existed, in which case it keeps its settings.
         existed: bool,
     }
 }
@@ -191,11 +192,12 @@ impl Change for CreateTopic {
 }
 
 input! {
-    /// Change the settings of a topic, also while it is in use.
+    /// Change the settings of a topic, even while it is in use.
     pub struct AlterTopic {
         /// Name of the topic.
         pub topic: String,
-        /// New number of partitions, not fewer than now. Records with a key may go to another partition from then on.
+        /// New number of partitions, which cannot be lower than the current one. Keyed records may go to a different
+        /// partition afterwards.
         #[arg(long, value_name = "COUNT", value_parser = partitions())]
         partitions: Option<u32>,
         #[command(flatten)]
@@ -205,12 +207,12 @@ input! {
         #[arg(long = "config", value_name = "NAME=VALUE")]
         #[serde(default)]
         configs: Vec<Pair>,
-        /// Return a config to its default. May be repeated.
+        /// Reset a config to its default. May be repeated.
         #[arg(long = "delete-config", value_name = "NAME")]
         #[serde(default)]
         deleted_configs: Vec<String>,
-        /// Make the change although a key may then have records in two partitions, which breaks compaction and a queue's
-        /// order by key.
+        /// Make the change even though a key may then have records in two partitions, which breaks compaction and a
+        /// queue's per-key ordering.
         #[arg(long)]
         #[serde(default)]
         force: bool,
@@ -231,7 +233,7 @@ impl AlterTopic {
     }
 
     /// Predicts the settings that decide which records are kept. The controller applies the typed settings, then the
-    /// deletions of configs, then the new configs. A test compares this function with a broker.
+    /// config deletions, then the new configs. A test compares this function with a broker.
     pub fn settings_after(&self, info: &TopicInfo) -> TopicSettings {
         let typed = self.retention.applied_to(info.settings);
         let defaults = TopicSettings::new(1);
@@ -254,12 +256,12 @@ impl AlterTopic {
         let kept_policies = if is_deleted("cleanup.policy") { "delete" } else { typed_policies };
         let policies = given("cleanup.policy").unwrap_or(kept_policies);
 
-        // A negative number is no limit. The broker refuses all other texts that do not parse.
+        // A negative number means no limit. The broker rejects any other value that does not parse.
         let parse = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
         let number = |name, old: Option<u64>, default: Option<u64>| {
             given(name).map_or(if is_deleted(name) { default } else { old }, parse)
         };
-        // A limit without an effect stays stored, and a new policy can bring it back.
+        // A limit that has no effect is still stored, and a new policy can reactivate it.
         let limit = |name, typed: Option<u64>, default: Option<u64>| {
             let old = if typed_policies.contains("delete") {
                 typed
@@ -369,7 +371,7 @@ impl Change for AlterTopic {
     }
 }
 
-/// The new limit, if it is below the old one. `None` is no limit.
+/// The new limit, if it is below the old one. `None` means no limit.
 fn lowered(old: Option<u64>, new: Option<u64>) -> Option<u64> {
     new.filter(|new| *new < old.unwrap_or(u64::MAX))
 }

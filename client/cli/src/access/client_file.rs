@@ -1,4 +1,4 @@
-//! The file with which a user's clients connect: a profile of Corelog, or the settings of a Kafka client.
+//! The connection file for a user's clients: a Corelog profile, or Kafka client settings.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -26,8 +26,8 @@ pub struct FileOptions {
     /// For librdkafka: where to write the cluster's public certificate. Default: a file in the current folder.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// For Kafka's clients, if the brokers have `tls.certificate`: the PEM file of its authority, or `system` if the
-    /// clients' hosts trust that authority already.
+    /// For Kafka clients, if the brokers have `tls.certificate`: the PEM file of its CA, or `system` if the clients'
+    /// hosts already trust that CA.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
 }
@@ -36,21 +36,22 @@ pub struct FileOptions {
 enum Format {
     /// A profile, for CORELOG_PROFILE and --profile.
     Corelog,
-    /// For `kcat -F` and other programs with librdkafka. It names a second file, with the cluster's public certificate.
+    /// For `kcat -F` and other librdkafka-based programs. Refers to a second file with the cluster's public
+    /// certificate.
     Librdkafka,
     /// Properties, for Kafka's Java clients and the --command-config of its tools.
     Java,
 }
 
-/// All of a client's file but its user and password.
+/// Everything in a client file except the user name and password.
 pub enum ClientFile {
     Corelog(Profile),
-    /// The authority is the absolute path of a file.
+    /// The CA is given as an absolute file path.
     Librdkafka {
         servers: String,
         trust: Trust,
     },
-    /// The authority is a text in PEM.
+    /// The CA is given as PEM text.
     Java {
         servers: String,
         trust: Trust,
@@ -60,13 +61,13 @@ pub enum ClientFile {
 /// How a Kafka client verifies the brokers.
 pub enum Trust {
     NoTls,
-    /// The client uses the authorities of its host.
+    /// The client uses its host's trust store.
     System,
     Authority(String),
 }
 
 impl ClientFile {
-    /// Takes addresses and authorities from the profile of this command, and none of its credentials.
+    /// Takes the addresses and CAs from this command's profile, but none of its credentials.
     pub fn prepare(
         context: &Context,
         admin: &Admin,
@@ -88,7 +89,7 @@ impl ClientFile {
         if addresses.is_empty() {
             addresses = context.broker.split(',').map(|it| it.trim().to_owned()).collect();
         }
-        // The profile may be from the time when the cluster was one broker on loopback.
+        // The profile may date from when the cluster was a single broker on loopback.
         if are_all_local(&addresses)
             && let Ok(ClusterStatusReply { brokers, .. }) = admin.cluster()
         {
@@ -126,7 +127,7 @@ impl ClientFile {
         }
     }
 
-    /// Neither `user` nor `password` may have a character that needs an escape.
+    /// Neither `user` nor `password` may contain characters that need escaping.
     pub fn text(self, user: &str, password: &SecretString) -> SecretString {
         let common = |servers: &str, trust: &Trust| {
             let protocol =
@@ -170,7 +171,8 @@ impl ClientFile {
     }
 }
 
-/// Chooses the authority for a Kafka client. Such a client gets the operator's own certificate, if the brokers have one.
+/// Chooses the CA for a Kafka client. The brokers present the operator's own certificate to such clients, if they have
+/// one.
 fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> Result<Trust> {
     match (tls, options.authority.as_deref()) {
         (None, None) => Ok(Trust::NoTls),
@@ -202,9 +204,10 @@ fn read_authority(path: &Path) -> Result<String> {
         .fix("name a PEM file with nothing but the certificates of authorities"))
 }
 
-/// Whether a client that does not ask for the cluster's server name gets a certificate of another authority than `tls` has.
+/// Whether a client that does not ask for the cluster's server name gets a certificate from a CA that is not in `tls`.
 ///
-/// The native port chooses its certificate as the Kafka port does, and is known to be reachable from here.
+/// This probes the native port, which chooses its certificate the same way as the Kafka port and is known to be
+/// reachable from here.
 fn shows_foreign_certificate(context: &Context, tls: &Tls) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(
@@ -241,7 +244,7 @@ fn shows_foreign_certificate(context: &Context, tls: &Tls) -> bool {
     })
 }
 
-/// Returns the bootstrap servers for Kafka's clients: those of the profile, or else those that the brokers advertise.
+/// Returns the bootstrap servers for Kafka clients: those in the profile, or else those that the brokers advertise.
 fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
     if addresses.is_empty() {
         let brokers = admin.cluster()?.brokers;
@@ -254,7 +257,7 @@ fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
     Ok(addresses.join(","))
 }
 
-/// True if none of these addresses leads another host to a broker.
+/// Whether none of these addresses can be used to reach a broker from another host.
 fn are_all_local(addresses: &[String]) -> bool {
     addresses.iter().all(|address| match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().is_loopback() || address.ip().is_unspecified(),
@@ -275,9 +278,10 @@ fn first_port(advertised: &str) -> Option<String> {
     Some(format!("{host}:{}", ports.split('-').next()?))
 }
 
-/// Writes the authorities to a file, and returns its absolute path.
+/// Writes the CA certificates to a file, and returns its absolute path.
 ///
-/// They cannot be part of the settings: kcat reads lines of at most 511 bytes, and has no escape for a newline.
+/// They cannot be inlined in the settings, because kcat reads lines of at most 511 bytes and has no escape for a
+/// newline.
 fn write_ca_file(pem: &str, tls: &Tls, wanted: Option<&Path>, output: &Output) -> Result<String> {
     // The server name differs between clusters, so the file of another cluster is not overwritten.
     let default = format!("{}.pem", tls.server_name.replace('/', "_"));

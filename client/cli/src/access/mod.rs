@@ -1,4 +1,4 @@
-//! Commands for the users, roles and rules of a cluster with a key.
+//! Commands for the users, roles and ACL rules of a cluster with a key.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -34,7 +34,7 @@ impl From<NameError> for Failure {
     }
 }
 
-/// Warns if some brokers have not confirmed a change. Returns their numbers, for the output in JSON.
+/// Warns if some brokers have not confirmed a change. Returns their numbers, for the JSON output.
 fn report_brokers_behind(json: bool, reply: &AccessChangeReply) -> Value {
     for broker in &reply.brokers_behind {
         let text = format!(

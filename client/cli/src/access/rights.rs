@@ -1,4 +1,4 @@
-//! The options that name rights, and the rules that they stand for.
+//! The options that specify permissions, and the ACL rules that they expand to.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -29,16 +29,17 @@ pub struct Rights {
     /// Be a member of a consumer group, or a worker of a queue with this name: Read on it.
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
-    /// Work on a topic's queue `default`: Read on both, and Write and Create on TOPIC.dead.
+    /// Work on a topic's `default` queue: Read on both, and Write and Create on TOPIC.dead.
     #[arg(long, value_name = "TOPIC")]
     work: Vec<String>,
     /// Be a member of a role. Built in: admin, operator and monitor.
     #[arg(long, value_name = "ROLE", value_parser = super::name)]
     role: Vec<String>,
-    /// Any other right, as in create:topic:logs-*, delete:group:shop, write:transactionalid:billing-* or describe:cluster.
+    /// Any other permission, as in create:topic:logs-*, delete:group:shop, write:transactionalid:billing-* or
+    /// describe:cluster.
     #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
     allow: Vec<Right>,
-    /// A rule that denies, as in read:topic:salaries. It wins over every rule that allows.
+    /// A deny rule, as in read:topic:salaries. It overrides all allow rules.
     #[arg(long, value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
     deny: Vec<Right>,
     /// The rules apply only to clients with this IP address.
@@ -76,10 +77,11 @@ impl Rights {
     }
 }
 
-/// The rights of a worker with default settings.
+/// The permissions that a worker with default settings needs.
 fn worker_rights(topics: &str) -> [Right; 4] {
     let defaults = QueueConfig::new(topics);
-    // No pattern can say "ends with .dead". The prefix covers the dead letters of its topics, and the topics too.
+    // No pattern can express "ends with .dead". The prefix covers the dead-letter topics, but also the topics
+    // themselves.
     let dead_letters = match topics.ends_with(WILDCARD) {
         true => topics,
         false => &defaults.settings.dead_letter_topic,
@@ -105,7 +107,7 @@ impl Right {
         Self { operation, kind, pattern: Pattern::from_text(pattern) }
     }
 
-    /// Reads `OPERATION:KIND:NAME`, or `OPERATION:cluster`. The name may have colons.
+    /// Parses `OPERATION:KIND:NAME` or `OPERATION:cluster`. The name may contain colons.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parts = text.splitn(3, ':');
         let operation = parts.next().and_then(Operation::from_name).ok_or_else(|| {
@@ -157,7 +159,7 @@ pub fn denial_fix(denial: &Denial) -> String {
         (Read, Group) => ("--group", name.to_owned()),
         (operation, kind) => ("--allow", Right::new(operation, kind, name).to_string()),
     };
-    // A word that begins with a hyphen would be taken for an option.
+    // A word that begins with a hyphen would be parsed as an option.
     let principal =
         principal.user_name().filter(|it| !it.starts_with('-')).unwrap_or(principal.as_str());
     let separator = if value.starts_with('-') { '=' } else { ' ' };

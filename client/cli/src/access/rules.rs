@@ -32,7 +32,7 @@ pub struct Change {
 pub enum RoleCommand {
     /// List the roles with their members.
     List,
-    /// Add members to a role. Give the role its rights with `corelog grant Role:NAME`.
+    /// Add members to a role. Give the role its permissions with `corelog grant Role:NAME`.
     Add(Members),
     /// Remove members from a role.
     Remove(Members),
@@ -43,7 +43,7 @@ pub struct Members {
     /// Name of the role. Built in: admin, operator and monitor.
     #[arg(value_parser = super::name)]
     role: String,
-    /// Users' names, CN=NAME or URI=NAME for certificates, or JWT=SUBJECT for tokens.
+    /// User names, CN=NAME or URI=NAME for certificates, or JWT=SUBJECT for tokens.
     #[arg(required = true, value_parser = super::principal)]
     members: Vec<Principal>,
 }
@@ -56,7 +56,7 @@ pub enum AclCommand {
         /// A user's name, CN=NAME or URI=NAME for a certificate, or JWT=SUBJECT for a token.
         #[arg(value_parser = super::principal)]
         principal: Principal,
-        /// The right in question, as in write:topic:orders, read:group:shop or alter:cluster.
+        /// The permission to check, as in write:topic:orders, read:group:shop or alter:cluster.
         #[arg(value_name = "OPERATION:KIND:NAME", value_parser = Right::parse)]
         right: Right,
         /// IP address of the client. Without it, rules that name a host are ignored.
@@ -65,7 +65,7 @@ pub enum AclCommand {
     },
 }
 
-/// Rules and memberships that one command adds or removes.
+/// ACL rules and memberships that one command adds or removes.
 pub struct Entries {
     rules: Vec<Rule>,
     memberships: Vec<Membership>,
@@ -137,7 +137,8 @@ fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<()> 
     Ok(())
 }
 
-/// An entry for a missing user is legal, but more often a typo. The change is made, so a failed list does not matter.
+/// An entry for a nonexistent user is valid, but usually a typo. The change has already been made, so a failure to list
+/// the users does not matter.
 pub fn warn_of_missing_users<'a>(
     output: &Output,
     admin: &Admin,
@@ -152,7 +153,7 @@ pub fn warn_of_missing_users<'a>(
     }
 }
 
-/// A role needs no creation, so a typo in its name would go unnoticed.
+/// Roles are not created explicitly, so a typo in a role name would go unnoticed.
 fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Membership]) {
     for role in memberships.iter().map(|membership| &membership.role) {
         if role.role_name().and_then(BuiltInRole::from_name).is_none()
@@ -164,7 +165,8 @@ fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Me
     }
 }
 
-/// The broker ignores the removal of a missing entry. An operator must not take that for a revocation, so it is reported.
+/// The broker ignores the removal of a missing entry. An operator must not mistake that for a revocation, so it is
+/// reported.
 fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<()> {
     let admin = context.connect_admin()?;
     let stored = list_entries(&admin)?;

@@ -45,13 +45,14 @@ pub enum UserCommand {
         /// Name of the user.
         #[arg(value_parser = super::name)]
         name: String,
-        /// Accept the old password for this long, as in 1h. Default: it ends now, and its connections are closed.
+        /// Keep accepting the old password for this long, as in 1h. Default: it expires immediately, and its
+        /// connections are closed.
         #[arg(long, value_name = "TIME", value_parser = span)]
         keep: Option<Duration>,
         #[command(flatten)]
         file: FileOptions,
     },
-    /// Delete a user with its rules, roles and quotas, and close its connections.
+    /// Delete a user with its ACL rules, roles and quotas, and close its connections.
     Delete {
         /// Name of the user.
         #[arg(value_parser = super::name)]
@@ -98,7 +99,7 @@ pub fn run(context: &Context, output: &mut Output, command: UserCommand) -> Resu
     }
 }
 
-/// Stores a new password by `change`, and prints the client's file.
+/// Stores a new password using `change`, and prints the client file.
 fn set_password(
     context: &Context,
     output: &mut Output,
@@ -107,7 +108,7 @@ fn set_password(
     change: impl FnOnce(&corelog::Admin, &str) -> Result<AccessChangeReply, Error>,
 ) -> Result<()> {
     let admin = context.connect_admin()?;
-    // All else that can fail comes before the change, since the password exists nowhere but in the output.
+    // Everything else that can fail is done before the change, because the output is the only copy of the password.
     let password = random_password()?;
     let text = ClientFile::prepare(context, &admin, options, output)?.text(name, &password);
     output.make_private();

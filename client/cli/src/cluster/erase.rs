@@ -1,4 +1,4 @@
-//! `corelog topic delete --erase` and `corelog cluster erase`: removes the bytes of deleted topics from all files.
+//! `corelog topic delete --erase` and `corelog cluster erase`: removes the data of deleted topics from all files.
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl Cluster<'_> {
         let status = self.admin.cluster()?;
         let preview = erasure(Preview::default(), &status, &lanes);
 
-        // A new order for lanes that are being erased loses none of their progress.
+        // Requesting erasure again for lanes that are already being erased does not lose their progress.
         let erase = Operation::Erase { lanes };
         self.admin.check(&erase)?;
         if how.dry_run {
@@ -92,9 +92,9 @@ impl Cluster<'_> {
         self.erase(&erase, how.patience, &done)
     }
 
-    /// Orders the erasure, and waits until all replicas are done.
+    /// Requests the erasure, and waits until all replicas are done.
     fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<()> {
-        // A user who may not see the bucket still gets the erasure.
+        // A user who may not see the bucket can still run the erasure.
         let bucket = self.admin.bucket().ok().filter(|bucket| bucket.state == BucketState::Owner);
         let fix = match bucket {
             None => CONTINUE.to_owned(),
@@ -123,7 +123,7 @@ impl Cluster<'_> {
         self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
     }
 
-    /// An erasure does not wait for a bucket in which the cluster cannot delete.
+    /// An erasure does not wait for a bucket that the cluster cannot delete from.
     fn warn_of_read_only_bucket(&self) {
         let Ok(bucket) = self.admin.bucket() else { return };
         if bucket.state == BucketState::ReadOnly && bucket.generation > 0 {

@@ -1,4 +1,4 @@
-//! `corelog cluster healing`: shows, pauses and resumes what the cluster does by itself.
+//! `corelog cluster healing`: shows, pauses and resumes self-healing.
 
 use clap::Subcommand;
 use corelog_admin::cluster::{PauseHealing, ResumeHealing, ShowHealing};

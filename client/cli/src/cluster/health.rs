@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::Output;
 
-/// `silent`: the brokers that have not answered.
+/// `silent` lists the brokers that did not respond.
 pub fn print(output: &mut Output, health: &HealthReply, silent: &[BrokerId]) -> Result<()> {
     print_findings(output, health, silent)?;
     if health.uneven_load.is_empty() {
@@ -44,8 +44,8 @@ fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]
     writeln!(output, "\nas seen by broker {}{unasked}", health.broker)
 }
 
-/// Warns if a cluster beyond loopback has answered without a login, which only brokers with `--insecure` do. It is no
-/// finding, since the operator has chosen it: the exit code and the probes stay as they are.
+/// Warns if a cluster at a non-loopback address responded without a login, which only brokers with `--insecure` do.
+/// This is not a health problem, because the operator chose it, so the exit code and the probes are unaffected.
 pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply) {
     if context
         .profile
@@ -69,7 +69,7 @@ fn first_beyond_loopback<'a>(addresses: impl Iterator<Item = &'a str>) -> Option
     resolved.flatten().find(|address| !address.ip().to_canonical().is_loopback())
 }
 
-/// The exit code, without a message: the output has said everything.
+/// Sets the exit code without a message, because the output has already said everything.
 pub fn outcome(health: &HealthReply) -> Result<()> {
     match health.severity() {
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! The commands of `corelog cluster` that are plans with several steps. Prints each step before it begins, and its
+//! The `corelog cluster` commands that run multi-step plans. Each step is printed before it begins, followed by its
 //! progress.
 
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::operation::Yes;
 /// Brokers report their disks and loads within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(12);
 
-/// Protects a plan that removes copies. The other plans only move them.
+/// Guards a plan that removes replicas. The other plans only move them.
 struct Guard<'a> {
     preview: &'a dyn Fn(&ClusterStatusReply) -> Preview,
     yes: Yes,
@@ -51,7 +51,8 @@ impl Cluster<'_> {
             return Ok(());
         };
 
-        // The health needs more rights than a balance. Without them, the command cannot name the partitions.
+        // Reading the health needs more permissions than balancing does. Without them, the command cannot name the
+        // partitions.
         let health = self.admin.health().ok();
         let uneven_load = health.map(|health| health.uneven_load).filter(|text| !text.is_empty());
         let result = json!({ "done": true, "version": version, "steps": steps_json(&steps), "uneven_load": uneven_load });
@@ -76,7 +77,8 @@ impl Cluster<'_> {
     }
 
     pub fn drain_disk(&mut self, broker: BrokerId, disk: u16, how: &PlanOptions) -> Result<()> {
-        // A mistyped number must not be reported as drained. A disk that is gone is known by its replicas alone.
+        // A mistyped number must not be reported as drained. A lost disk is known only through the replicas that refer
+        // to it.
         let status = self.admin.cluster()?;
         let mut replicas = status.lanes.iter().filter_map(|lane| lane.replica(broker));
         let lacks_disk =
@@ -98,7 +100,8 @@ impl Cluster<'_> {
         self.run_plan(|status| plan_disk_drain(status, broker, disk), &done, how, None)
     }
 
-    /// Gives a lane other replicas, but as many as before: a forgotten broker must not cost a copy.
+    /// Reassigns a lane's replicas, but requires the same number as before, so that forgetting a broker cannot lower
+    /// the replication factor.
     pub fn move_lane(
         &mut self,
         lane: LaneId,
@@ -148,7 +151,7 @@ impl Cluster<'_> {
         self.output.result(&result, |_| done.into())
     }
 
-    /// Returns the steps that were planned at first, and the last version of the metadata. `None` after a dry run.
+    /// Returns the initially planned steps and the last metadata version, or `None` after a dry run.
     fn carry_out_plan(
         &mut self,
         plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
@@ -160,7 +163,8 @@ impl Cluster<'_> {
             let status = self.admin.cluster()?;
             match plan(&status) {
                 Ok(steps) => break (status, steps),
-                // These pass within seconds of a start. The other temporary obstacles may last as long as a copy does.
+                // These clear within seconds of startup. The other temporary obstacles may last as long as copying a
+                // replica takes.
                 Err(NoPlan::SpaceNotKnown { .. } | NoPlan::VotersNotReady)
                     if Instant::now() < until =>
                 {
@@ -193,7 +197,7 @@ impl Cluster<'_> {
         };
         let after = self.admin.carry_out_plan(plan, how.patience, on_progress)?;
         if !steps.is_empty() {
-            // A script may ask for the health next, which must not be that of the last step.
+            // A script may query the health next, and must not see the state from during the last step.
             std::thread::sleep(corelog_admin::cluster::EVALUATION);
         }
         Ok(Some((steps, after.version)))
@@ -284,7 +288,7 @@ fn steps_json(steps: &[Operation]) -> Vec<Value> {
             json!({ "operation": "move-replica", "lane": lane.0, "broker": broker.0, "disk": disk })
         }
         Operation::SetReplicas { count } => json!({ "operation": "set-replicas", "count": count }),
-        // No plan has these.
+        // Plans never contain these operations.
         Operation::Erase { .. }
         | Operation::SetCopyRate { .. }
         | Operation::Upgrade { .. }

@@ -1,4 +1,4 @@
-//! Shows the progress of an operation on stderr, with the bytes and the time that are left.
+//! Shows the progress of an operation on stderr, with the remaining bytes and time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ pub struct Meter {
     out: Progress,
     /// The last line without its figures, and when it was printed.
     last: (String, Instant),
-    /// The most bytes that the present step has had left, and when.
+    /// The highest number of remaining bytes seen in the current step, and when it was seen.
     peak: (u64, Instant),
 }
 
@@ -68,7 +68,7 @@ impl Meter {
         self.last = (text, now);
     }
 
-    /// Estimates from the progress so far, or from the allowed rate while there is none.
+    /// Estimates the remaining time from the progress so far, or from the rate limit if there is no progress yet.
     fn time_left(&self, left: u64, status: &ClusterStatusReply) -> String {
         let (done, seconds) = (self.peak.0 - left, self.peak.1.elapsed().as_secs());
         let measured = done.checked_div(seconds).filter(|rate| *rate > 0);

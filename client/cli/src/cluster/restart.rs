@@ -1,5 +1,5 @@
-//! `corelog cluster restart`: restarts brokers one after the other. Each one is drained first, and the next one follows
-//! when the cluster is healthy again.
+//! `corelog cluster restart`: a rolling restart. Each broker is drained first, and the next one follows when the
+//! cluster is healthy again.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(200);
 struct Restart<'a> {
     context: &'a Context,
     admin: &'a Admin,
-    /// Shell command that restarts a broker. None: the operator restarts it by hand.
+    /// Shell command that restarts a broker. If None, the operator restarts it by hand.
     run: Option<&'a str>,
     patience: Duration,
     progress: Progress,
@@ -44,7 +44,7 @@ pub(super) fn restart(
     let status = admin.cluster()?;
     let order = order(&status, numbers)?;
     let ids: Vec<u32> = order.iter().map(|id| id.0).collect();
-    // Checks all brokers first, so that a failed precondition of the last one is known before the first restart.
+    // Check all brokers up front, so that a failed precondition on the last one is detected before the first restart.
     for broker in &order {
         match admin.check(&Operation::Drain { broker: *broker }) {
             Err(Error::FailedPrecondition(reason)) if reason.is_temporary() => {}
@@ -105,8 +105,8 @@ fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>> 
     Ok(order)
 }
 
-/// Reason against restarting a broker now, if any. Ignores the state of `restarting` itself, which may be cured by the
-/// restart.
+/// Returns the reason not to restart a broker now, if there is one. Ignores the state of `restarting` itself, which the
+/// restart may fix.
 fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -> Option<String> {
     let is_missing = |it: &&BrokerStatus| it.is_alive != Some(true) && Some(it.id) != restarting;
     if let Some(broker) = status.brokers.iter().find(is_missing) {
@@ -139,8 +139,8 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
 }
 
 impl Restart<'_> {
-    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` begins the error
-    /// message if that takes too long.
+    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` is the start of the
+    /// error message on a timeout.
     fn wait_until_healthy(&mut self, restarting: Option<BrokerId>, what: &str) -> Result<()> {
         let until = Instant::now() + self.patience;
         loop {
@@ -202,7 +202,7 @@ impl Restart<'_> {
                     .env("BROKER_NUMBER", broker.to_string())
                     .env("BROKER_HOST", address.ip().to_string())
                     .env("BROKER_ADDRESS", address.to_string())
-                    // Output of the command must not mix with the results on stdout.
+                    // The command's output must not mix with the results on stdout.
                     .stdout(io::stderr())
                     .status();
                 let why = match status {

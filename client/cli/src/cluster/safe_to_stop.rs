@@ -1,6 +1,6 @@
 //! `corelog cluster safe-to-stop`: waits until no quorum depends on a broker.
 //!
-//! The answer is no reservation. Two brokers that ask at the same moment may both be told to stop.
+//! The result is not a reservation: two brokers that ask at the same moment may both be reported as safe to stop.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -82,9 +82,10 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
     Some(failure(Exit::Refused, what))
 }
 
-/// Whether the broker works for this group, and the other working members are no majority. Each member comes with whether it works.
+/// Whether the broker is a working member of this quorum group, and the other working members do not form a majority.
+/// Each member is paired with whether it is working.
 ///
-/// Waiting cannot help a group of one or two, which loses its majority with any member.
+/// Waiting cannot help a group of one or two, which loses its majority whenever any member stops.
 fn is_needed(broker: BrokerId, members: Vec<(BrokerId, bool)>) -> bool {
     let others = members.iter().filter(|(id, works)| *works && *id != broker).count();
     members.len() > 2 && members.contains(&(broker, true)) && 2 * others <= members.len()

@@ -15,7 +15,7 @@ pub struct Printer<'a> {
     is_json: bool,
     with: &'a [Field],
     delimiter: &'a [u8],
-    /// Stands for a null key or value.
+    /// Printed in place of a null key or value.
     null: &'a [u8],
 }
 
@@ -86,8 +86,8 @@ pub fn header_object(name: &str, value: Option<&[u8]>) -> Value {
     object
 }
 
-/// Inserts bytes as text if they are UTF-8, otherwise as base64 under another name, so that a reader can tell them
-/// apart.
+/// Inserts bytes as text if they are UTF-8. Otherwise inserts them as base64 under a different name, so that a reader
+/// can distinguish the two.
 pub fn insert(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(str::from_utf8).transpose() {
         Ok(text) => object[name] = json!(text),
@@ -102,7 +102,7 @@ pub fn insert(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
 fn time(ms: i64) -> String {
     let at =
         u64::try_from(ms).ok().and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
-    // The format ends with the year 9999.
+    // The format only goes up to the year 9999.
     match at.filter(|_| ms < 253_402_300_800_000) {
         Some(at) => humantime::format_rfc3339_millis(at).to_string(),
         None => ms.to_string(),

@@ -19,7 +19,7 @@ use crate::failure::{Exit, Failure, Result, warn};
 use crate::group::of_group;
 use crate::output::Output;
 
-/// A member that has no partition after this time says why.
+/// If a member has no partitions after this time, it prints the reason.
 const ASSIGNMENT_WAIT: Duration = Duration::from_secs(5);
 
 pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &str) -> Result<()> {
@@ -95,7 +95,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             Err(GroupError { error, .. }) => return Err(failure(error)),
         }
         if !command.follow && checked_at.elapsed() >= POLL_INTERVAL {
-            // A group that starts at the end may have begun earlier than now. Its members commit that start at once.
+            // A group that starts at the end may have started before now. Its members commit that start offset
+            // immediately.
             let start = match command.from.position() {
                 Position::End => Position::Beginning,
                 from => from,
@@ -103,7 +104,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             let start = offsets(ResetTo::Position(start))?;
             let committed = offsets(ResetTo::Shift(0))?.into_iter().zip(start);
             let has_begun = command.from.position() != Position::End || joined_at.is_none();
-            // A committed offset outside the partition is not reached until a member has reported that.
+            // An out-of-range committed offset does not count as having reached the end until a member has reported it.
             let is_reached =
                 |((committed, start), end): ((Reset, Reset), &Reset)| match committed.from {
                     Some(offset) => offset == committed.to && offset >= end.to,
@@ -169,8 +170,8 @@ fn join(
     }))
 }
 
-/// Lets the first Ctrl-C set a flag, so that a member can leave its group and a worker can finish its jobs. The second one
-/// ends the process.
+/// Makes the first Ctrl-C set a flag, so that a member can leave its group and a worker can finish its jobs. The second
+/// one terminates the process.
 pub fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     let flag = Arc::default();
     for signal in [SIGINT, SIGTERM] {

@@ -1,4 +1,4 @@
-//! Offset range to read of each partition.
+//! The offset range to read in each partition.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use crate::failure::{Result, of_topic};
 
 pub struct Spans {
     spans: BTreeMap<u32, Span>,
-    /// End time of reading, if it was in the future at the start, ms since the Unix epoch.
+    /// Time at which to stop reading, in ms since the Unix epoch, if it was in the future at startup.
     until_ms: Option<i64>,
     done: Vec<u32>,
-    /// The partitions in which an open transaction hid wanted records when their positions were resolved.
+    /// The partitions in which an open transaction hid requested records when their positions were resolved.
     pub held_back: Vec<HeldBack>,
 }
 
 #[derive(Clone, Copy)]
 struct Span {
     next: u64,
-    /// Exclusive end. None: unlimited.
+    /// Exclusive end, or None if unlimited.
     end: Option<u64>,
-    /// The last stable offset, if the command wants records behind it.
+    /// The last stable offset, if the command requests records beyond it.
     held_back_at: Option<Offset>,
 }
 
@@ -52,7 +52,7 @@ impl Spans {
         Ok(spans)
     }
 
-    /// Resolves the positions in further partitions. Reads each from `from` on, unless its range is empty.
+    /// Resolves the positions in additional partitions. Each is read starting at `from`, unless its range is empty.
     pub fn add(
         &mut self,
         context: &Context,
@@ -155,7 +155,8 @@ impl Spans {
     }
 }
 
-/// `from`: the offsets at the place `start`. `end_by_time`: the offset of the end time, once that time has passed.
+/// `from` holds the offsets at position `start`. `end_by_time` is the offset of the end time, once that time has
+/// passed.
 fn span(
     command: &Consume,
     partition: u32,

@@ -8,22 +8,22 @@ use corelog_admin::units::Text;
 use crate::arguments::{Format, Produce};
 use crate::failure::{Exit, Failure, Result};
 
-/// Maximum bytes of a line: the hard limit of a frame, so a longer line cannot be a record.
+/// Maximum line length in bytes. This is the hard frame size limit, so a longer line could not be a record.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// JSON takes up to six bytes for one: `\u0000`.
+/// JSON needs up to six bytes to encode one, as in `\u0000`.
 const JSON_LINE_BYTES_MAX: u64 = 6 * LINE_BYTES_MAX;
 
 /// Lines of stdin or of a file.
 pub struct Input {
     name: String,
     reader: Box<dyn BufRead + Send>,
-    /// End of a line. Empty: the whole input is one line.
+    /// The line terminator. If empty, the whole input is one line.
     delimiter: Vec<u8>,
     line_bytes_max: u64,
     pub bytes: Option<u64>,
     pub bytes_read: u64,
-    /// The user types the lines.
+    /// Whether the user is typing the input.
     pub is_interactive: bool,
 }
 

@@ -11,7 +11,7 @@ type Object = Map<String, Value>;
 /// None is null, which differs from empty.
 type Bytes = Option<Vec<u8>>;
 
-/// Fields that say where a record was stored. Its copy gets new ones.
+/// Fields that describe where a record was stored. The copied record gets new values for them.
 const IGNORED: [&str; 3] = ["topic", "offset", "append_time_ms"];
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ fn header(mut object: Object) -> Result<(String, Bytes), String> {
     refuse_unknown(&object).map(|()| (name, value))
 }
 
-/// Removes a field. None: it is missing or null.
+/// Removes a field. Returns None if it is missing or null.
 fn take<T: serde::de::DeserializeOwned>(
     object: &mut Object,
     name: &str,

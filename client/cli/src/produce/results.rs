@@ -8,8 +8,7 @@ use corelog::{Error, Report};
 
 use crate::failure::{Failure, Result};
 
-/// Maximum number of reports that are not printed yet, plus records in flight. Beyond it, sending waits for the
-/// printing thread.
+/// Maximum number of unprinted reports plus records in flight. At this limit, sending waits for the printing thread.
 const ACKS_MAX: usize = 1 << 20;
 
 #[derive(Default)]
@@ -45,7 +44,7 @@ pub struct State {
 #[derive(Default)]
 pub struct Place {
     pub records: u64,
-    /// First and last offset. None at level `none`.
+    /// First and last offset. None at durability level `none`.
     pub offsets: Option<(u64, u64)>,
 }
 
@@ -86,8 +85,8 @@ impl SendResults {
         acks
     }
 
-    /// Registers the next line. Returns false after a failure: the line must not be sent then. Waits while too many
-    /// reports are not printed yet.
+    /// Registers the next line. Returns false after a failure, in which case the line must not be sent. Blocks while
+    /// too many reports are waiting to be printed.
     pub fn begin(&self, line: u64, bytes_read: u64) -> bool {
         let too_many = |state: &mut State| state.acks.len() >= ACKS_MAX;
         let waited = self.taken.wait_while(self.lock(), too_many);
@@ -123,7 +122,7 @@ impl SendResults {
         self.notify_if_idle(&state);
     }
 
-    /// Ends the reading, with the error that stopped it, if any.
+    /// Marks reading as finished, with the error that stopped it, if any.
     pub fn end(&self, outcome: Result<()>) {
         let mut state = self.lock();
         state.is_read = true;

@@ -28,7 +28,7 @@ pub enum QueueCommand {
         /// Partitions of a new topic. One partition serves any number of workers.
         #[arg(long, default_value_t = 1, value_name = "COUNT")]
         partitions: u32,
-        /// Skip the records that the topic has already.
+        /// Skip the records that are already in the topic.
         #[arg(long)]
         from_end: bool,
         /// Also deliver the jobs that a deleted queue of this name has finished.
@@ -57,7 +57,7 @@ pub enum QueueCommand {
     Peek {
         #[command(flatten)]
         name: Name,
-        /// Jobs per partition.
+        /// Number of jobs to show per partition.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         count: u32,
     },
@@ -72,15 +72,15 @@ pub enum QueueCommand {
 ///
 /// The program gets the job's value on stdin, and the variables CORELOG_JOB_TOPIC, CORELOG_JOB_PARTITION,
 /// CORELOG_JOB_OFFSET, CORELOG_JOB_DELIVERY and CORELOG_JOB_KEY. Exit code 0 accepts the job, and 65 makes it a dead
-/// letter. After any other end the job is delivered again. Ctrl-C or SIGTERM lets the running jobs finish.
+/// letter. After any other outcome, the job is redelivered. Ctrl-C or SIGTERM lets the running jobs finish.
 ///
-/// A program is killed, with the processes that it has started, if its job is canceled or released, if its lease
+/// A program is killed, along with any processes that it has started, if its job is canceled or released, if its lease
 /// expires, or if this command is killed.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]
     pub name: Name,
-    /// Jobs that run at a time.
+    /// Number of jobs to run concurrently.
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pub concurrency: u16,
     /// Time after which a program is killed, which counts as a failure of its job.
@@ -107,7 +107,7 @@ pub struct Receive {
     pub accept: bool,
 }
 
-/// Accept leased jobs, or give another answer.
+/// Accept, release, reject or renew leased jobs.
 #[derive(Args, Debug)]
 pub struct Answer {
     #[command(flatten)]
@@ -115,13 +115,13 @@ pub struct Answer {
     /// Receipts from `queue receive`.
     #[arg(required = true)]
     pub receipts: Vec<Receipt>,
-    /// Deliver the jobs again: after the queue's backoff, or as in --release=10m.
+    /// Redeliver the jobs after the queue's backoff, or after a given delay, as in --release=10m.
     #[arg(long, group = "action", value_name = "TIME", value_parser = span, require_equals = true)]
     pub release: Option<Option<Duration>>,
-    /// Make the jobs dead letters.
+    /// Dead-letter the jobs.
     #[arg(long, group = "action", value_name = "REASON")]
     pub reject: Option<String>,
-    /// Keep the leases: for the queue's lease time, or as in --renew=10m.
+    /// Renew the leases for the queue's lease time, or for a given time, as in --renew=10m.
     #[arg(long, group = "action", value_name = "TIME", value_parser = span, require_equals = true)]
     pub renew: Option<Option<Duration>>,
 }

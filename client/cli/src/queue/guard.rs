@@ -1,10 +1,11 @@
-//! Ends all processes of a job that its worker has lost. The job is delivered again, and must not run twice at a time.
+//! Kills all processes of a job that its worker has lost, because the job will be redelivered and must not run twice
+//! concurrently.
 //!
-//! A killed worker cannot clean up. So it starts a second process, the *guard*, and tells it through a pipe which jobs
-//! run. The pipe closes however the worker ends, and the guard then kills the jobs that are left.
+//! A killed worker cannot clean up, so the worker starts a separate guard process and tells it through a pipe which
+//! jobs are running. The pipe closes no matter how the worker exits, and the guard then kills the remaining jobs.
 //!
-//! A job's processes are those of its process group. Programs such as `timeout` and `setsid` leave that group. On Linux
-//! they are found by the job's *mark*, an environment variable that they have inherited.
+//! A job's processes are those in its process group. Programs such as `timeout` and `setsid` leave that group. On Linux
+//! they are found by the job's mark, an environment variable that they inherit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,19 +19,19 @@ use std::time::UNIX_EPOCH;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// This program is the guard if it is started under this name.
+/// This program runs as the guard if it is started under this name.
 const GUARD_NAME: &str = "job-guard";
 const MARK_VARIABLE: &str = "CORELOG_JOB_RUN";
 
-/// The worker's handle of its guard.
+/// The worker's handle to its guard process.
 pub struct Guard {
     process: Child,
-    /// The start of each mark. It has the time too, since process ids are used again.
+    /// The prefix of each mark. It includes the time, because process ids are reused.
     worker: String,
     run_count: AtomicU64,
 }
 
-/// One run of a job's program. The guard knows of it until it is dropped.
+/// One run of a job's program. The guard tracks it until it is dropped.
 pub struct Run<'a> {
     guard: &'a Guard,
     mark: String,
@@ -39,7 +40,7 @@ pub struct Run<'a> {
 
 impl Guard {
     pub fn start() -> io::Result<Self> {
-        // Through this link the guard gets another process name, so `pkill corelog` leaves it to its work.
+        // Starting through this link gives the guard a different process name, so `pkill corelog` does not kill it.
         let program = if cfg!(target_os = "linux") {
             "/proc/self/exe".into()
         } else {
@@ -54,7 +55,7 @@ impl Guard {
         Ok(Self { process: command.spawn()?, worker, run_count: AtomicU64::new(0) })
     }
 
-    /// Marks a command, and gives it a process group of its own. Call it before the command is started.
+    /// Marks a command, and gives it its own process group. Call it before the command is started.
     pub fn watch(&self, command: &mut Command) -> Run<'_> {
         let number = self.run_count.fetch_add(1, Ordering::Relaxed);
         let mark = format!("{}-{number}", self.worker);
@@ -63,10 +64,10 @@ impl Guard {
         Run { guard: self, mark, group: None }
     }
 
-    /// Sends one line. A pipe keeps so short a write in one piece, so the threads need no lock.
+    /// Sends one line. Pipe writes this short are atomic, so the threads need no lock.
     fn tell(&self, mark: &str, event: &str) {
         if let Some(mut pipe) = self.process.stdin.as_ref() {
-            // The worker can go on without its guard.
+            // The worker can continue without its guard.
             _ = pipe.write_all(format!("{mark} {event}\n").as_bytes());
         }
     }
@@ -97,12 +98,12 @@ impl Drop for Run<'_> {
     }
 }
 
-/// If this process was started as a guard, does that work and exits.
+/// If this process was started as a guard, runs the guard and exits.
 pub fn serve_if_asked() {
     if std::env::args_os().next().is_none_or(|name| name != GUARD_NAME) {
         return;
     }
-    // A service manager sends its signal to all processes, and the worker then still finishes its jobs.
+    // A service manager signals all processes, but the worker still finishes its jobs after that.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         _ = signal_hook::flag::register(signal, Arc::default());
     }
@@ -123,13 +124,13 @@ pub fn serve_if_asked() {
     std::process::exit(0);
 }
 
-/// `runs` has the process group of each mark, if it is known.
+/// `runs` maps each mark to its process group, if known.
 fn kill_runs(runs: &BTreeMap<String, Option<Pid>>) {
     for group in runs.values().flatten() {
         _ = kill_process_group(*group, Signal::KILL);
     }
 
-    // A process may start another one just before it is killed. So the search goes on until it finds no new process.
+    // A process may spawn another one just before it is killed, so repeat the search until it finds no new process.
     let mut killed = BTreeSet::new();
     loop {
         let count_before = killed.len();
@@ -148,7 +149,7 @@ fn kill_runs(runs: &BTreeMap<String, Option<Pid>>) {
     }
 }
 
-/// Refuses the ids up to 1, with which `kill` would reach other processes.
+/// Rejects ids of 1 or less, with which `kill` would signal unrelated processes.
 fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok().filter(|id| *id > 1)?)
 }

@@ -1,4 +1,4 @@
-//! `corelog queue`: sends, receives and answers jobs, and manages queues.
+//! `corelog queue`: sends, receives and acknowledges jobs, and manages queues.
 
 mod arguments;
 pub mod guard;
@@ -92,7 +92,7 @@ fn create(
     {
         Ok(_) => true,
         Err(error) if error.code() == Some(ErrorCode::TopicExists) => false,
-        // A worker may create a queue without the right to create its topic.
+        // A worker may have permission to create a queue but not its topic.
         Err(error)
             if error.code() == Some(ErrorCode::AccessDenied)
                 && admin.describe_topic(&name.topic).is_ok() =>
@@ -119,10 +119,11 @@ fn create(
     output.result(&QueueSettings::of(settings), |settings| settings_text(name, settings))
 }
 
-/// Time for a fetch to be answered. With less, a full queue would look empty.
+/// Time allowed for a fetch response. With less, a full queue would look empty.
 const WAIT_MIN: Duration = Duration::from_millis(250);
 
-/// Creates a queue that is missing. A worker would do that too, but a cluster that does not answer would look like an empty queue.
+/// Creates the queue if it is missing. A worker would do that too, but an unresponsive cluster would then look like an
+/// empty queue.
 fn ensure_queue(admin: &Admin, config: &QueueConfig) -> Result<(), Error> {
     if !admin.list_queues(&config.topic)?.contains(&config.queue) {
         admin.create_queue(config, QueueStart::Beginning)?;
@@ -142,7 +143,7 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
             .recv_batch_blocking(left, command.wait.max(WAIT_MIN))
             .map_err(|it| failure(it.error))?;
         if jobs.is_empty() {
-            // A worker waits through an outage. A script must not take that for an empty queue.
+            // A worker waits out an outage, which a script must not mistake for an empty queue.
             context.admin(&client).list_queues(&config.topic).map_err(&failure)?;
             break;
         }
@@ -162,7 +163,7 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
         answers
             .push(worker.ack(receipts, if command.accept { &Ack::Accept } else { &Ack::Detach }));
     }
-    // A worker that is closed gives its answers up if the cluster stays away.
+    // A closing worker abandons its acknowledgments if the cluster stays unreachable.
     worker.close_within(context.close_timeout()).wait().map_err(&failure)?;
     answers.into_iter().try_for_each(|answer| answer.wait().map_err(&failure))
 }
@@ -204,7 +205,7 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<()>
     last.map_or(Ok(()), |error| Err(failure(error)))
 }
 
-/// Also prints the caveats of the figures on stderr.
+/// Also prints any caveats about the figures on stderr.
 fn description_text(name: &Name, queue: &QueueDescription) -> String {
     let uncounted: u64 = queue.partitions.iter().map(|partition| partition.uncounted).sum();
     if uncounted > 0 {

@@ -21,12 +21,12 @@ use crate::failure::{Exit, Failure, Result, warn};
 
 /// The exit code with which a program rejects its job: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;
-/// Time between two looks at the lease and the age of a running job.
+/// Interval between checks of a running job's lease and age.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
-/// Time between two tests of the contact to the brokers, and the time limit of one.
+/// Interval between broker connectivity checks, and the timeout of one check.
 const CONTACT_PERIOD: Duration = Duration::from_millis(1_500);
 
-/// How a job's program has ended.
+/// How a job's program ended.
 enum End {
     Exited(ExitStatus),
     /// The program was killed after `--processing-max`.
@@ -104,7 +104,7 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
     outcome.map_err(|error| failure(error.error))
 }
 
-/// Runs the program with the job's value on its stdin, and waits for its end.
+/// Runs the program with the job's value on its stdin, and waits for it to exit.
 fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
     let (receipt, mut command) = (job.receipt(), Command::new(&work.command[0]));
     command.args(&work.command[1..]).stdin(Stdio::piped());
@@ -112,14 +112,14 @@ fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
     command.env("CORELOG_JOB_PARTITION", receipt.partition.to_string());
     command.env("CORELOG_JOB_OFFSET", receipt.offset.to_string());
     command.env("CORELOG_JOB_DELIVERY", job.deliveries().to_string());
-    // A key that no variable can hold would keep the program from starting.
+    // A key that cannot be stored in an environment variable would keep the program from starting.
     let key = job.key().and_then(|key| str::from_utf8(key).ok());
     match key.filter(|key| key.len() <= 4_096 && !key.contains('\0')) {
         Some(key) => command.env("CORELOG_JOB_KEY", key),
         None => command.env_remove("CORELOG_JOB_KEY"),
     };
 
-    // The program's own process group also keeps the terminal's Ctrl-C from it.
+    // Having its own process group also shields the program from the terminal's Ctrl-C.
     let mut run = guard.watch(&mut command);
     let mut child = spawn(&mut command)?;
     run.on_started(&child);
@@ -141,17 +141,17 @@ fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
             None
         });
         if let Some(mut input) = child.stdin.take() {
-            // A program need not read its input. Its exit code decides.
+            // A program does not have to read its input. Only its exit code matters.
             _ = input.write_all(job.value().unwrap_or_default());
         }
         let status = child.wait()?;
         drop(running);
-        // The children of a failed program would run beside the job's next delivery.
+        // The children of a failed program would otherwise run alongside the job's next delivery.
         if !status.success() {
             run.kill();
         }
 
-        // The program may have ended by itself just before the signal.
+        // The program may have exited on its own just before the signal.
         let killed = killer.join().ok().flatten().filter(|_| status.code().is_none());
         Ok(killed.unwrap_or(End::Exited(status)))
     })
@@ -159,7 +159,7 @@ fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
 
 /// Starts the program of a job.
 fn spawn(command: &mut Command) -> io::Result<Child> {
-    // This ends at least the program itself, if the guard is killed together with the worker. macOS has no such call.
+    // This kills at least the program itself, if the guard is killed together with the worker. macOS has no such call.
     #[cfg(target_os = "linux")]
     {
         use std::os::unix::process::CommandExt;
@@ -176,13 +176,13 @@ fn spawn(command: &mut Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// The signal for this process may come a moment after that for its program.
+/// This process may receive the signal a moment after the job's program does.
 fn is_set_soon(flag: &AtomicBool) -> bool {
     std::thread::sleep(CHECK_PERIOD);
     flag.load(Ordering::Relaxed)
 }
 
-/// Says when the queue's broker stops to answer, and when it is back. The runner waits outages out in silence.
+/// Reports when the queue's broker stops responding, and when it is back. The runner itself waits out outages silently.
 fn report_outages(admin: &Admin, topic: &str, is_json: bool, has_ended: &Receiver<()>) {
     let mut was_reachable = true;
     while has_ended.recv_timeout(CONTACT_PERIOD) == Err(RecvTimeoutError::Timeout) {

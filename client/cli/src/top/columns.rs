@@ -27,17 +27,17 @@ pub enum Column {
     Topics,
 }
 
-/// Characters for the pool and the busiest topics of a shard.
+/// Width in characters for a shard's pool and busiest topics.
 const TOPICS_WIDTH: usize = 26;
 
-/// A narrow terminal loses columns in this order.
+/// On a narrow terminal, columns are dropped in this order.
 const DISPENSABLE: [Column; 10] = {
     use Column::*;
     [Commits, P50, Stolen, Out, In, Topics, Lanes, Flush, Memory, Queue]
 };
 
 impl Column {
-    /// The columns that fit this width. The sorted column always stays.
+    /// The columns that fit this width. The sort column is always included.
     pub fn fitting(width: usize, sorted: Self) -> Vec<Self> {
         let mut columns = Self::value_variants().to_vec();
         for dropped in DISPENSABLE.into_iter().filter(|it| *it != sorted) {
@@ -48,7 +48,7 @@ impl Column {
         columns
     }
 
-    /// The column so many places to the right, with wrap-around.
+    /// The column this many positions to the right, wrapping around.
     pub fn moved(self, by: isize) -> Self {
         let all = Self::value_variants();
         all[(self as isize + by).rem_euclid(all.len() as isize) as usize]
@@ -131,7 +131,7 @@ fn line(columns: &[Column], text: impl Fn(Column) -> String) -> String {
     columns.iter().map(cell).collect()
 }
 
-/// Returns `[fast] ticks quotes`, cut to the width of the column.
+/// Returns `[fast] ticks quotes`, truncated to the width of the column.
 fn topics_text(shard: &ShardFigures) -> String {
     let pool = shard.pool.iter().map(|pool| format!("[{pool}]"));
     let words: Vec<String> =

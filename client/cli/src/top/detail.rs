@@ -14,7 +14,7 @@ use crate::why_slow::request_table;
 
 const SLOWEST_SHOWN: usize = 5;
 
-/// `None` while the shard's broker does not answer.
+/// Returns `None` while the shard's broker is not responding.
 pub fn lines(snapshot: &Snapshot, id: (u32, u16)) -> Option<Vec<Line>> {
     let broker = BrokerId(id.0);
     let Reading::Answered { shards, slowest } = snapshot.brokers.get(&broker)? else { return None };

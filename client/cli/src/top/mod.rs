@@ -1,5 +1,5 @@
-//! `corelog top`: the shards of all brokers, live. `readings` asks the brokers, `view` turns their figures into lines,
-//! and `terminal` shows these.
+//! `corelog top`: a live view of the shards of all brokers. `readings` polls the brokers, `view` turns their figures
+//! into lines, and `terminal` displays the lines.
 
 mod columns;
 mod detail;
@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::Output;
 
-/// Time between two looks for new readings.
+/// Interval between checks for new readings.
 const TICK: Duration = Duration::from_millis(100);
 /// Brokers sample their cores every 100 ms, and an interval must contain a sample.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);
@@ -39,10 +39,10 @@ pub struct Top {
     /// Time between two readings, at least 200ms.
     #[arg(long, value_name = "TIME", value_parser = span, default_value = "1s")]
     interval: Duration,
-    /// Column whose largest values come first.
+    /// Column to sort by, in descending order.
     #[arg(long, value_enum, value_name = "COLUMN", default_value_t = Column::Shard)]
     sort: Column,
-    /// Print one interval, and end. The default with --json, or without a terminal.
+    /// Print one interval and exit. This is the default with --json, or without a terminal.
     #[arg(long)]
     once: bool,
 }

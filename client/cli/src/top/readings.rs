@@ -1,5 +1,5 @@
-//! Reads the brokers regularly. Each has a thread of its own, so that a silent broker delays neither the other
-//! brokers nor the keys. The threads end with the process, or when their broker leaves the cluster.
+//! Polls the brokers. Each broker gets its own thread, so that an unresponsive one delays neither the others nor
+//! keyboard input. A thread exits with the process, or when its broker leaves the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use corelog_admin::figures::ShardFigures;
 use crate::context::Context;
 use crate::failure::Result;
 
-/// A broker counts as silent after this time, unless `--timeout` is given.
+/// A broker counts as unresponsive after this time, unless `--timeout` is given.
 const PATIENCE: Duration = Duration::from_secs(2);
 const SLOWEST_WITHIN: Duration = Duration::from_secs(60);
 
@@ -68,7 +68,8 @@ impl Readings {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a thread for each broker that is new or has a new address. A thread ends when its entry leaves `members`.
+    /// Starts a thread for each broker that is new or has a new address. A thread exits when its entry is removed from
+    /// `members`.
     fn on_cluster(
         &self,
         context: &Context,
@@ -97,7 +98,7 @@ impl Readings {
         latest.cluster = cluster;
     }
 
-    /// Reads one broker until a request fails, or the broker is no longer wanted.
+    /// Polls one broker until a request fails, or the broker is no longer of interest.
     fn follow(&self, id: BrokerId, member: &Arc<Context>) -> Result<()> {
         let admin = member.connect_admin()?;
         let mut before = admin.status("")?;
@@ -106,7 +107,7 @@ impl Readings {
             let after = admin.status("")?;
             let mut shards = ShardFigures::between(id, &before, &after);
 
-            // A starting broker has no health yet, and its counters are still worth showing.
+            // A starting broker has no health report yet, but its counters are still worth showing.
             let loads =
                 admin.health().ok().and_then(|health| health.topic_loads).unwrap_or_default();
             let broker = self.latest().cluster.broker(id).cloned();
@@ -145,7 +146,7 @@ impl Snapshot {
         })
     }
 
-    /// One sentence for each broker that does not answer.
+    /// One sentence for each broker that is not responding.
     pub fn failures(&self) -> impl Iterator<Item = String> {
         self.brokers.iter().filter_map(|(id, reading)| match reading {
             Reading::Failed(reason) => Some(format!("broker {id} does not answer: {reason}")),

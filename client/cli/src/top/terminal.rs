@@ -7,7 +7,7 @@ use crossterm::style::{PrintStyledContent, Stylize};
 use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen};
 use crossterm::{execute, queue};
 
-/// Dropping it restores the screen and the modes of the terminal.
+/// Dropping it restores the screen and the terminal modes.
 pub struct Terminal {
     shown: Vec<Line>,
 }

@@ -1,4 +1,4 @@
-//! The state that keys change, and the lines of the screen. No I/O.
+//! The state that key presses change, and the lines on the screen. Does no I/O.
 
 use corelog_admin::figures::Rates;
 use corelog_admin::units::{count, rate};
@@ -13,7 +13,7 @@ pub struct View {
     snapshot: Snapshot,
     is_paused: bool,
     sorted: Column,
-    /// Broker and shard under the cursor. `None`: the first row.
+    /// The broker and shard under the cursor. `None` means the first row.
     selected: Option<(u32, u16)>,
     page: Page,
 }
@@ -105,7 +105,7 @@ impl View {
         lines
     }
 
-    /// The headings, and the shards from the first of the cursor's page on.
+    /// The headings, followed by the shards from the top of the cursor's page.
     fn table(&self, width: usize, rows: usize) -> Vec<Line> {
         let (columns, cursor) = (Column::fitting(width, self.sorted), self.cursor());
         let mut lines = vec![Style::Heading.of(headings(&columns, self.sorted))];
@@ -118,7 +118,7 @@ impl View {
     }
 }
 
-/// The sums of all shards in one line.
+/// The totals over all shards, in one line.
 pub fn totals(snapshot: &Snapshot) -> String {
     if snapshot.is_pending() {
         return "measuring".into();

@@ -1,4 +1,4 @@
-//! Users, roles and rules, on a broker with a key.
+//! Users, roles and ACL rules, on a broker with a key.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -70,7 +70,7 @@ impl Secured {
         ran.stderr
     }
 
-    /// Runs a command as the admin, with its output redirected to a file that all may read.
+    /// Runs a command as the admin, with its output redirected to a world-readable file.
     #[track_caller]
     fn save(&self, words: &str, file: &str) {
         let output = File::create(self.path(file)).unwrap();
@@ -172,7 +172,7 @@ fn worker_uses_an_existing_topic_without_the_right_to_create_it() {
 fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
     let Some(broker) = Secured::start() else { return };
     broker.save("user add ann", "ann");
-    // An empty topic is only described, and not read.
+    // Add a record, because an empty topic would only be described and never read.
     broker.ok("admin", "produce salaries");
     broker.ok("admin", "grant Role:readers --consume * --deny read:topic:salaries");
     broker.ok("admin", "role add readers ann CN=reports");
@@ -189,7 +189,7 @@ fn role_gives_its_rules_to_members_and_explain_names_the_deciding_one() {
     let readers = json!({ "name": "readers", "built_in": false, "rules": 2, "members": ["User:CN=reports", "User:ann"] });
     assert_eq!(broker.json("role list")[3], readers);
 
-    // The right comes from the role, so this removes nothing, and must not look like a revocation.
+    // The permission comes from the role, so this removes nothing, and must not look like a revocation.
     assert!(broker.fails("admin", "revoke ann --consume orders", 4).contains("not found"));
     broker.ok("admin", "role remove readers ann");
     broker.fails("ann", "consume orders", 1);

@@ -20,7 +20,7 @@ impl Single {
         format!("bucket attach file://{}", self.bucket_path().display())
     }
 
-    /// Returns the first status that passes a test.
+    /// Returns the first status that meets the condition.
     fn bucket_when(&self, is_reached: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -91,7 +91,7 @@ fn attach_names_the_topics_that_leave_the_disks_and_puts_their_configs_in_force(
     assert_eq!(broker.json(&format!("{attach} --yes"))["state"], "owner");
     assert_eq!(without_effect(), 0);
 
-    // Another setting leaves the others as they are, and needs no consent unless it removes something.
+    // Changing one setting leaves the others as they are, and needs no confirmation unless it removes something.
     broker.json(&format!("{attach} --local-retention 3d"));
     let status = broker.json(&format!("{attach} --point-interval 1m"));
     assert_eq!(

@@ -16,9 +16,9 @@ struct Host {
 }
 
 impl Host {
-    /// Starts the brokers. None, with a message, if the file system has no direct I/O.
+    /// Starts the brokers. Prints a message and returns `None` if the file system has no direct I/O.
     fn start() -> Option<Self> {
-        // The tests check which broker leads, so a stall of the machine must cause no election.
+        // The tests check which broker leads, so a machine stall must not trigger an election.
         Self::start_detecting_within(3_000)
     }
 
@@ -50,7 +50,7 @@ impl Host {
         ran.stdout
     }
 
-    /// Output of `cluster status`, in any state of health.
+    /// Output of `cluster status`, whatever the cluster's health.
     fn status_with(&self, option: &str) -> String {
         let ran = self.run(&["cluster", "status", option]);
         assert!(matches!(ran.code, Some(0 | 9 | 10)), "{}{}", ran.stdout, ran.stderr);
@@ -92,7 +92,7 @@ impl Host {
     }
 }
 
-/// Whether a list has items, and all of them meet the condition.
+/// Whether a list is not empty, and all its items meet the condition.
 fn all(list: &Value, condition: impl Fn(&Value) -> bool) -> bool {
     list.as_array().is_some_and(|list| !list.is_empty() && list.iter().all(condition))
 }
@@ -155,7 +155,7 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     host.ok(&["cluster", "transfer", "--partition", &partition, "--to", &back]);
     assert_eq!(host.status()["lanes"][0]["leader"], from);
 
-    // Impossible operations are refused with a reason.
+    // Impossible operations are rejected with a reason.
     host.refused(&["cluster", "transfer", "--lane", "99", "--to", "1"], 4, "lane 99");
     host.refused(&["cluster", "transfer", "--lane", &lane, "--to", "9"], 4, "broker 9");
     host.refused(&["cluster", "transfer", "--partition", "t/99", "--to", "1"], 4, "partition 99");
@@ -256,16 +256,16 @@ fn balance_names_two_hot_partitions_that_share_a_lane() {
                     let record = corelog::Record::to("hot").partition(partition).value(&value[..]);
                     producer.send(&record).expect("room").wait().expect("acknowledged");
                 }
-                // Limits the bytes on the disks.
+                // Limits how much is written to the disks.
                 std::thread::sleep(Duration::from_millis(50));
             }
         });
 
-        // A stall of the machine can empty one measurement.
+        // A machine stall can leave one measurement empty.
         let until = Instant::now() + PATIENCE;
         let printed = loop {
             host.wait_for(|status| status["health"]["uneven_load"].is_string());
-            // After a change of leaders the command asks to try again, since a lane's load is not known yet.
+            // After a leader change, the command asks the user to try again, since a lane's load is not known yet.
             let ran = host.run(&["cluster", "balance"]);
             if ran.code == Some(0) && ran.stdout.contains("share lane") {
                 break ran.stdout;

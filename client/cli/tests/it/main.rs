@@ -1,5 +1,5 @@
-//! The integration tests of the command line, as one program, since each program links the broker.
-//! Only `latency/` stands apart: its tests need a quiet machine.
+//! The CLI's integration tests. They form a single binary, since each binary has to link the broker. Only `latency/` is
+//! separate, because its tests need a quiet machine.
 
 mod access;
 mod accounts;

@@ -1,4 +1,4 @@
-//! The command line and the HTTP API share their operations: the same JSON, and the same rule for destruction.
+//! The command line and the HTTP API share their operations: the same JSON, and the same rule for destructive changes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -81,7 +81,7 @@ impl Host {
         serde_json::from_str(&ran.stdout).unwrap_or_else(|_| panic!("{line}: {}", ran.stderr))
     }
 
-    /// Sends a request as curl does, without `Origin`. Repeats it while the broker is not ready.
+    /// Sends a request as curl does, without `Origin`. Retries while the broker is not ready.
     fn http(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
         let address = self.cluster.brokers()[0].as_ref().unwrap().admin_address().unwrap();
         let request = format!(
@@ -105,7 +105,7 @@ impl Host {
         }
     }
 
-    /// Ages and loads change between two requests, so the comparison may take some attempts.
+    /// Ages and loads change between two requests, so the comparison may take several attempts.
     fn assert_same(&self, path: &str, line: &str) {
         let begun = Instant::now();
         loop {
@@ -136,7 +136,7 @@ fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
             "group/describe" | "group/lag" => ("group=g", " g"),
             "transaction/describe" => ("id=x", " x"),
             "transaction/producers" => ("topic=other&partition=0", " --topic other --partition 0"),
-            // The bucket comes this late, since its status has ages that keep changing.
+            // The bucket is attached this late because its status contains ages that keep changing.
             "bucket/topics" => {
                 let bucket = host.directory.path().join("bucket");
                 std::fs::create_dir(&bucket).unwrap();
@@ -144,7 +144,7 @@ fn every_report_has_the_same_json_on_the_command_line_and_over_http() {
                 host.json("bucket checkpoint");
                 ("", "")
             }
-            // Each request has a connection of its own, so only the names can be compared.
+            // Each request has its own connection, so only the names can be compared.
             "clients/list" | "clients/accounts" => {
                 let line = if name == "clients/list" { "clients" } else { "clients --accounts" };
                 let names =
@@ -349,7 +349,7 @@ fn preview_predicts_the_settings_that_the_broker_chooses() {
         "min.compaction.lag.ms=9",
     ];
 
-    // A fixed walk through combinations. An index beyond its list leaves the field out.
+    // A deterministic sequence of combinations. An index past the end of its list omits the field.
     let mut seed = 1u64;
     let mut pick = |choices: &[&'static str]| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -15,7 +15,7 @@ fn run(folder: &Path, words: &str) -> Ran {
     feed(command, b"one record\n")
 }
 
-/// The wrong ones have another server name, another authority, or wrong or missing credentials.
+/// The wrong ones have a different server name, a different CA, or wrong or missing credentials.
 #[test]
 fn right_profile_or_cluster_key_works_and_each_wrong_one_is_explained_without_retries() {
     let Some((folder, config)) = small_broker() else { return };

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::support::{Ran, command, feed, small_broker, small_config};
 
-/// A small broker that runs, with a client.
+/// A small running broker, with a client.
 pub struct Single {
     pub client: Client,
     pub address: String,
@@ -16,13 +16,13 @@ pub struct Single {
 }
 
 impl Single {
-    /// None, with a message, if the file system has no direct I/O.
+    /// Prints a message and returns `None` if the file system has no direct I/O.
     pub fn start() -> Option<Self> {
         let (directory, config) = small_broker()?;
         Some(Self::with(directory, &config))
     }
 
-    /// Starts a broker of another cluster. It shares this test's turn among the tests with real brokers.
+    /// Starts a broker in a separate cluster. It shares this test's slot among the tests with real brokers.
     pub fn another(&self) -> Self {
         let directory = tempfile::tempdir_in(self.directory.path()).expect("a directory");
         let config = small_config(&directory);
@@ -50,7 +50,7 @@ impl Single {
         serde_json::from_str(&ran.stdout).expect("JSON")
     }
 
-    /// Checks that a command fails with this exit code and message. Returns all that it has printed.
+    /// Checks that a command fails with this exit code and message. Returns all of its output.
     pub fn refused(&self, line: &str, code: i32, message: &str) -> String {
         let ran = self.run(line);
         let printed = ran.stdout + &ran.stderr;

@@ -1,4 +1,4 @@
-//! The command line on a link that takes longer for one record than the command's timeout.
+//! The command line on a link so slow that one record takes longer than the command's timeout.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

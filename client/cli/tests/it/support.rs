@@ -15,7 +15,8 @@ pub struct Ran {
     pub stderr: String,
 }
 
-/// A directory, and the settings of a small broker in it. None, with a message, if the file system has no direct I/O.
+/// Returns a directory, and the settings for a small broker in it. Prints a message and returns `None` if the file
+/// system has no direct I/O.
 pub fn small_broker() -> Option<(TempDir, Config)> {
     let directory = corelog_testhost::real_directory()?;
     let config = small_config(&directory);
@@ -41,7 +42,7 @@ pub fn feed(mut command: Command, stdin: &[u8]) -> Ran {
     let mut child = command.spawn().expect("it runs");
     let mut pipe = child.stdin.take().expect("piped");
     let output = std::thread::scope(|scope| {
-        // The command may end before it has read all input.
+        // The command may exit before it has read all input.
         scope.spawn(move || _ = pipe.write_all(stdin));
         child.wait_with_output().expect("it ends")
     });

@@ -1,4 +1,4 @@
-//! A profile with a token file, at a real broker.
+//! A profile with a token file, against a real broker.
 
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use corelog_keys::testing::TestIssuer;
 
 use crate::support::small_broker;
 
-/// A renewed token loses no record, and an expired one ends the retries.
+/// Renewing a token loses no records, and an expired token stops the retries.
 #[test]
 fn producer_outlives_its_first_token_and_an_expired_one_is_refused() {
     let Some((folder, mut config)) = small_broker() else { return };
@@ -39,7 +39,7 @@ fn producer_outlives_its_first_token_and_an_expired_one_is_refused() {
     let client = Client::builder().profile(&profile).connect().unwrap();
     let producer = client.producer();
     let send = || producer.send(&Record::to("orders").value("one"))?.wait();
-    // On a slow machine the first token may expire before this login. The next one then serves.
+    // On a slow machine, the first token may expire before this login. The next token is then used.
     _ = client.login();
     let mut offset = 0;
     while SystemTime::now() < first_end + Duration::from_secs(1) {

@@ -30,7 +30,7 @@ impl Single {
         stored
     }
 
-    /// Stores one record for each number, in the partitions by turns.
+    /// Stores one record for each number, distributed round-robin over the partitions.
     fn fill(&self, topic: &str, partitions: u32, numbers: std::ops::Range<u32>) {
         let mut producer = self.client.producer();
         for number in numbers {
@@ -84,7 +84,7 @@ fn copy_has_the_committed_records_and_a_second_run_adds_only_the_missing_ones() 
     assert_eq!(target.committed("billing"), [10, 11]);
     assert_eq!(target.json("topic describe orders")["configs"]["max.message.bytes"], "50000");
 
-    // The target is now like one whose copy was interrupted. Its group has gone on meanwhile.
+    // The target now looks as if its copy was interrupted. Its group has advanced in the meantime.
     source.fill("orders", 2, 30..40);
     source.json("topic protect orders");
     target.json("group reset billing orders --to end --yes");
@@ -130,7 +130,7 @@ fn each_queue_gets_only_the_jobs_that_it_has_not_finished() {
     }
     source.fill("jobs", 1, 0..1_500);
 
-    // The last range lies beyond the first page of unfinished jobs.
+    // The last range is beyond the first page of unfinished jobs.
     for (queue, first, end) in
         [("mail", 0, 20), ("print", 0, 10), ("mail", 1_400, 1_450), ("print", 1_400, 1_500)]
     {

@@ -283,7 +283,7 @@ fn group_copies_each_record_once_through_an_abort_and_a_rebalance() {
     });
 }
 
-/// Returns a client whose requests of this kind reach the broker, and lose their answers while the flag is set.
+/// Returns a client whose requests of this kind reach the broker, but whose responses are lost while the flag is set.
 fn lossy_client(broker: &str, kind: FrameKind) -> (Client, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let builder = Client::builder().address(listener.local_addr().unwrap());
@@ -308,7 +308,7 @@ fn lossy_client(broker: &str, kind: FrameKind) -> (Client, Arc<AtomicBool>) {
                     }
                     _ = far.write_all(&buffer[..length]);
                 }
-                // The broker must have the time to execute the last request.
+                // Give the broker time to execute the last request.
                 std::thread::sleep(Duration::from_secs(1));
                 _ = far.shutdown(Shutdown::Both);
             });

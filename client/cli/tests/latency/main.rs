@@ -23,7 +23,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// `None` if the file system has no direct I/O.
+    /// Returns `None` if the file system has no direct I/O.
     fn start(brokers: usize, adjust: impl FnOnce(&mut Config)) -> Option<Self> {
         let (directory, mut config) = small_broker()?;
         (config.log.lanes_per_shard, config.log.scrub_bytes_per_second) = (1, 0);
@@ -71,7 +71,7 @@ impl Scene {
     }
 }
 
-/// Keeps the other tests waiting: their load would be a cause of its own.
+/// Blocks the other tests, because their load would show up as a separate cause.
 fn alone() -> MutexGuard<'static, ()> {
     static MACHINE: Mutex<()> = Mutex::new(());
     MACHINE.lock().unwrap_or_else(PoisonError::into_inner)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{PATIENCE, Scene, alone};
 
-/// A tmux server of its own, with this socket.
+/// A private tmux server, listening on this socket.
 struct Tmux(PathBuf);
 
 impl Tmux {

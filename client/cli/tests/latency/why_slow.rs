@@ -1,8 +1,8 @@
-//! Injects one cause into new brokers, and expects it at the top of the ranking. The injections slow down the disk,
-//! take the core or the memory, or kill a broker. The recorder sees only their effects.
+//! Injects one cause of slowness into fresh brokers, and expects it at the top of the ranking. The injections slow down
+//! the disk, hog the core or the memory, or kill a broker. The recorder sees only their effects.
 //!
-//! The machine has stalls of its own, so each cause has five attempts. `WHY_SLOW_RUNS=20` makes twenty, and
-//! prints how many of them found the cause.
+//! The machine has its own stalls, so each cause gets five attempts. `WHY_SLOW_RUNS=20` runs twenty, and prints how
+//! many of them found the cause.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -49,7 +49,7 @@ fn small_segments() -> Option<Scene> {
     Scene::start(1, |config| config.log.segment_bytes = 512 << 10)
 }
 
-/// Produces records of this size on a slow disk, until a counter has grown by so much.
+/// Produces records of this size on a slow disk, until a counter has grown by `growth`.
 fn produce_with(scene: &Scene, delays: Delays, bytes: usize, (counter, growth): (&str, u64)) {
     scene.broker(0).set_delays(delays);
     let value = || scene.broker(0).counters().total(counter);
@@ -167,7 +167,7 @@ fn spinning_threads_steal_the_core() {
                     scene.produce(100);
                 }
             });
-            // The shard learns of the theft with its next sample.
+            // The shard notices the stolen CPU time at its next sample.
             thread::sleep(STALL);
         },
     );

@@ -1,5 +1,5 @@
-//! Where connections go: the bootstrap addresses, the host names behind them, and the addresses that have failed. The
-//! driver does the lookups.
+//! The addresses that connections use: the bootstrap addresses, the host names that they were resolved from, and the
+//! addresses that have failed. The driver does the DNS lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,35 +11,36 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Config, Connection, ConnectionState, Effect, Effects};
 use crate::{FailedAttempt, Unreachable};
 
-/// Time between lookups of a name, ns: while addresses fail, and otherwise.
+/// Interval between DNS lookups of a name, in ns: the shorter one while addresses are failing, and the longer one
+/// otherwise.
 pub(crate) const RESOLVE_NANOS_MIN: u64 = 500 * MILLIS;
 const RESOLVE_NANOS_MAX: u64 = 30_000 * MILLIS;
 
-/// Cause of an attempt that was neither answered nor refused.
+/// The failure cause for an attempt that got neither a response nor a refusal.
 pub(crate) const NO_ANSWER: &str = "no answer";
 
 #[derive(Debug)]
 pub(crate) struct Addresses {
-    /// The configured addresses, then those of the names.
+    /// The configured addresses, followed by those resolved from host names.
     pub bootstrap: Vec<SocketAddr>,
     /// Index of the bootstrap address to try next.
     next: usize,
     names: Vec<Name>,
-    /// Earliest time of the next lookup, and its planned time.
+    /// Earliest allowed time of the next lookup, and its scheduled time.
     resolve_not_before: Monotonic,
     resolve_at: Monotonic,
-    /// Cause of the last failure of each address that has not answered since.
+    /// Cause of the last failure, for each address that has not responded since.
     failed: BTreeMap<SocketAddr, String>,
-    /// The addresses whose broker has answered, and asked the client to try again.
+    /// The addresses whose broker responded but asked the client to retry.
     not_ready: BTreeSet<SocketAddr>,
-    /// Addresses at which a broker has ever answered.
+    /// Addresses at which a broker has responded at least once.
     answered: BTreeSet<SocketAddr>,
 }
 
 #[derive(Debug)]
 struct Name {
     text: String,
-    /// The last addresses found, or why none was ever found.
+    /// The most recently resolved addresses, or the reason why the name has never resolved.
     found: Result<Vec<SocketAddr>, String>,
     is_resolving: bool,
 }
@@ -47,10 +48,10 @@ struct Name {
 /// How a connection reaches a broker of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
-    /// The advertised address, which has never answered.
+    /// The advertised address, which has never responded.
     Unproven,
     Advertised,
-    /// A bootstrap address, as behind a forwarded port. The hello makes sure that the right broker answers.
+    /// A bootstrap address, for example behind a forwarded port. The hello verifies that the right broker responds.
     Fallback(SocketAddr),
 }
 
@@ -86,18 +87,19 @@ impl Addresses {
         self.next = self.bootstrap.iter().position(|it| *it == address).unwrap_or(self.next);
     }
 
-    /// Whether no broker has ever answered, and each bootstrap address has been tried.
+    /// Whether no broker has ever responded, and each bootstrap address has been tried.
     pub(crate) fn have_all_always_failed(&self) -> bool {
         self.answered.is_empty() && self.bootstrap.iter().all(|it| self.failed.contains_key(it))
     }
 
-    /// Whether another bootstrap address has not failed so far, or only because its broker was not ready.
+    /// Whether there is another bootstrap address that has not failed yet, or has failed only because its broker was
+    /// not ready.
     pub(crate) fn has_untried_beside(&self, address: SocketAddr) -> bool {
         let may_answer = |other| !self.failed.contains_key(other) || self.not_ready.contains(other);
         self.bootstrap.iter().any(|other| *other != address && may_answer(other))
     }
 
-    /// The last failure of this address was a refusal that will pass.
+    /// Records that this address's last failure was a temporary refusal.
     pub(crate) fn on_not_ready(&mut self, address: SocketAddr) {
         self.not_ready.extend(self.bootstrap.contains(&address).then_some(address));
     }
@@ -125,7 +127,7 @@ impl Addresses {
 }
 
 impl Context {
-    /// Takes over the addresses of a name. After a failed lookup the name keeps its last addresses.
+    /// Stores the resolved addresses of a name. After a failed lookup, the name keeps its previous addresses.
     pub(crate) fn on_resolved(&mut self, text: &str, found: Result<Vec<SocketAddr>, String>) {
         let addresses = &mut self.addresses;
         for name in addresses.names.iter_mut().filter(|name| name.text == text) {
@@ -146,14 +148,14 @@ impl Context {
             }
         }
         if all.iter().any(|it| !addresses.bootstrap.contains(it)) {
-            // The reconnect delays were earned at other addresses.
+            // The current reconnect backoffs were caused by other addresses, so reset them.
             self.connections.iter_mut().for_each(|it| it.not_before = self.now);
         }
         addresses.next = all.iter().position(|it| Some(*it) == addresses.current()).unwrap_or(0);
         addresses.bootstrap = all;
     }
 
-    /// Address for the next link of a connection. None: no name has an address.
+    /// Returns the address for a connection's next link, or None if no name has resolved.
     pub(crate) fn address_of(&self, connection: usize) -> Option<SocketAddr> {
         let at = &self.connections[connection];
         match at.route {
@@ -170,7 +172,7 @@ impl Context {
         }
     }
 
-    /// A broker has answered a hello at this address.
+    /// Called when a broker has replied to a hello at this address.
     pub(crate) fn on_address_answered(&mut self, connection: usize, address: SocketAddr) {
         let Addresses { failed, answered, bootstrap, .. } = &mut self.addresses;
         if failed.remove(&address).is_some() {
@@ -184,7 +186,7 @@ impl Context {
         }
     }
 
-    /// Remembers why an address has failed, for errors. Only the first failure of an outage is logged.
+    /// Records why an address failed, for use in error messages. Only the first failure of an outage is logged.
     pub(crate) fn note_failure(&mut self, address: SocketAddr, cause: &str) {
         let Addresses { failed, not_ready, bootstrap, .. } = &mut self.addresses;
         not_ready.remove(&address);
@@ -213,7 +215,7 @@ impl Context {
         Connection { address, shard: at.shard, state }
     }
 
-    /// Remembers the cause if the link of a connection ends during its handshake.
+    /// Records the cause if a connection's link is lost during its handshake.
     pub(crate) fn note_link_failure(&mut self, connection: usize, cause: &str) {
         if let Some(link) = &self.connections[connection].link
             && link.state != LinkState::Open
@@ -227,7 +229,7 @@ impl Context {
         self.addresses.resolve_soon();
         let at = &mut self.connections[connection];
         if at.address.is_none() {
-            // Connections that fail together skip one address.
+            // Connections that fail together advance by only one address.
             if self.addresses.current() == Some(failed) {
                 self.addresses.skip();
             }
@@ -244,8 +246,8 @@ impl Context {
         at.route = next.map_or(Route::Unproven, Route::Fallback);
     }
 
-    /// Whether this advertised address has never answered, although its broker leads a partition. A dead broker soon leads
-    /// none, unless the quorum is lost.
+    /// Whether this advertised address has never responded, even though its broker leads a partition. A dead broker
+    /// would soon lose its leaderships, unless the quorum is lost.
     fn is_address_doubtful(&self, address: SocketAddr) -> bool {
         let is_there = |connection: &ShardConnection| connection.address == Some(address);
         let has_answered = self.addresses.answered.contains(&address);
@@ -255,7 +257,7 @@ impl Context {
             && leaders.any(|leader| is_there(&self.connections[leader]))
     }
 
-    /// The addresses that have failed or have not answered yet, and the names without an address.
+    /// The addresses that have failed or have not responded yet, and the names that have not resolved.
     pub(crate) fn failed_attempts(&self) -> Unreachable {
         let mut failed = self.addresses.failed.clone();
         for at in self.connections.iter().filter(|at| !matches!(at.route, Route::Fallback(_))) {

@@ -1,5 +1,6 @@
 //! Admin requests: topics, partition offsets, status, and cluster operations. Each has a deadline. When a connection is
-//! lost, read-only requests are sent again. A change that was sent completely is not, since it may have been executed.
+//! lost, read-only requests are resent. A change that was sent in full is not resent, because it may have been
+//! executed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,11 +22,12 @@ use crate::{Error, Offset, Refusal};
 pub(crate) struct PendingRequest {
     pub request: AdminRequest,
     pub deadline: Monotonic,
-    /// The member of a group or the worker of a queue that gets the answer, instead of the driver.
+    /// The group member or queue worker that gets the reply instead of the driver.
     member: Option<ConsumerId>,
     /// Topic of a request to a partition's leader, which needs the topic's metadata first.
     pub topic: Option<usize>,
-    /// The request is neither queued, in flight nor delayed: the next description of its topic sends it.
+    /// Whether the request is waiting for its topic's next metadata response, and so is neither queued, in flight nor
+    /// delayed.
     awaits_metadata: bool,
     /// Topics received so far, for `ListTopics`.
     pub listed: Vec<TopicSummary>,
@@ -35,12 +37,12 @@ pub(crate) struct PendingRequest {
     pub refusal: Option<Refusal>,
 }
 
-/// All admin requests without an answer.
+/// All outstanding admin requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pending: BTreeMap<RequestId, PendingRequest>,
     last_id: u64,
-    /// Members of groups that must run, each with an answer or because of its timer.
+    /// Group members that are due to run, either to handle a reply or because their timer fired.
     pub for_members: VecDeque<(ConsumerId, Option<Answered>)>,
 }
 
@@ -52,7 +54,7 @@ impl Requests {
         RequestId(self.last_id)
     }
 
-    /// Lets a consumer run at the end of this event, if it is the member of a group.
+    /// Schedules a consumer to run at the end of this event, if it is a group member.
     pub(crate) fn wake_member(&mut self, id: ConsumerId) {
         if self.for_members.back().is_none_or(|(last, _)| *last != id) {
             self.for_members.push_back((id, None));
@@ -68,7 +70,7 @@ impl Requests {
         self.pending.values().map(|request| request.deadline).min()
     }
 
-    /// Whether the member of a group waits for an answer from its coordinator.
+    /// Whether a group member is waiting for a reply from its coordinator.
     pub(crate) fn is_coordinator_awaited(&self) -> bool {
         let mut pending = self.pending.values();
         pending.any(|it| it.member.is_some() && matches!(it.request, AdminRequest::Group(_)))
@@ -85,7 +87,7 @@ impl Requests {
         request.is_some_and(|it| it.topic.is_none() && it.request.is_read_only())
     }
 
-    /// Whether the request must not be sent twice. Members of groups may repeat theirs.
+    /// Whether the request must not be sent twice. Requests from group members are safe to retry.
     pub(crate) fn is_change(&self, id: RequestId) -> bool {
         self.pending.get(&id).is_some_and(|it| it.member.is_none() && !it.request.is_read_only())
     }
@@ -96,7 +98,7 @@ impl Requests {
         about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
     }
 
-    /// Topic and number of each partition that a request is about.
+    /// The topic and partition number of every partition that a request refers to.
     pub(crate) fn partitions(&self) -> BTreeSet<(usize, u32)> {
         self.pending
             .values()
@@ -104,7 +106,7 @@ impl Requests {
             .collect()
     }
 
-    /// Ends all requests, and returns those of the driver.
+    /// Removes all requests, and returns those that the driver made.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
         std::mem::take(&mut self.pending)
             .into_iter()
@@ -114,7 +116,7 @@ impl Requests {
 }
 
 impl Context {
-    /// Begins an admin request, for the driver or for the member of a group.
+    /// Starts an admin request, on behalf of the driver or of a group member.
     pub(crate) fn request<T>(
         &mut self,
         member: Option<ConsumerId>,
@@ -149,8 +151,8 @@ impl Context {
         id
     }
 
-    /// Minimum delay of a retry, ns. Grows with the number of open requests up to about a second, so that the members of many
-    /// groups do not flood a new coordinator.
+    /// Minimum retry backoff, in ns. Grows with the number of outstanding requests up to about a second, so that the
+    /// members of many groups do not flood a new coordinator.
     pub(crate) fn crowd_nanos(&mut self) -> u64 {
         match self.requests.pending.len().min(64) as u64 {
             ..8 => 0,
@@ -191,7 +193,7 @@ impl Context {
         }
     }
 
-    /// Returns the known layout of a topic. Old metadata is still used, and refreshed in the background.
+    /// Returns the known layout of a topic. Stale metadata is still used, and refreshed in the background.
     fn layout(&mut self, topic: usize) -> AdminReply {
         if self.topics[topic].is_stale(self.now, self.config.topic_nanos_max) {
             self.describe_topic(topic);
@@ -241,7 +243,7 @@ impl Context {
 
         let mut moved = BTreeSet::new();
         for (at, connection) in self.connections.iter_mut().enumerate() {
-            // A silent broker does not end its long watches, and their deadlines are far away.
+            // An unresponsive broker will not complete its long watches, and their deadlines are far off.
             if let Some(link) = connection.link.as_mut().filter(|link| link.is_suspect()) {
                 let must_move = |request: &ControlRequest| match *request {
                     ControlRequest::Admin(id) => {
@@ -262,7 +264,7 @@ impl Context {
         moved.into_iter().for_each(|id| self.enqueue_request(id, effects));
     }
 
-    /// Encodes a request. Returns false if it has ended.
+    /// Encodes a request. Returns false if the request has already finished.
     pub(crate) fn encode_request(
         &mut self,
         correlation: u64,
@@ -328,7 +330,7 @@ impl Context {
         }
     }
 
-    /// Handles the lost link of a request. `was_sent`: completely.
+    /// Called when a request's link is lost. `was_sent` is true if the request was sent in full.
     pub(crate) fn on_request_lost<T>(
         &mut self,
         id: RequestId,
@@ -369,7 +371,8 @@ impl Context {
                 None => self.unreachable(),
             };
             if is_of_member {
-                // Members try for ever. Their old attempts would pile up, and keep the client connecting to a dead broker.
+                // Members retry forever, so their old attempts would pile up and keep the client connecting to a dead
+                // broker.
                 for connection in self.connections.iter_mut() {
                     connection.control_requests.retain(|it| *it != ControlRequest::Admin(id));
                 }
@@ -384,7 +387,7 @@ impl Context {
             && (self.cluster.is_known() || self.addresses.bootstrap.len() > 1)
     }
 
-    /// Ends a request.
+    /// Completes a request.
     pub(crate) fn answer<T>(
         &mut self,
         id: RequestId,

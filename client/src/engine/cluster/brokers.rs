@@ -1,11 +1,12 @@
-//! The list of the cluster's brokers, and the *metadata broker*: the one that is asked about topics.
+//! The list of the cluster's brokers, and the choice of the metadata broker, to which topic metadata requests are sent.
 //!
-//! The client starts with bootstrap addresses only. The first broker that answers reports the whole list. From then on,
-//! each broker has its own connections.
+//! The client starts with only the bootstrap addresses. The first broker that responds reports the whole list. From
+//! then on, each broker has its own connections.
 //!
-//! The client switches to another metadata broker when the current one is lost, silent, or has twice in a row named a
-//! broker that refuses to lead. The candidates are all brokers by id, and then the bootstrap addresses. A broker
-//! without a cluster reports no list; the client then uses the bootstrap addresses only.
+//! The client switches to another metadata broker when the current one is lost or unresponsive, or has twice in a row
+//! named a leader that then refused to act as one. The candidates are all brokers in id order, followed by the
+//! bootstrap addresses. A standalone broker reports no list, in which case the client uses only the bootstrap
+//! addresses.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
@@ -17,13 +18,13 @@ use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::{Error, Refusal};
 
-/// Stands for the broker that answers at the bootstrap addresses, before its id is known.
+/// Placeholder for the broker at the bootstrap addresses, until its id is known.
 pub(crate) const BOOTSTRAP: BrokerId = BrokerId(0);
 
-/// Shard of a broker that answers questions about topics and the cluster.
+/// The shard that handles topic and cluster metadata requests on each broker.
 const METADATA_SHARD: ShardId = ShardId(0);
 
-/// A broker's `NoQuorum` counts for this long, ns. A client that waits asks again sooner.
+/// How long a broker's `NoQuorum` is considered current, in ns. A waiting client asks again sooner than that.
 const NO_QUORUM_NANOS: u64 = 5_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -32,9 +33,9 @@ pub(crate) struct Cluster {
     brokers: Brokers,
     /// Id of the cluster that reported the list. Brokers of other clusters are rejected.
     pub id: Option<ClusterId>,
-    /// Broker that is asked about topics.
+    /// The broker to which topic metadata requests are sent.
     pub metadata_broker: BrokerId,
-    /// When a broker last answered `NoQuorum`, unless another one has described a topic since.
+    /// When a broker last replied `NoQuorum`, unless another broker has described a topic since.
     no_quorum_at: Option<Monotonic>,
 }
 
@@ -83,7 +84,7 @@ impl Context {
         self.cluster.no_quorum_at.is_some_and(|at| self.now < at.after(NO_QUORUM_NANOS))
     }
 
-    /// Replaces an error that is only a symptom of a lost quorum by one that names the cause.
+    /// Replaces an error that is only a symptom of a lost quorum with one that names the cause.
     pub(crate) fn with_cause(&self, error: Error) -> Error {
         let is_symptom = match &error {
             Error::DeadlineExceeded { .. } | Error::Unreachable(_) => true,
@@ -104,8 +105,9 @@ impl Context {
         }
     }
 
-    /// Updates the list of brokers from an answer on this connection. Returns false if the answer is unusable: it has
-    /// no list although the cluster is known, so it comes from another installation or predates the cluster.
+    /// Updates the broker list from a reply on this connection. Returns false if the reply is unusable because it has
+    /// no list although the cluster is known, which means that it comes from another installation or predates the
+    /// cluster.
     pub(crate) fn update_brokers(&mut self, connection: usize, info: &TopicInfo) -> bool {
         let Self { connections, cluster, topics, .. } = self;
         cluster.no_quorum_at = None;
@@ -113,7 +115,7 @@ impl Context {
             return !cluster.is_known();
         }
         if !cluster.is_known() {
-            // A broker that was alone has reported the epochs of its logs. Those of the cluster begin lower.
+            // A standalone broker reported the epochs of its own logs. The cluster's epochs start lower.
             topics.partitions.iter_mut().for_each(|partition| partition.epoch = Epoch(0));
         }
         if cluster.id.is_none() {
@@ -137,8 +139,8 @@ impl Context {
         true
     }
 
-    /// Switches to another metadata broker: the next one that is not suspected and may be connected to now, else the
-    /// one whose reconnect delay ends first. Waiting requests move along.
+    /// Switches to another metadata broker: the next one that is not suspected and can be connected to now, or else the
+    /// one whose reconnect backoff ends first. Waiting requests move to the new broker.
     pub(crate) fn switch_metadata_broker(&mut self) {
         if !self.cluster.is_known() {
             return;
@@ -159,7 +161,7 @@ impl Context {
         }
     }
 
-    /// Moves waiting requests that any broker can answer to the metadata broker.
+    /// Moves the waiting requests that any broker can handle to the metadata broker.
     pub(crate) fn reroute_control_requests(&mut self, from: usize) {
         let to = self.metadata_connection();
         if to == from {

@@ -1,6 +1,6 @@
-//! Connections to broker shards. A [`ShardConnection`] belongs to one shard of one broker, and lists everything that
-//! waits to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the `ShardConnection`
-//! remains and gets a new one. `dispatch.rs` drives them.
+//! Connections to broker shards. A [`ShardConnection`] belongs to one shard of one broker, and tracks everything that
+//! is waiting to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the
+//! `ShardConnection` remains and gets a new one. `dispatch.rs` drives them.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -21,45 +21,47 @@ use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effect, Effects, LinkId, Outgoing, RequestId};
 
-/// Maximum number of shards with a connection of their own. Further shards share one connection per broker, to
-/// [`ShardId::ANY`]. So a broker that invents shard numbers cannot make the client open 65,535 connections.
+/// Maximum number of shards that get their own connection. Any further shards share one connection per broker, to
+/// [`ShardId::ANY`], so a broker that reports bogus shard numbers cannot make the client open 65,535 connections.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Maximum time for connecting and the hello, ns. The second value applies if there are other addresses to try.
+/// Timeout for connecting and the hello, in ns. The second value applies if there are other addresses to try.
 pub(crate) const OPEN_NANOS_MAX: u64 = 5_000 * MILLIS;
 const OPEN_NANOS_OF_SEVERAL: u64 = 1_000 * MILLIS;
 
-/// Longest reconnect delay while the member of a group waits for its coordinator, ns. Its grace is running.
+/// Maximum reconnect backoff while a group member is waiting for its coordinator, in ns. It is short because the
+/// member's reconnect grace period is running.
 const RECONNECT_NANOS_OF_MEMBER: u64 = 250 * MILLIS;
 
 #[derive(Debug)]
 pub(crate) struct ShardConnection {
-    /// 0: the broker at the current bootstrap address.
+    /// 0 means the broker at the current bootstrap address.
     pub broker: BrokerId,
     pub shard: ShardId,
-    /// Address and incarnation from the list of brokers. None: the connection uses the bootstrap addresses.
+    /// Address and incarnation from the broker list. If None, the connection uses the bootstrap addresses.
     pub address: Option<SocketAddr>,
     pub incarnation: Option<Incarnation>,
     pub route: Route,
     pub link: Option<Link>,
-    /// A link in its handshake that is to replace the silent `link`: see `silence.rs`.
+    /// A link that is still in its handshake and will replace the silent `link`. See `silence.rs`.
     pub second: Option<Link>,
-    /// Reason for which the last connection was rejected, by either side. Cleared by the next successful handshake.
+    /// Why the last connection was rejected, by either side. Cleared by the next successful handshake.
     pub rejection: Option<Error>,
-    /// Links lost in a row without an answered request in between, not counting the hello. Determines the reconnect
-    /// delay.
+    /// Number of consecutive links lost without a reply in between, not counting the hello. Determines the reconnect
+    /// backoff.
     pub failures: u32,
-    /// The client itself closed the last link, to keep an expired record from leaving. The broker may well be reachable.
+    /// Whether the client itself closed the last link, to keep an expired record from being sent. The broker may well
+    /// be reachable.
     pub was_closed_for_deadline: bool,
     /// Earliest time of the next connection attempt.
     pub not_before: Monotonic,
     /// Indexes of partitions with a batch that may be sent.
     pub ready: VecDeque<usize>,
-    /// Assignments that wait for the next fetch.
+    /// Assignments that are waiting for the next fetch.
     pub fetchable: VecDeque<AssignmentId>,
-    /// Time at which the cost of all fetches so far is worked off. Throttles fetches of many partitions.
+    /// Time at which the cost of all fetches so far will have been paid off. Throttles fetches of many partitions.
     pub fetches_free_at: Monotonic,
-    /// Requests other than produce and fetch that wait to be sent.
+    /// Requests other than produce and fetch that are waiting to be sent.
     pub control_requests: VecDeque<ControlRequest>,
 }
 
@@ -84,7 +86,8 @@ impl ShardConnection {
         }
     }
 
-    /// Whether another cluster has answered at a bootstrap address, as after a restore, and no broker of ours since.
+    /// Whether a different cluster has responded at a bootstrap address, for example after a restore, and none of our
+    /// brokers has responded since.
     pub(crate) fn has_met_other_cluster(&self) -> bool {
         matches!(&self.rejection, Some(Error::Refused(refusal)) if refusal.code == ErrorCode::WrongCluster)
     }
@@ -132,7 +135,7 @@ impl ShardConnection {
     }
 }
 
-/// All connections, by an index that never changes.
+/// All connections, addressed by a stable index.
 #[derive(Debug)]
 pub(crate) struct Connections {
     /// One per broker shard that was ever used. Searched linearly, since there are few.
@@ -191,7 +194,7 @@ impl Connections {
 }
 
 impl Context {
-    /// Connection to a shard of a broker; created if it does not exist. `insist_on_shard` replaces the shard.
+    /// Returns the connection to a broker's shard, creating it if necessary. `insist_on_shard` overrides the shard.
     pub(crate) fn connection_to(&mut self, broker: BrokerId, shard: ShardId) -> usize {
         let mut shard = self.config.insist_on_shard.unwrap_or(shard);
         let connections = &mut self.connections;
@@ -204,7 +207,7 @@ impl Context {
                 return found;
             }
             if connections.len() >= 2 * CONNECTIONS_MAX {
-                // No real cluster has so many brokers, so the list must be invented. Reuse an existing connection.
+                // No real cluster has this many brokers, so the list must be bogus. Reuse an existing connection.
                 return connections.iter().position(|it| it.broker == broker).unwrap_or(0);
             }
         }
@@ -214,7 +217,7 @@ impl Context {
         connections.len() - 1
     }
 
-    /// Opens a link if there is none, something waits to be sent, and the reconnect delay is over.
+    /// Opens a link if there is none, something is waiting to be sent, and the reconnect backoff has expired.
     pub(crate) fn connect<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
         let at = &self.connections[connection];
         if at.link.is_some() || !at.wants_link() || at.not_before > self.now {
@@ -222,7 +225,7 @@ impl Context {
         }
         let open_nanos = match self.addresses.bootstrap.len() > 1 || self.cluster.is_known() {
             true => {
-                // If all addresses have failed, a congested link may be the reason, and needs longer.
+                // If all addresses have failed, the cause may be a congested network, which needs a longer timeout.
                 let addresses =
                     if self.cluster.is_known() { 1 } else { self.addresses.bootstrap.len() };
                 let rounds = self.connections[connection].failures as usize / addresses;
@@ -239,7 +242,7 @@ impl Context {
         }
     }
 
-    /// Orders a TCP connection, with this much time for its handshake. None: no name has an address.
+    /// Requests a TCP connection with the given handshake timeout. Returns None if no name has resolved.
     pub(crate) fn new_link<T>(
         &mut self,
         connection: usize,
@@ -296,7 +299,7 @@ impl Context {
         link.next_suspicion(self.config.suspect_nanos, self.config.request_nanos_max)
     }
 
-    /// Time of the next connection attempt, suspicion, overdue answer or look for a newer token.
+    /// Time of the next connection attempt, suspicion, reply timeout or check for a newer token.
     pub(crate) fn next_wake_of_connections(&self) -> Option<Monotonic> {
         let deadline_of = |link: &Link| link.next_deadline(self.config.request_nanos_max);
         let wake = |it: &ShardConnection| match &it.link {
@@ -318,8 +321,8 @@ impl Context {
         self.connections.iter().filter_map(wake).min()
     }
 
-    /// Error when no broker could be asked: the reason for which a broker rejected the connection, if one did, else
-    /// `Unreachable`.
+    /// The error to report when no broker could be queried: the reason why a broker rejected the connection, if one
+    /// did, and otherwise `Unreachable`.
     pub(crate) fn unreachable(&self) -> Error {
         let mut wanted =
             self.connections.iter().filter(|it| it.wants_link() || it.has_met_other_cluster());

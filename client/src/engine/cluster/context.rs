@@ -17,19 +17,20 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Config, ConsumerId, Counters, RequestId};
 use crate::{Error, ErrorCode, Refusal};
 
-/// Delay before the retry of a retriable refusal that carries no hint, ns.
+/// Backoff after a retriable refusal that carries no hint, in ns.
 pub(crate) const RETRY_NANOS: u64 = 20 * MILLIS;
 
-/// Hard limit of the protocol for a frame, whatever a broker announces.
+/// The protocol's hard frame size limit, regardless of what a broker announces.
 pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
 
-/// A broker saves up only 250 ms of a quota, so a client that returns much later than told would not reach its rate.
+/// A broker accumulates at most 250 ms of unused quota, so a client that retried much later than asked would not reach
+/// its rate.
 const QUOTA_JITTER_NANOS_MAX: u64 = 100 * MILLIS;
 
-/// First and longest delay before a request is tried again that a broker refused because it does not lead.
+/// Initial and maximum backoff for a request that a broker refused because it is not the leader.
 const REDIRECT_NANOS_MIN: u64 = 20 * MILLIS;
 const REDIRECT_NANOS_MAX: u64 = 1_000 * MILLIS;
-/// Number of refusals after which the delay is the longest.
+/// Number of refusals after which the backoff reaches its maximum.
 const REDIRECTS_COUNTED: u32 = 10;
 
 #[derive(Debug)]
@@ -46,7 +47,7 @@ pub(crate) struct Context {
     pub cluster: Cluster,
     pub topics: Topics,
     pub requests: Requests,
-    /// Encodes the requests of groups and queues, which are frequent.
+    /// Encoder for the frequent group and queue requests.
     pub encoder: Encoder,
     /// Smallest frame limit that a broker has announced, bytes.
     pub peer_frame_bytes: usize,
@@ -60,9 +61,9 @@ pub(crate) enum Retry {
     Topic(usize),
     Assignment(AssignmentId),
     Request(RequestId),
-    /// The timer of a group's member, or of a queue's worker.
+    /// The timer of a group member or a queue worker.
     Member(ConsumerId),
-    /// Looks for new partitions of the topic with this index.
+    /// Checks for new partitions of the topic with this index.
     Subscribers(usize),
     /// Index of a connection whose fetches were throttled. The timer alone is enough: every event pumps all
     /// connections.
@@ -95,8 +96,8 @@ impl Context {
         at
     }
 
-    /// Delay that the broker asked for, plus up to half of it, ns. The jitter keeps clients that were refused together
-    /// from returning together.
+    /// The backoff that the broker asked for, plus up to 50 % jitter, in ns. The jitter keeps clients that were refused
+    /// together from retrying together.
     pub(crate) fn hint_nanos(&mut self, refusal: &Refusal) -> u64 {
         let hint = refusal.hint_nanos();
         let jitter_max = match refusal.code {
@@ -106,8 +107,8 @@ impl Context {
         hint + self.random.below(jitter_max + 1)
     }
 
-    /// Delay before a redirected request is tried again, ns. `times`: consecutive redirects before. Grows by half each
-    /// time, so that the client notices a new leader soon after the election.
+    /// Backoff before a redirected request is retried, in ns. `times` is the number of consecutive earlier redirects.
+    /// The backoff grows by only half each time, so that the client notices a new leader soon after the election.
     pub(crate) fn redirect_nanos(&mut self, times: u32) -> u64 {
         let longer = |wait: u64, _| (wait + wait / 2).min(REDIRECT_NANOS_MAX);
         let wait = (0..times.min(REDIRECTS_COUNTED)).fold(REDIRECT_NANOS_MIN, longer);

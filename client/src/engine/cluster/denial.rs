@@ -1,7 +1,8 @@
-//! Completes the broker's `AccessDenied` with facts that only the client has, so that the error names the missing rule.
+//! Completes the broker's `AccessDenied` with details that only the client has, so that the error names the missing ACL
+//! rule.
 //!
-//! A request by partition id gets no topic name in its denial, and a partition in a fetch gets only the code. A denied
-//! description names Describe, although the producer or consumer behind it needs more.
+//! The denial of a request by partition id has no topic name, and a partition in a fetch gets only the error code. A
+//! denied describe request names Describe, although the producer or consumer that triggered it needs more.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Denial, Operation, Principal, ResourceKind};
@@ -39,7 +40,7 @@ impl Context {
     /// Adds the topic's name to the denial of an admin request about one of its partitions.
     pub(crate) fn refused_request(&self, refusal: Refusal, topic: &str) -> Error {
         match refusal.denial.as_deref() {
-            // Only a query of offsets is refused without details.
+            // Only an offset query is refused without details.
             None => self.refused(refusal, Operation::Describe, topic),
             Some(&Denial { operation, ref name, .. }) if name.is_empty() => {
                 self.refused(refusal, operation, topic)

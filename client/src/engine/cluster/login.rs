@@ -1,4 +1,4 @@
-//! Sends the frames of a login after the hello: the answer to a challenge, and newer tokens.
+//! Sends the login frames that follow the hello: the response to a challenge, and renewed tokens.
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::Reauthenticate;
@@ -14,7 +14,7 @@ use crate::engine::connection::wire::{
 use crate::engine::{Effect, Effects, LinkId, Outgoing};
 
 impl Context {
-    /// Answers a challenge on the first or second link of a connection. The error is a cause for people.
+    /// Responds to a challenge on a connection's first or second link. The error is a human-readable cause.
     pub(crate) fn answer_challenge<T>(
         &mut self,
         connection: usize,
@@ -24,7 +24,7 @@ impl Context {
     ) -> Result<(), String> {
         let Some(link) = self.connections[connection].link_by_id(id) else { return Ok(()) };
         let response = self.authenticator.respond(&mut link.login, control)?;
-        // The broker is alive, and may take its time for the verdict.
+        // The broker is alive, and may need a while to verify the login.
         link.handshake_deadline = self.now.after(OPEN_NANOS_MAX.min(self.config.request_nanos_max));
         let correlation = link.begin(Request::Hello, self.now.after(self.config.request_nanos_max));
         let mut bytes = Vec::new();
@@ -35,7 +35,7 @@ impl Context {
         Ok(())
     }
 
-    /// Logs in again if the session of a link is due for that, and there is a newer token.
+    /// Reauthenticates if a link's session is due for renewal and a newer token is available.
     pub(crate) fn renew_token<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
         let Some(link) = self.connections[connection].open_link() else { return };
         let Some(credentials) = self.authenticator.newer_token(&mut link.login, self.now) else {
@@ -50,7 +50,7 @@ impl Context {
         self.send_frames(connection, correlation, bytes, effects);
     }
 
-    /// Handles the answer to a `Reauthenticate`. After a refusal the link stays in use until the broker closes it.
+    /// Handles the reply to a `Reauthenticate`. After a refusal the link stays in use until the broker closes it.
     pub(crate) fn on_token_judged(
         &mut self,
         connection: usize,

@@ -1,4 +1,5 @@
-//! The client's view of the cluster, and its ways to it: brokers, topics, a connection to each shard, and admin requests.
+//! The client's view of the cluster, and the means to reach it: brokers, topics, a connection to each shard, and admin
+//! requests.
 //!
 //! `Context` owns all of these. The producer, consumers, members and workers borrow it for each call.
 

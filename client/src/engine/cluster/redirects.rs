@@ -1,17 +1,16 @@
-//! Counts consecutive refusals by brokers that do not lead a lane. The more refusals, the longer the delay before the
-//! next try.
+//! Counts consecutive refusals by brokers that do not lead a lane. The more refusals, the longer the retry backoff.
 
 use crate::ErrorCode;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Minimum time between two resets. Brokers that name each other as leader with ever new epochs could otherwise keep
-/// the delay short forever.
+/// Minimum time between two resets. Otherwise, brokers that name each other as leader with ever-increasing epochs could
+/// keep the backoff short forever.
 const RESET_NANOS_MIN: u64 = 1_000 * MILLIS;
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Redirects {
     pub count: u32,
-    /// Time of the last reset by an election.
+    /// When an election last reset the count.
     reset_at: Option<Monotonic>,
 }
 
@@ -27,16 +26,16 @@ impl Redirects {
         }
     }
 
-    /// Whether the new leader may be asked without a delay. After several refusals the delay applies, since brokers may
-    /// be redirecting the client in circles.
+    /// Whether the new leader may be tried without a backoff. After several refusals the backoff applies, because
+    /// brokers may be redirecting the client in circles.
     pub fn may_retry_now(&self) -> bool {
         self.count <= 1
     }
 }
 
 /// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
-/// refreshed. `has_peers`: the cluster has several brokers, so a broker that is stopping, recovering or removed may
-/// have been replaced as leader.
+/// refreshed. `has_peers` is true if the cluster has several brokers, in which case a broker that is stopping,
+/// recovering or removed may have been replaced as leader.
 pub(crate) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
     match code {
         ErrorCode::UnknownPartition

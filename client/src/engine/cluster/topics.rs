@@ -1,8 +1,8 @@
 //! Topic metadata: the partitions of each topic, their leaders, and the requests that refresh them.
 //! `metadata_update.rs` applies new metadata.
 //!
-//! A description is current when the broker gives it, but may be older than the record that waits for it. So in a cluster,
-//! "no such partition" is believed only after several answers.
+//! A topic description is current when the broker sends it, but may be older than the record that is waiting for it. In
+//! a cluster, the client therefore trusts "no such partition" only after several replies.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -17,8 +17,8 @@ use crate::Error;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::Monotonic;
 
-/// Number of answers without a requested partition until the client believes that it does not exist. Applies to
-/// clusters; the answers are at least 10 ms apart and come from different brokers.
+/// Number of replies that must lack a requested partition before the client concludes that it does not exist. Applies
+/// only to clusters. The replies are at least 10 ms apart and come from different brokers.
 const INCOMPLETE_ANSWERS_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -26,13 +26,14 @@ pub(crate) struct Topic {
     pub name: Arc<str>,
     /// Id of the newest topic with this name. None until a broker has described one.
     id: Option<TopicId>,
-    /// Whether the topic exists according to the last final answer.
+    /// Whether the topic exists, according to the last conclusive reply.
     pub is_known: bool,
     /// Current number of partitions.
     pub partition_count: u32,
     /// The topic refuses records without a key.
     pub is_compacted: bool,
-    /// This client has sent the topic a delayed record, so brokers have to check the delays of its batches.
+    /// Whether this client has sent a delayed record to the topic, in which case brokers have to check the delays in
+    /// its batches.
     pub has_delays: bool,
     /// Indexes of the partitions in [`Topics::partitions`]. Longer than `partition_count` if the topic was recreated
     /// with fewer.
@@ -51,24 +52,24 @@ pub(crate) struct Topic {
 struct Refresh {
     /// A describe request is in flight or scheduled.
     is_active: bool,
-    /// Consecutive answers that required another request.
+    /// Number of consecutive replies that required another request.
     attempts: u32,
-    /// The answers also apply to the other topics of the same lanes, see `dispatch/scouts.rs`.
+    /// Whether the replies also apply to the other topics in the same lanes. See `dispatch/scouts.rs`.
     is_scout: bool,
 }
 
 /// Whether partitions beyond the known count may still appear.
 #[derive(Debug, Default)]
 struct MissingPartitions {
-    /// A record, reader or request waits for such a partition.
+    /// Whether a record, reader or request is waiting for such a partition.
     is_awaited: bool,
-    /// Consecutive answers that lacked it.
+    /// Number of consecutive replies that lacked the partition.
     incomplete_answers: u32,
-    /// The current answer is final: there are no more partitions.
+    /// Whether the current reply is conclusive, meaning that there are no more partitions.
     is_final: bool,
 }
 
-/// Partition that gets the records without key and partition.
+/// The sticky partition, which gets the records that have neither a key nor a partition.
 #[derive(Debug)]
 pub(crate) struct Sticky {
     partition: u32,
@@ -87,7 +88,7 @@ pub(crate) struct Partition {
     pub epoch: Epoch,
     /// Whether the lane has a known leader in that epoch.
     has_leader: bool,
-    /// Connection to the leader; without one, to the last leader.
+    /// Connection to the leader, or to the last leader if there is none now.
     pub connection: usize,
 }
 
@@ -96,10 +97,10 @@ pub(crate) enum PartitionUpdate {
     Applied {
         /// A leader was elected since the last description.
         is_elected: bool,
-        /// The leader is on another connection, or there is one again.
+        /// The leader is on a different connection, or the partition has a leader again.
         is_moved: bool,
     },
-    /// The description is as old as the known one.
+    /// The description is neither newer nor older than the known one.
     Unchanged,
     /// The description is older than the known one.
     Older,
@@ -111,7 +112,7 @@ impl Partition {
         self.has_leader.then_some(self.connection)
     }
 
-    /// Takes over where the partition is. `leader`: connection to its leader.
+    /// Updates the partition's location. `leader` is the connection to its leader.
     pub(crate) fn update(
         &mut self,
         place: &PartitionPlace,
@@ -138,7 +139,7 @@ impl Partition {
 }
 
 impl Sticky {
-    /// Chooses one of `count` partitions. `may_stay`: whether the current partition may get another record.
+    /// Chooses one of `count` partitions. `may_stay` returns whether the current partition may get another record.
     pub(crate) fn choose(&mut self, count: u32, may_stay: impl FnOnce(u32) -> bool) -> u32 {
         self.partition %= count;
         if self.is_used && !may_stay(self.partition) {
@@ -178,8 +179,8 @@ impl Topic {
         (Some(info.id), info.places.len() as u32) < (self.id, self.partition_count)
     }
 
-    /// Begins to apply a description. `is_alone`: there is no other broker that could know more partitions. Returns
-    /// whether the topic has been recreated.
+    /// Starts applying a description, and returns whether the topic has been recreated. `is_alone` is true if there is
+    /// no other broker that could know of more partitions.
     pub(crate) fn begin_update(
         &mut self,
         now: Monotonic,
@@ -200,7 +201,7 @@ impl Topic {
         former.is_some_and(|former| former != info.id)
     }
 
-    /// Ends applying a description. Returns false if something still waits for a missing partition.
+    /// Finishes applying a description. Returns false if something is still waiting for a missing partition.
     pub(crate) fn end_update(&mut self) -> bool {
         let missing = &mut self.missing;
         missing.is_final = false;
@@ -234,7 +235,7 @@ impl Topic {
         self.refresh.is_scout = true;
     }
 
-    /// Ends the refresh, since the last answer is final.
+    /// Finishes the refresh, because the last reply is conclusive.
     pub(crate) fn finish_refresh(&mut self) {
         self.refresh = Refresh::default();
     }
@@ -247,13 +248,13 @@ impl Topic {
     }
 }
 
-/// All topics and partitions, by indexes that never change.
+/// All topics and partitions, addressed by stable indexes.
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     list: Vec<Topic>,
     by_name: BTreeMap<Arc<str>, usize>,
     pub partitions: Vec<Partition>,
-    /// The cluster of the last hello.
+    /// The cluster id from the last hello.
     cluster: Option<ClusterId>,
 }
 
@@ -311,7 +312,8 @@ impl Topics {
         Some(&self.partitions[index])
     }
 
-    /// Adds the next partition of a topic, and returns its index. `connection` is that of the leader, or any.
+    /// Adds the next partition of a topic, and returns its index. `connection` is the leader's connection, or an
+    /// arbitrary one.
     pub(crate) fn add_partition(
         &mut self,
         topic: usize,
@@ -339,7 +341,8 @@ impl Context {
         }
     }
 
-    /// Describes all topics again if a lone broker has come back with other data. Their ids mean other partitions there.
+    /// Refreshes all topics if a standalone broker has come back with different data, because the known ids refer to
+    /// different partitions there.
     pub(crate) fn on_cluster_greeted(&mut self, cluster: ClusterId) {
         if self.topics.cluster.replace(cluster).is_some_and(|former| former != cluster) {
             for topic in self.topics.known() {

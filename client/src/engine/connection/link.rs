@@ -1,5 +1,5 @@
-//! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and reassembly of frames.
-//! Knows correlation ids, but not the content of requests.
+//! One TCP connection to a broker shard: handshake, stream positions, requests in flight, and frame reassembly. Knows
+//! correlation ids, but not the content of requests.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,21 +15,22 @@ use crate::engine::connection::watches::Watches;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{LinkId, Session};
 
-/// Progress on a link extends a request by at most so many timeouts. Otherwise the traffic of a busy link would hide a
-/// request that the broker never answers.
+/// Progress on a link extends a request's deadline by at most this many timeouts. Otherwise, the traffic on a busy link
+/// would hide a request that the broker never replies to.
 const EXTENSIONS_MAX: u64 = 20;
 
-/// Bit in the correlation id of batches of level `none`, which are not acknowledged. The broker may still answer with
-/// an error.
+/// Flag in the correlation id of batches with durability level `none`, which are not acknowledged. The broker may still
+/// reply with an error.
 pub(crate) const UNANSWERED: u64 = 1 << 63;
 
-/// Maximum bytes of a frame before the broker's hello.
+/// Maximum frame size in bytes before the broker's hello.
 pub(crate) const HELLO_REPLY_BYTES_MAX: u32 = 4 << 10;
 
-/// Maximum bytes of a frame to a broker whose hello has not announced its limit yet.
+/// Maximum frame size in bytes for a broker whose hello has not announced its limit yet.
 pub(crate) const PEER_FRAME_BYTES: usize = 1 << 20;
 
-/// Largest ratio of an incomplete frame's buffer to the bytes received. Doubling would copy a large reply once more.
+/// Maximum ratio of an incomplete frame's buffer size to the bytes received. Merely doubling the buffer would copy a
+/// large reply one more time.
 const INPUT_GROWTH_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,22 +53,23 @@ pub(crate) struct Link {
     pub handshake_deadline: Monotonic,
     /// Time of the last frame from the broker, or part of one; initially the start of the connection.
     last_contact: Monotonic,
-    /// Time of the last sign that the link is slow and not stuck. It restarts the timeouts of all requests, because on
-    /// a slow link they wait behind the bytes that are moving.
+    /// Time of the last sign that the link is slow rather than stuck. It restarts the timeouts of all requests, because
+    /// on a slow link they are queued behind the bytes in transit.
     progress_at: Monotonic,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
-    /// Positions in the outgoing byte stream: end of the bytes ordered to be sent, and of those taken by the socket.
+    /// Positions in the outgoing byte stream: the end of the bytes submitted for sending, and the end of those written
+    /// to the socket.
     pub ordered: u64,
     pub sent: u64,
-    /// Unanswered bytes of produce requests.
+    /// Bytes of unacknowledged produce requests.
     pub produce_bytes: usize,
     /// Number of fetches in flight.
     pub fetches: usize,
     pub watches: Watches,
-    /// Maximum bytes of a frame to this broker.
+    /// Maximum frame size in bytes for this broker.
     pub peer_frame_bytes: usize,
-    /// Batches of level `none` that the socket has not taken completely.
+    /// Batches of level `none` that have not been fully written to the socket.
     pub unanswered: VecDeque<UnansweredBatch>,
     input: Vec<u8>,
     pub requests: RequestTable,
@@ -84,7 +86,7 @@ pub(crate) struct UnansweredBatch {
     pub bytes: usize,
 }
 
-/// A complete frame: inside the driver's buffer, or in one of its own.
+/// A complete frame, either inside the driver's buffer or in its own buffer.
 pub(crate) enum Frame<'a> {
     Borrowed(FrameHeader, &'a [u8]),
     Owned(FrameHeader, Vec<u8>),
@@ -141,23 +143,24 @@ impl Link {
         self.requests.begin(request, answer_by)
     }
 
-    /// Records that `bytes` of this request were ordered to be sent. Returns their end in the stream.
+    /// Records that `bytes` of this request were submitted for sending. Returns their end position in the stream.
     pub(crate) fn order(&mut self, correlation: u64, bytes: usize) -> u64 {
         let end = self.order_unanswered(bytes);
         self.requests.set_end(correlation, end);
         end
     }
 
-    /// Records that `bytes` without an answer were ordered to be sent. Returns their end in the stream.
+    /// Records that `bytes` that expect no reply were submitted for sending. Returns their end position in the stream.
     pub(crate) fn order_unanswered(&mut self, bytes: usize) -> u64 {
         self.ordered += bytes as u64;
         self.ordered
     }
 
-    /// Records that the socket has taken this many more bytes.
+    /// Records that this many more bytes were written to the socket.
     pub(crate) fn on_sent(&mut self, now: Monotonic, bytes: u64) {
         self.sent = self.sent.saturating_add(bytes).min(self.ordered);
-        // A socket with room takes bytes even if the broker hangs. A full one takes more only as the broker reads.
+        // A socket with free buffer space accepts bytes even if the broker hangs, whereas a full one accepts more only
+        // as the broker reads.
         if self.sent < self.ordered {
             self.on_progress(now);
         }
@@ -173,12 +176,12 @@ impl Link {
         self.liveness.suspected_at = None;
     }
 
-    /// Whether a part of a frame has arrived, and the rest is missing.
+    /// Whether only part of a frame has arrived so far.
     pub(crate) fn is_within_frame(&self) -> bool {
         !self.input.is_empty()
     }
 
-    /// Deadline of the oldest unanswered request, or of the handshake. `request_nanos_max`: the timeout of a request.
+    /// Deadline of the oldest outstanding request, or of the handshake. `request_nanos_max` is the request timeout.
     pub(crate) fn next_deadline(&self, request_nanos_max: u64) -> Option<Monotonic> {
         match self.state {
             LinkState::Open => {
@@ -190,12 +193,12 @@ impl Link {
         }
     }
 
-    /// Whether an answer or the handshake is overdue.
+    /// Whether a reply or the handshake is overdue.
     pub(crate) fn is_overdue(&mut self, now: Monotonic, request_nanos_max: u64) -> bool {
         if self.state == LinkState::Open {
             self.requests.forget_answered();
         }
-        // The hello is a request too, but its answer deadline may be later than that of the handshake.
+        // The hello is a request too, but its reply deadline may be later than that of the handshake.
         self.next_deadline(request_nanos_max).is_some_and(|deadline| deadline <= now)
     }
 
@@ -203,9 +206,9 @@ impl Link {
         self.liveness.suspected_at.is_some()
     }
 
-    /// Time at which the link will be suspected, or suspected again. That is `suspect_nanos` after the last frame from
-    /// the broker, but not before the oldest unanswered request has waited as long. The wait of a fetch starts when the
-    /// broker should have ended it. `request_nanos_max` is the margin that answer deadlines contain.
+    /// Time at which the link will next be suspected. That is `suspect_nanos` after the last frame from the broker, but
+    /// not before the oldest outstanding request has waited that long. For a fetch, the wait counts from when the
+    /// broker should have completed it. `request_nanos_max` is the margin included in reply deadlines.
     pub(crate) fn next_suspicion(
         &self,
         suspect_nanos: u64,
@@ -254,8 +257,8 @@ impl Link {
         taken
     }
 
-    /// Takes the next complete frame from the buffered input and `bytes`. None: all bytes are buffered and more are
-    /// needed. Memory grows with the bytes received, never with the length that a header announces.
+    /// Takes the next complete frame from the buffered input and `bytes`. Returns None if all bytes have been buffered
+    /// and more are needed. Memory use grows with the bytes received, never with the length that a header announces.
     pub(crate) fn next_frame<'a>(
         &mut self,
         bytes: &mut &'a [u8],
@@ -287,7 +290,7 @@ impl Link {
         Ok(Some(Frame::Owned(header, std::mem::take(&mut self.input))))
     }
 
-    /// Moves bytes to the buffered input until that has `until` bytes.
+    /// Moves bytes into the input buffer until it holds `until` bytes.
     fn fill(&mut self, bytes: &mut &[u8], until: usize) {
         let missing = until.saturating_sub(self.input.len()).min(bytes.len());
         let (piece, rest) = bytes.split_at(missing);

@@ -2,27 +2,27 @@
 
 use crate::engine::step::time::Monotonic;
 
-/// The longest pause between two attempts to replace a link that the broker calls slow, in periods.
+/// Maximum backoff, in periods, between attempts to replace a link that the broker reports as merely slow.
 const SLOW_PERIODS_MAX: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    /// The broker's name for the link, from its hello. 0: none.
+    /// The broker's id for the link, from its hello, or 0 if there is none.
     pub name: u64,
     /// Time of the last bytes from the broker, and the end of the outgoing stream at that time.
     pub received_at: Monotonic,
     pub ordered_then: u64,
-    /// Time at which the silent broker was last suspected: see `suspect.rs`. None: not suspected.
+    /// When the silent broker was last suspected, or None if it is not suspected. See `suspect.rs`.
     pub suspected_at: Option<Monotonic>,
-    /// A ping has not been answered. There is never more than one.
+    /// Whether a ping is outstanding. There is never more than one.
     pub awaits_pong: bool,
-    /// End of the current period of silence. None: the broker owes nothing.
+    /// End of the current period of silence, or None if nothing is expected from the broker.
     period_end: Option<Monotonic>,
-    /// Periods that have passed since the last bytes.
+    /// Number of periods since bytes were last received.
     periods: u32,
     /// No second link is opened before `periods` has reached this number.
     slow_periods: u32,
-    /// Planned timer. Received bytes do not move it, so a busy link never makes the driver set another one.
+    /// The scheduled timer. Received bytes do not move it, so a busy link never makes the driver set a new one.
     check_at: Option<Monotonic>,
 }
 
@@ -32,7 +32,8 @@ impl Liveness {
         (self.period_end, self.periods, self.slow_periods) = (None, 0, 0);
     }
 
-    /// The broker has refused a second link. Further ones come less often, since their handshakes share the slow link.
+    /// Called when the broker has refused a second link. Later attempts are made less often, because their handshakes
+    /// share the slow network path.
     pub(crate) fn on_only_slow(&mut self) {
         self.slow_periods = self.periods.saturating_add(self.periods.min(SLOW_PERIODS_MAX));
     }
@@ -41,7 +42,7 @@ impl Liveness {
         self.periods >= self.slow_periods
     }
 
-    /// Begins a period with this end, unless one is running.
+    /// Starts a period that ends at this time, unless one is already running.
     pub(crate) fn expect_bytes_by(&mut self, end: Monotonic) {
         let end = *self.period_end.get_or_insert(end);
         self.check_at.get_or_insert(end);
@@ -63,7 +64,7 @@ impl Liveness {
         self.periods
     }
 
-    /// Whether even a ping has been without an answer for a whole period.
+    /// Whether even a ping has gone unanswered for a whole period.
     pub(crate) fn is_silent(&self) -> bool {
         self.periods >= 2
     }

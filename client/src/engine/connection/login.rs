@@ -1,4 +1,4 @@
-//! The client's side of a login. Each link logs in by itself, as part of its hello.
+//! The client side of a login. Each link logs in separately, as part of its hello.
 //!
 //! ```text
 //! password:  Hello ─► AuthChallenge ─► AuthResponse ─► HelloReply with the broker's proof
@@ -18,10 +18,10 @@ use crate::Refusal;
 use crate::engine::Credentials;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Every user of Corelog's own tools has this mechanism, and it is the faster one.
+/// Every user created with Corelog's own tools supports this mechanism, and it is the faster one.
 const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;
 
-/// Shortest and longest time between two looks for a newer token, ns.
+/// Minimum and maximum interval between checks for a newer token, in ns.
 const TOKEN_POLL_NANOS_MIN: u64 = 50 * MILLIS;
 const TOKEN_POLL_NANOS_MAX: u64 = 60_000 * MILLIS;
 
@@ -29,7 +29,7 @@ const TOKEN_POLL_NANOS_MAX: u64 = 60_000 * MILLIS;
 #[derive(Debug)]
 pub(crate) struct Authenticator {
     credentials: Option<Credentials>,
-    /// Exchanges begun so far. Makes each nonce unique.
+    /// Number of SCRAM exchanges started so far, which makes each nonce unique.
     exchanges: u64,
     /// Result of the last PBKDF2, which takes milliseconds. All brokers have the same salt.
     salted_password: Option<SaltedPassword>,
@@ -45,13 +45,14 @@ pub(crate) enum LinkLogin {
     Token(Renewal),
 }
 
-/// Keeps the session of a token alive.
+/// Keeps a token-based session alive.
 pub(crate) struct Renewal {
-    /// The last message that the broker has judged or is judging. The same token would not extend the session.
+    /// The last message that the broker has verified or is verifying. Resending the same token would not extend the
+    /// session.
     sent: Vec<u8>,
     /// End of the session.
     expires_at: Monotonic,
-    /// Time of the next look for a newer token. None: a login is in flight, or the session never expires.
+    /// Time of the next check for a newer token. None if a login is in flight, or the session never expires.
     poll_at: Option<Monotonic>,
 }
 
@@ -62,7 +63,7 @@ impl fmt::Debug for Renewal {
 }
 
 impl Renewal {
-    /// Looks more often as the end comes closer, since some issuers renew a token only shortly before it.
+    /// Checks more often as expiry approaches, because some issuers renew a token only shortly before it expires.
     fn plan_poll(&mut self, now: Monotonic) {
         let quarter = self.expires_at.since(now) / 4;
         self.poll_at = Some(now.after(quarter.clamp(TOKEN_POLL_NANOS_MIN, TOKEN_POLL_NANOS_MAX)));
@@ -70,7 +71,7 @@ impl Renewal {
 }
 
 impl LinkLogin {
-    /// The name of the mechanism. Empty: none.
+    /// The mechanism's name, or an empty string if there is none.
     pub(crate) fn mechanism(&self) -> &'static str {
         match self {
             Self::None => "",
@@ -79,7 +80,7 @@ impl LinkLogin {
         }
     }
 
-    /// Checks the broker's proof, and plans the renewal of a token.
+    /// Checks the broker's proof, and schedules token renewal.
     pub(crate) fn finish(&mut self, hello: &HelloReply, now: Monotonic) -> Result<(), String> {
         match self {
             Self::Password(exchange) => return exchange.finish(&hello.proof).map_err(distrust),
@@ -92,7 +93,7 @@ impl LinkLogin {
         Ok(())
     }
 
-    /// Plans the next attempt. After a retriable refusal, that may send the same token again.
+    /// Schedules the next attempt. After a retriable refusal, that attempt may send the same token again.
     pub(crate) fn on_token_refused(&mut self, refusal: &Refusal, now: Monotonic) {
         if let Self::Token(renewal) = self {
             if refusal.code.may_retry() {
@@ -165,7 +166,7 @@ impl Authenticator {
         }
     }
 
-    /// Answers an `AuthChallenge`, given as its control part.
+    /// Responds to an `AuthChallenge`, given as the control part of its frame.
     pub(crate) fn respond(
         &mut self,
         login: &mut LinkLogin,

@@ -1,6 +1,6 @@
-//! One TCP connection, called a *link*: its frames, its login, and its requests in flight.
+//! One TCP connection, called a link: its frames, its login, and its requests in flight.
 //!
-//! A link knows nothing of other links, of brokers or of topics. Start reading at `link`.
+//! A link knows nothing about other links, brokers or topics. Start reading at `link`.
 
 pub(crate) mod link;
 pub(crate) mod liveness;

@@ -1,4 +1,4 @@
-//! Requests in flight on one link, by correlation id, with the deadlines of their answers.
+//! Requests in flight on one link, by correlation id, with their reply deadlines.
 
 use std::collections::VecDeque;
 
@@ -20,14 +20,14 @@ pub(crate) enum ControlRequest {
 
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// The hello, or the answer to a challenge that followed it.
+    /// The hello, or the response to a challenge that followed it.
     Hello,
     Reauthenticate,
     Control(ControlRequest),
     Produce(ProduceRequest),
     Fetch(FetchRequest),
     Watch,
-    /// Sent to another broker instead, or no longer needed. The answer is ignored.
+    /// Sent to another broker instead, or no longer needed. The reply is ignored.
     Superseded,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct ProduceRequest {
     pub id: PartitionId,
 }
 
-/// A request without an answer, and where it ends in the outgoing stream.
+/// An outstanding request, and where it ends in the outgoing stream.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     pub request: Request,
@@ -54,8 +54,8 @@ pub(crate) struct InFlight {
 pub(crate) struct RequestTable {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Answer deadlines and correlation ids, in the order of time. Fetches may take longer by design and have a second
-    /// list. The long watches of queues have a third.
+    /// Reply deadlines and correlation ids, in time order. Fetches may take longer by design, so they have a second
+    /// list, and long queue watches have a third.
     deadlines: [VecDeque<(Monotonic, u64)>; 3],
 }
 
@@ -72,7 +72,8 @@ impl RequestTable {
         self.begin_in(list, request, answer_by)
     }
 
-    /// As [`Self::begin`], for a request that may wait for a minute. Its deadline must not hide the earlier ones behind it.
+    /// Like [`Self::begin`], for a request that may wait for a minute. Its deadline must not hide earlier deadlines
+    /// that are queued after it.
     pub(crate) fn begin_long_wait(&mut self, request: Request, answer_by: Monotonic) -> u64 {
         self.begin_in(2, request, answer_by)
     }
@@ -91,7 +92,7 @@ impl RequestTable {
             }
         };
         let correlation = u64::from(generation) << 32 | u64::from(index);
-        // Answers mostly arrive in order, so answered requests are removed at the front.
+        // Replies mostly arrive in order, so completed requests are removed from the front.
         self.forget_answered_in(list);
         self.deadlines[list].push_back((answer_by, correlation));
         correlation
@@ -144,7 +145,7 @@ impl RequestTable {
         )
     }
 
-    /// Removes and returns the control requests that match `wanted`, oldest first. Their answers will be ignored.
+    /// Removes and returns the control requests that match `wanted`, oldest first. Their replies will be ignored.
     pub(crate) fn take_control_requests(
         &mut self,
         wanted: impl Fn(&ControlRequest) -> bool,
@@ -163,7 +164,7 @@ impl RequestTable {
         taken.into_iter().map(|(_, request)| request).collect()
     }
 
-    /// Removes and returns the fetches that match `unwanted`. Their answers will be ignored.
+    /// Removes and returns the fetches that match `unwanted`. Their replies will be ignored.
     pub(crate) fn take_fetches(
         &mut self,
         unwanted: impl Fn(&FetchRequest) -> bool,
@@ -188,12 +189,12 @@ impl RequestTable {
         })
     }
 
-    /// Earliest deadline. May be that of a request that has been answered: see [`Self::forget_answered`].
+    /// Earliest deadline, which may belong to a request that has already completed. See [`Self::forget_answered`].
     pub(crate) fn first_deadline(&self) -> Option<Monotonic> {
         self.deadlines.iter().filter_map(|list| list.front()).map(|&(deadline, _)| deadline).min()
     }
 
-    /// Drops the deadlines of answered requests at the front of all lists.
+    /// Drops the deadlines of completed requests at the front of all lists.
     pub(crate) fn forget_answered(&mut self) {
         (0..self.deadlines.len()).for_each(|list| self.forget_answered_in(list));
     }
@@ -211,11 +212,13 @@ impl RequestTable {
 #[derive(Debug)]
 pub(crate) struct FetchRequest {
     pub consumer: ConsumerId,
-    /// Exactly what the request on the wire names. Private, because the reply is judged by it, so it must never change.
+    /// Exactly the items in the request on the wire. Private, because the reply is validated against it, so it must
+    /// never change.
     requested: Vec<FetchItem>,
-    /// Assignments that only wait for the end of this fetch (`consumer/backlog.rs`). The reply has nothing for them.
+    /// Assignments that are only waiting for this fetch to complete (see `consumer/backlog.rs`). The reply has nothing
+    /// for them.
     pub waiting: Vec<FetchItem>,
-    /// Budget reserved for the answer.
+    /// Budget reserved for the reply.
     pub bytes_max: usize,
 }
 

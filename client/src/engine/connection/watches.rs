@@ -1,4 +1,4 @@
-//! The partitions that the broker watches for one link. `consumer/watch.rs` says when and why.
+//! The partitions that the broker watches for one link. `consumer/watch.rs` explains when and why.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use corelog_protocol::message::{FETCH_PARTITIONS_MAX, Watch, WatchedPartition};
 use super::request_table::FetchItem;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Longest wait of a request. The answers show that the broker is alive.
+/// Maximum wait of a watch request. The replies show that the broker is alive.
 const WAIT_MS: u32 = 500;
 
-/// Requests in flight. The broker answers each as soon as the next one arrives.
+/// Maximum number of requests in flight. The broker replies to each as soon as the next one arrives.
 const REQUESTS_MAX: usize = 4;
 
 /// After a refusal, the consumers use long polls for this time.
@@ -19,7 +19,7 @@ const PAUSE_NANOS: u64 = 2_000 * MILLIS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
-    /// `None`: the broker has no watches.
+    /// `None` if the broker does not support watches.
     usable_from: Option<Monotonic>,
     /// The assignments that wait for each partition. Some may have ended or moved since.
     waiting: BTreeMap<PartitionId, Vec<FetchItem>>,
@@ -43,7 +43,7 @@ impl Watches {
         self.usable_from.is_some_and(|from| from <= now)
     }
 
-    /// Lets an assignment wait. `is_current` says whether an earlier one still does.
+    /// Registers a waiting assignment. `is_current` returns whether an earlier one is still waiting.
     pub(crate) fn add(
         &mut self,
         item: FetchItem,
@@ -57,7 +57,7 @@ impl Watches {
         self.unsent.entry(mode).or_default().push(watched);
     }
 
-    /// Returns the request to send now: one that adds partitions, or one that only goes on waiting.
+    /// Returns the request to send now: one that adds partitions, or one that only continues the wait.
     pub(crate) fn next_request(
         &mut self,
         is_current: impl Fn(&FetchItem) -> bool,
@@ -67,7 +67,7 @@ impl Watches {
             return None;
         }
 
-        // One assignment that still waits is reason enough, so the search ends there.
+        // One assignment that is still waiting is enough, so the search stops there.
         while let Some(first) = self.waiting.first_entry()
             && !first.get().iter().any(&is_current)
         {
@@ -91,7 +91,7 @@ impl Watches {
         Some(watch)
     }
 
-    /// Returns the assignments that have waited for the changed partitions.
+    /// Returns the assignments that were waiting for the changed partitions.
     pub(crate) fn on_reply(&mut self, changed: &[PartitionId]) -> Vec<FetchItem> {
         self.requests_in_flight -= 1;
         changed.iter().filter_map(|partition| self.waiting.remove(partition)).flatten().collect()

@@ -8,7 +8,7 @@ use corelog_protocol::message::{
 
 use crate::Refusal;
 
-/// How a broker has violated the protocol. For the log.
+/// Describes how a broker violated the protocol, for logging.
 pub(crate) type ProtocolViolation = &'static str;
 
 pub(crate) fn hello_reply(

@@ -1,10 +1,9 @@
-//! Validates fetched data: whole entries with correct checksums and structure, of the requested partition, in the
-//! order of their offsets, and committed. Anything else is a typed error.
+//! Validates fetched data. Entries must be complete, have correct checksums and structure, belong to the requested
+//! partition, be in offset order, and be committed. Anything else is a typed error.
 //!
-//! Compressed batches stay compressed until they are taken. So batches that are fetched ahead use exactly the budgeted
-//! memory.
+//! Compressed batches stay compressed until they are taken, so prefetched batches use exactly the budgeted memory.
 //!
-//! Markers of transactions, and aborted batches when reading committed, are *hidden*: only their offsets are passed on.
+//! Transaction markers are hidden, as are aborted batches when reading committed: only their offsets are passed on.
 
 use std::fmt;
 use std::ops::Range;
@@ -21,18 +20,19 @@ use crate::engine::Isolation;
 use crate::engine::connection::request_table::FetchItem;
 use crate::engine::step::ids::AssignmentId;
 
-/// A validated batch. Cheap to clone: all batches of a fetch share one buffer, which is freed with the last of them.
+/// A validated batch. Cheap to clone, because all batches of a fetch share one buffer, which is freed with the last of
+/// them.
 ///
-/// After compaction some offsets of a batch have no record, or none has. Reading continues at `end_offset` all the same.
-/// The offsets of transaction markers and of aborted records have no record either. They extend the batch in front of
-/// them, or form a batch without records.
+/// After compaction, some or all offsets of a batch may have no record. Reading still continues at `end_offset`. The
+/// offsets of transaction markers and aborted records have no record either. They extend the preceding batch, or form a
+/// batch without records.
 #[derive(Clone)]
 pub struct FetchedBatch {
     /// The assignment that fetched the batch.
     pub assignment: AssignmentId,
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// Number of the partition in its topic, from 0.
+    /// Zero-based partition number within the topic.
     pub partition: u32,
     /// The first requested offset. Earlier records in the batch are skipped.
     pub first_offset: Offset,
@@ -42,11 +42,11 @@ pub struct FetchedBatch {
     pub end_offset: Offset,
     /// Leader epoch in which the batch was appended.
     pub epoch: Epoch,
-    /// Time of the append at the leader, ms since the Unix epoch.
+    /// Append time at the leader, in ms since the Unix epoch.
     pub append_time_ms: i64,
     /// Compression in which the batch is stored.
     pub compression: Compression,
-    /// Tells the partition from its namesake in a recreated topic.
+    /// Distinguishes the partition from the one with the same number in a recreated topic.
     pub(super) partition_id: PartitionId,
     buffer: Arc<Vec<u8>>,
     range: Range<usize>,
@@ -61,7 +61,7 @@ pub struct FetchedRecord<'a> {
     pub offset: Offset,
     /// Timestamp set by the producer, ms since the Unix epoch.
     pub timestamp_ms: i64,
-    /// None: the record has no key.
+    /// The key, or None if the record has no key.
     pub key: Option<&'a [u8]>,
     /// None is null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
@@ -93,18 +93,18 @@ impl FetchedBatch {
         }
     }
 
-    /// The uncompressed batch, as the producer built it. Empty if the batch stands only for markers and aborted records.
+    /// The uncompressed batch, as the producer built it. Empty if the batch covers only markers and aborted records.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.buffer.get(self.range.clone()).unwrap_or_default()
     }
 
-    /// Whether the batch stands only for markers and aborted records.
+    /// Whether the batch covers only markers and aborted records.
     pub(crate) fn is_hidden(&self) -> bool {
         self.range.is_empty()
     }
 
-    /// Drops the records and the share in the buffer, and keeps the offsets.
+    /// Drops the records and the reference to the buffer, and keeps the offsets.
     fn hide(self) -> Self {
         Self { buffer: Arc::default(), range: 0..0, is_packed: false, ..self }
     }
@@ -118,14 +118,14 @@ impl FetchedBatch {
         self.is_packed
     }
 
-    /// Whether both are the same part of one fetch. Markers may have extended one of them since the copy.
+    /// Whether both are the same part of the same fetch. Markers may have extended one of them since it was cloned.
     pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.buffer, &other.buffer)
             && self.range == other.range
             && self.end_offset == other.end_offset
     }
 
-    /// Decompresses the batch into a buffer of its own, if it is compressed.
+    /// Decompresses the batch into its own buffer, if it is compressed.
     pub(crate) fn unpack(mut self, codec: &mut Codec) -> Result<Self, Error> {
         if self.is_packed {
             let (first, end) = (self.first_offset, self.end_offset);

@@ -20,7 +20,7 @@ use crate::engine::{AssignmentId, Effects, Isolation, Position};
 use crate::{Error, Refusal};
 
 impl Position {
-    /// The search with which the leader finds this position, unless the bounds of the partition are enough.
+    /// The search that the leader runs to find this position, unless the partition's bounds are sufficient.
     pub(crate) fn search(self) -> Option<OffsetSearch> {
         match self {
             Self::Beginning | Self::End | Self::Offset(_) => None,
@@ -30,7 +30,7 @@ impl Position {
         }
     }
 
-    /// The offset of this position, by the leader's answer.
+    /// The offset of this position, according to the leader's reply.
     pub(crate) fn offset_in(self, answer: &OffsetsAnswer, isolation: Isolation) -> Offset {
         let end = isolation.end(answer.stable_end, answer.committed_end);
         match self {
@@ -60,15 +60,15 @@ pub(crate) struct Assignment {
     pub stage: Stage,
     /// Next offset to fetch.
     pub next_offset: Offset,
-    /// The end of the partition in the latest answer to a fetch.
+    /// The end of the partition, according to the latest fetch reply.
     pub known_end: Option<Offset>,
     /// Whether a broker has confirmed that `next_offset` is a position of this partition. An offset given by the user
     /// may not exist.
     pub offset_confirmed: bool,
-    /// Increases with every seek or change of replica. Answers to requests of an earlier generation are ignored.
+    /// Increases with every seek or change of replica. Replies to requests of an earlier generation are ignored.
     pub generation: u64,
     pub fetch: FetchState,
-    /// The last fetch has ended with a small batch, and has left records at the broker.
+    /// Whether the last fetch ended with a small batch and the broker has more records.
     pub has_small_backlog: bool,
     /// Connection of the last fetch or offset query.
     pub connection: Option<usize>,
@@ -98,7 +98,7 @@ pub(crate) enum FetchState {
     InFlight,
 }
 
-/// Contact with the leaders of the partition's lane.
+/// Tracks contact with the leaders of the partition's lane.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderState {
     /// Epoch of the last known leader.
@@ -108,7 +108,7 @@ pub(crate) struct LeaderState {
     pub retry_at: Option<Monotonic>,
 }
 
-/// Batches fetched and not yet taken, and the error behind them.
+/// Batches that have been fetched but not yet taken, and the error that follows them.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
     batches: VecDeque<FetchedBatch>,
@@ -126,11 +126,12 @@ impl Buffer {
     pub(crate) fn push(&mut self, batch: FetchedBatch) {
         self.bytes += batch.bytes();
         match self.batches.back_mut() {
-            // Hidden batches use no budget, so they must not pile up. And a commit after the last record covers its marker.
+            // Hidden batches use no budget, so they must not pile up. Merging also lets a commit after the last record
+            // cover its marker.
             Some(last) if batch.is_hidden() => last.end_offset = batch.end_offset,
             _ => self.batches.push_back(batch),
         }
-        // An outage that the user has not seen yet is over.
+        // The outage is over, so drop its error if the user has not seen it yet.
         self.error.take_if(|error| matches!(error, Error::Unreachable(_)));
     }
 
@@ -197,7 +198,7 @@ impl Assignment {
         }
     }
 
-    /// The assignment has left the list that it waited in.
+    /// Called when the assignment has been removed from the list that it was waiting in.
     pub(crate) fn unqueue(&mut self) {
         if self.fetch == FetchState::Queued {
             self.fetch = FetchState::Idle;
@@ -345,7 +346,7 @@ impl Consumers {
         }
     }
 
-    /// Whether the answer to an offset query is still needed.
+    /// Whether the reply to an offset query is still needed.
     pub(crate) fn needs_offset(&self, id: AssignmentId, generation: u64) -> bool {
         self.assignments.get(&id).is_some_and(|at| at.generation == generation)
     }
@@ -445,8 +446,7 @@ impl Consumers {
         }
     }
 
-    /// Moves the readers of a topic to the new leaders or closest replicas, without waiting for answers from the old
-    /// ones.
+    /// Moves a topic's readers to the new leaders or closest replicas, without waiting for replies from the old ones.
     pub(crate) fn follow_leaders<T>(
         &mut self,
         cx: &mut Context,
@@ -488,8 +488,8 @@ impl Consumers {
             self.dequeue(cx, id);
             let Some(at) = self.assignments.get_mut(&id) else { continue };
             at.connection = None;
-            // An assignment that waits for budget resumes by itself. But its offset query was dropped with the old
-            // connection.
+            // An assignment that is waiting for budget resumes by itself, but an offset query was dropped along with
+            // the old connection.
             let lacks_answer =
                 matches!(at.stage, Stage::ResolvingOffset(_)) && at.leader.retry_at.is_none();
             if at.fetch != FetchState::Queued || lacks_answer {

@@ -1,7 +1,8 @@
-//! Merges the fetches of a consumer that reads a backlog of small batches.
+//! Merges the fetches of a consumer that is reading a backlog of small batches.
 //!
-//! Small batches of different partitions share the blocks of the broker's disk. One fetch reads such a block once, and
-//! eight fetches read it eight times. Large batches share nothing, so their fetches stay apart and run in parallel.
+//! Small batches from different partitions share blocks on the broker's disk. One fetch reads such a block once,
+//! whereas eight fetches read it eight times. Large batches share no blocks, so their fetches stay separate and run in
+//! parallel.
 
 use corelog_protocol::message::FETCH_PARTITIONS_MAX;
 
@@ -14,10 +15,10 @@ use crate::engine::connection::request_table::{FetchItem, FetchRequest};
 pub(super) const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
 
 impl Consumers {
-    /// Lets the partitions of an answered fetch wait for a larger fetch in flight, if both read such a backlog.
+    /// Makes the partitions of a completed fetch wait for a larger fetch in flight, if both are reading such a backlog.
     ///
-    /// They are scheduled together with the larger fetch's own partitions, so the next fetch has them all. Each merge at least
-    /// doubles their fetch, which bounds the number of such waits.
+    /// They are scheduled together with the larger fetch's own partitions, so the next fetch contains them all. Each
+    /// merge at least doubles the size of their fetch, which bounds the number of such waits.
     pub(super) fn merge_backlogs(
         &mut self,
         cx: &mut Context,
@@ -50,7 +51,7 @@ impl Consumers {
         }
     }
 
-    /// A broker answers a fetch of these items without a wait for new records.
+    /// Whether a broker would reply to a fetch of these items without waiting for new records.
     fn has_small_backlog<'a>(&self, items: impl IntoIterator<Item = &'a FetchItem>) -> bool {
         items.into_iter().any(|item| {
             self.assignments.get(&item.assignment).is_some_and(|assignment| {

@@ -1,4 +1,4 @@
-//! Owned records. Each holds a share in the buffer of its batch, so it can be kept and sent to another thread. Nothing
+//! Owned records. Each holds a reference to its batch's buffer, so it can be kept and sent to another thread. Nothing
 //! is copied; keys and values are decoded on access.
 
 use std::fmt;
@@ -9,8 +9,8 @@ use corelog_protocol::ids::Offset;
 
 use super::accept::{FetchedBatch, FetchedRecord};
 
-/// A record that was read. Cheap to clone. It keeps its whole batch in memory, up to a few hundred KiB: copy key and
-/// value to keep them for long.
+/// A record that was read. Cheap to clone. It keeps its whole batch in memory, which can be a few hundred KiB, so copy
+/// the key and value if you keep them for long.
 #[derive(Clone)]
 pub struct ConsumedRecord {
     batch: Arc<FetchedBatch>,
@@ -53,7 +53,7 @@ impl ConsumedRecord {
         self.get().timestamp_ms
     }
 
-    /// Time of the append at the leader, ms since the Unix epoch.
+    /// Append time at the leader, in ms since the Unix epoch.
     #[must_use]
     pub fn append_time_ms(&self) -> i64 {
         self.batch.append_time_ms

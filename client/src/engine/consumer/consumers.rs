@@ -1,5 +1,5 @@
-//! Consumers: groups of assignments that share a fetch budget, and handing fetched batches to the user.
-//! `assignment.rs` has the steps until a partition can be fetched, `fetch.rs` the fetching.
+//! Consumers, which are sets of assignments that share a fetch budget, and the delivery of fetched batches to the user.
+//! `assignment.rs` has the steps before a partition can be fetched, and `fetch.rs` does the fetching.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
@@ -23,8 +23,8 @@ use crate::engine::{ConsumerConfig, ConsumerId, Effect, Effects};
 pub enum Fetched {
     /// The next records of one assignment.
     Batch(FetchedBatch),
-    /// An error of one assignment, which stops until it is sought or ended. After [`Error::Unreachable`] it continues by
-    /// itself.
+    /// An error in one assignment, which stops until a seek or until it is unassigned. After [`Error::Unreachable`], it
+    /// resumes automatically.
     Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Consumer {
     fetches: usize,
     /// Assignments that wait for free budget.
     pub starved: Vec<AssignmentId>,
-    /// Assignments with a batch or error to take, served in turn.
+    /// Assignments with a batch or error to take, served round-robin.
     pub readable: VecDeque<AssignmentId>,
     pub paused: BTreeSet<AssignmentId>,
     /// Consecutive checks that found a partition unreachable.
@@ -79,13 +79,13 @@ impl Consumer {
         self.room() > self.config.ahead_bytes_max / self.parts()
     }
 
-    /// Number of parts into which the budget is divided. A fetch holds its part while it waits for records. So there are more
-    /// parts than fetches: otherwise the partitions of idle fetches would keep all others from being fetched.
+    /// Number of parts into which the budget is divided. A fetch holds its part while it waits for records, so there
+    /// must be more parts than fetches. Otherwise, idle fetches would keep all other partitions from being fetched.
     fn parts(&self) -> usize {
         BUDGET_PARTS.max(self.fetches + 2)
     }
 
-    /// Reserves at most `wanted` bytes for the answer to a fetch. `None` if the budget is used up.
+    /// Reserves at most `wanted` bytes for a fetch reply. Returns `None` if the budget is used up.
     pub(crate) fn reserve(&mut self, wanted: usize) -> Option<usize> {
         let mut part = self.config.ahead_bytes_max / self.parts();
         if self.parts() == BUDGET_PARTS {
@@ -97,7 +97,7 @@ impl Consumer {
         Some(bytes)
     }
 
-    /// A fetch has ended, for which so many bytes were reserved.
+    /// Releases the bytes that were reserved for a fetch that has completed.
     pub(crate) fn release(&mut self, bytes: usize) {
         self.reserved -= bytes;
         self.fetches -= 1;
@@ -110,7 +110,7 @@ pub(crate) struct Consumers {
     list: Vec<Consumer>,
     /// Slots of `list` that are free for reuse.
     free: Vec<ConsumerId>,
-    /// The client is about to close, and reuses no slot.
+    /// Whether the client is about to close, in which case slots are not reused.
     is_closing: bool,
     pub assignments: BTreeMap<AssignmentId, Assignment>,
     pub next_assignment: u64,
@@ -153,8 +153,8 @@ impl IndexMut<ConsumerId> for Consumers {
 
 impl Consumers {
     pub(crate) fn create(&mut self, mut config: ConsumerConfig) -> ConsumerId {
-        // A fetch of at most 0 bytes would never make progress. One that waits for 0 bytes would return at once, and
-        // the next would follow immediately.
+        // A fetch limited to 0 bytes would never make progress. One that waits for 0 bytes would return immediately,
+        // causing a busy loop.
         config.ahead_bytes_max = config.ahead_bytes_max.max(1);
         config.partition_bytes_max = config.partition_bytes_max.max(1);
         config.bytes_min = config.bytes_min.max(1);
@@ -175,7 +175,7 @@ impl Consumers {
         self.is_closing = true;
     }
 
-    /// Ends a consumer without assignments.
+    /// Removes a consumer that has no assignments.
     pub(crate) fn end(&mut self, consumer: ConsumerId) {
         self[consumer].is_ended = true;
         self[consumer].unpacking = Unpacking::default();
@@ -185,7 +185,7 @@ impl Consumers {
         self.free_slot(consumer);
     }
 
-    /// Frees the slot of an ended consumer, if no fetch is in flight.
+    /// Frees the slot of a removed consumer, if no fetch is in flight.
     pub(crate) fn free_slot(&mut self, consumer: ConsumerId) {
         let at = &self[consumer];
         if at.is_ended && at.reserved == 0 && !self.free.contains(&consumer) {
@@ -198,14 +198,14 @@ impl Consumers {
         own.map(|(&id, _)| id).collect()
     }
 
-    /// Assignments of a topic, in the order of its partitions.
+    /// A topic's assignments, in partition order.
     pub(crate) fn readers_of(&self, topic: usize) -> Vec<AssignmentId> {
         let all = self.readers.get(&topic).into_iter().flat_map(|readers| &readers.all);
         all.map(|&(_, id)| id).collect()
     }
 
-    /// Takes the next batch or error of a consumer, from its assignments in turn. The freed budget is used for the next
-    /// fetches.
+    /// Takes a consumer's next batch or error, visiting its assignments round-robin. The freed budget is used for the
+    /// next fetches.
     pub(crate) fn take<T>(
         &mut self,
         cx: &mut Context,
@@ -221,7 +221,7 @@ impl Consumers {
             if let Some(batch) = at.buffer.take() {
                 let Consumer { unpacking, readable, .. } = &mut self.list[consumer.0 as usize];
                 let Some(unpacked) = unpacking.plain(&batch, &mut self.codec) else {
-                    // The assignment keeps its turn, so that the next call finds the same batch.
+                    // The assignment stays at the front, so that the next call finds the same batch.
                     at.buffer.put_back(batch);
                     at.buffer.is_listed = true;
                     readable.push_front(id);
@@ -252,7 +252,7 @@ impl Consumers {
         None
     }
 
-    /// Takes back the unread rest of a batch.
+    /// Takes back the unread remainder of a batch.
     pub(crate) fn give_back<T>(
         &mut self,
         cx: &Context,
@@ -338,8 +338,8 @@ impl Consumers {
         }
     }
 
-    /// A partition of a consumer that cannot deliver records now: its leader is unknown, or the broker that it is
-    /// fetched from does not answer.
+    /// Returns one of the consumer's partitions that cannot deliver records now, because its leader is unknown or the
+    /// broker that it is fetched from is not responding.
     pub(crate) fn unreachable_partition(
         &self,
         cx: &Context,

@@ -1,8 +1,8 @@
-//! Fetching ahead, within the fetch budget of each consumer. An assignment is in at most one valid fetch at a time.
+//! Prefetching, within each consumer's fetch budget. An assignment is in at most one valid fetch at a time.
 //!
-//! Replies overtake each other, and compaction leaves gaps, so the entries of a reply cannot show that it is stale. A
-//! reply therefore counts for an assignment only while that is at the generation and the offset that this very request
-//! named. `accept.rs` then validates the entries.
+//! Replies can arrive out of order, and compaction leaves gaps in the offsets, so a reply's entries cannot show that it
+//! is stale. A reply is therefore accepted for an assignment only if the assignment is still at the generation and
+//! offset of that exact request. `accept.rs` then validates the entries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -30,25 +30,26 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effects, Isolation, OutOfRange};
 use crate::{Error, Refusal};
 
-/// Maximum fetches in flight per connection. The last two wait only briefly for data, so that another partition soon
-/// gets its turn when all are in use.
+/// Maximum number of fetches in flight per connection. The last two wait only briefly for data, so that when all are in
+/// use, another partition does not have to wait long.
 const FETCHES_PER_LINK: usize = 8;
 const FETCHES_LONG: usize = FETCHES_PER_LINK - 2;
 
-/// Minimum wait of a fetch without data, ms. Without it, the next fetch would follow at once. Data is returned
-/// immediately in any case.
+/// Minimum wait of a fetch that finds no data, in ms. Without it, the next fetch would follow immediately. Available
+/// data is always returned immediately.
 const WAIT_MS_MIN: u32 = 10;
 
-/// Cost of a partition in a fetch, with or without data, since broker and client look at each one. A fetch of many
-/// partitions returns with the first record of any, but costs as much as for all. So the next fetch waits until the
-/// cost of earlier ones is worked off, except for a burst of ten of the largest fetches.
+/// Cost of each partition in a fetch, with or without data, because the broker and the client both process every one. A
+/// fetch of many partitions returns as soon as any has a record, but costs as much as if all had. The next fetch
+/// therefore waits until the cost of earlier ones has been paid off, allowing for a burst of ten of the largest
+/// fetches.
 ///
-/// A few partitions never reach that limit. Ten thousand partitions are fetched at most fifty times a second, which
-/// delays a record by up to 20 ms.
+/// A small number of partitions never reaches this limit. Ten thousand partitions are fetched at most fifty times a
+/// second, which delays a record by up to 20 ms.
 const PARTITION_COST_NANOS: u64 = 2_000;
 const BURST_NANOS: u64 = 10 * FETCH_PARTITIONS_MAX as u64 * PARTITION_COST_NANOS;
 
-/// Reserve for the control part of a reply: 1,024 partitions of 48 bytes, and the header.
+/// Space reserved for the control part of a reply: 1,024 partitions of 48 bytes each, plus the header.
 const REPLY_CONTROL_BYTES: usize = 64 << 10;
 
 /// Assignments that are fetched together.
@@ -63,7 +64,8 @@ struct FetchGroup {
 }
 
 impl Consumers {
-    /// Handles a refused read: schedules a retry, or reports the error to the user. `least_nanos`: minimum delay.
+    /// Handles a refused read: schedules a retry, or reports the error to the user. `least_nanos` is the minimum
+    /// backoff.
     pub(crate) fn on_read_refused<T>(
         &mut self,
         cx: &mut Context,
@@ -137,7 +139,7 @@ impl Consumers {
         }
     }
 
-    /// Sends fetches for the listed assignments of a connection, while its window has room.
+    /// Sends fetches for the listed assignments of a connection, while its window has space.
     pub(crate) fn send_fetches<T>(
         &mut self,
         cx: &mut Context,
@@ -158,10 +160,11 @@ impl Consumers {
             }
             let Some(bytes_max) = self.reserve_budget(cx, &group) else { continue };
             let FetchGroup { consumer, any_replica, items, partitions, skipped } = group;
-            // Skipped assignments wait for a fetch of their own. A shorter wait of this one lets them go soon.
+            // Skipped assignments need a separate fetch, so shorten this one's wait to let them be sent soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
-            // Watches do the waiting. A long poll would only block the fetch of a partition that has changed.
+            // With watches, fetches need not wait. A long poll would only block the fetch of a partition that has
+            // changed.
             let wait_ms_max = match self.uses_watches(cx, consumer, connection) {
                 true => WAIT_MS_MIN,
                 false => config.wait_ms_max,
@@ -243,7 +246,7 @@ impl Consumers {
         group
     }
 
-    /// Reserves budget for a fetch. None: there is no budget, and the assignments wait for it.
+    /// Reserves budget for a fetch. Returns None if there is no budget, in which case the assignments wait for it.
     fn reserve_budget(&mut self, cx: &mut Context, group: &FetchGroup) -> Option<usize> {
         let frame_bytes_max = cx.config.frame_bytes_max.saturating_sub(REPLY_CONTROL_BYTES).max(1);
         let consumer = &mut self[group.consumer];
@@ -262,7 +265,8 @@ impl Consumers {
         None
     }
 
-    /// Ends a fetch, whatever its result: frees its reserved budget, and marks its assignments as not being fetched.
+    /// Finishes a fetch, whatever its result: frees its reserved budget, and marks its assignments as not being
+    /// fetched.
     fn end_fetch(&mut self, fetch: &FetchRequest) {
         self[fetch.consumer].release(fetch.bytes_max);
         self.free_slot(fetch.consumer);
@@ -275,7 +279,7 @@ impl Consumers {
         }
     }
 
-    /// The link was lost before the answer to a fetch.
+    /// Called when the link was lost before the reply to a fetch arrived.
     pub(crate) fn on_fetch_lost(&mut self, cx: &mut Context, fetch: &FetchRequest) {
         self.end_fetch(fetch);
         for item in fetch.items() {
@@ -285,7 +289,7 @@ impl Consumers {
     }
 
     /// Cancels fetches in flight whose partitions are no longer needed, so that they do not occupy the budget until the
-    /// answer.
+    /// reply arrives.
     pub(crate) fn cancel_obsolete_fetches(&mut self, cx: &mut Context, connection: usize) {
         let assignments = &self.assignments;
         let is_obsolete = |item: &FetchItem| {
@@ -307,14 +311,14 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) {
         self.end_fetch(fetch);
-        // All partitions get the same delay, so that the next fetch contains them together again.
+        // All partitions get the same backoff, so that the next fetch contains them together again.
         let hint = cx.hint_nanos(refusal);
         for item in fetch.requested() {
             let id = item.assignment;
             if self.awaits_reply(item) {
                 let is_follower =
                     self.assignments.get(&id).is_some_and(|at| at.follower_fetch.is_active);
-                // A quota is no fault of the follower, and the leader has the same one.
+                // An exceeded quota is not the follower's fault, and the leader would enforce the same one.
                 match is_follower && refusal.code != ErrorCode::QuotaExceeded {
                     true => self.on_follower_refused(cx, id, refusal.code),
                     false => self.on_read_refused(cx, id, refusal.clone(), hint, effects),
@@ -332,7 +336,7 @@ impl Consumers {
         at.is_some_and(|at| at.generation == item.generation && at.stage == Stage::Fetching)
     }
 
-    /// Whether the assignment still needs the records from the offset that this item has asked for.
+    /// Whether the assignment still needs the records from the offset that this item requested.
     fn awaits_reply(&self, item: &FetchItem) -> bool {
         let at = self.assignments.get(&item.assignment);
         self.is_current(item) && at.is_some_and(|at| at.next_offset == item.offset)
@@ -350,7 +354,8 @@ impl Consumers {
         let outcome = self.accept_reply(cx, fetch.requested(), frame, effects);
         self.merge_backlogs(cx, connection, fetch);
 
-        // A broker fills its reply in the order of the request. So the partitions behind the last one with records come first now.
+        // A broker fills its reply in request order, so the partitions after the last one with records go first next
+        // time.
         let has_records = |item: &FetchItem| {
             self.assignments
                 .get(&item.assignment)
@@ -503,7 +508,7 @@ impl Consumers {
         );
         at.next_offset = target;
         cx.counters.positions_moved += 1;
-        // Delayed, so that a broker that always gives this answer is not asked in a busy loop.
+        // Back off, so that a broker that always gives this reply is not queried in a busy loop.
         at.fetch = FetchState::Queued;
         cx.retry_after(RETRY_NANOS, Retry::Assignment(id));
         None

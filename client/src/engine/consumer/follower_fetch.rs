@@ -1,8 +1,8 @@
 //! Fetching from followers. A consumer with a rack fetches from the replica in that rack, even if it is a follower, to
-//! save traffic between racks (Kafka: KIP-392). If the follower refuses, is silent or lags, the consumer falls back to
-//! the leader for some seconds.
+//! save traffic between racks (Kafka: KIP-392). If the follower refuses, is unresponsive or lags, the consumer falls
+//! back to the leader for a few seconds.
 //!
-//! Followers serve only committed records, and every entry is validated like one from a leader. So the choice of
+//! Followers serve only committed records, and every entry is validated like one from a leader, so the choice of
 //! replica changes neither the records nor their order. The next offset is the only state carried over.
 
 use corelog_protocol::ErrorCode;
@@ -16,10 +16,10 @@ use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Time for which a consumer stays with the leader after a fallback, ns. A jitter of up to a quarter is taken off.
+/// How long a consumer stays with the leader after a fallback, in ns. Jitter shortens it by up to a quarter.
 const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;
 
-/// Maximum time without progress of a follower that is behind the known end of the partition, ns.
+/// Maximum time that a follower behind the partition's known end may go without progress, in ns.
 const LAG_NANOS_MAX: u64 = 1_000 * MILLIS;
 
 /// Follower fetch state of one assignment.
@@ -49,7 +49,7 @@ impl FollowerFetch {
         end < self.known_end
     }
 
-    /// Takes over the partition's end from its leader.
+    /// Updates the partition's known end from its leader.
     pub(crate) fn on_leader_end(&mut self, end: Offset) {
         self.known_end = end;
     }
@@ -80,8 +80,8 @@ impl Consumers {
         }
     }
 
-    /// Follower in the consumer's rack. None if there is none, if the partition has no leader or one in the rack, or
-    /// for a while after a fallback.
+    /// Returns a follower in the consumer's rack. Returns None if there is none, if the partition has no leader or its
+    /// leader is in the rack, or for a while after a fallback.
     fn closest_follower(&self, cx: &Context, at: &Assignment) -> Option<(BrokerId, ShardId)> {
         let rack = self[at.consumer].config.rack.as_deref()?;
         if rack.is_empty() || cx.now < at.follower_fetch.not_before {
@@ -102,13 +102,13 @@ impl Consumers {
             .filter(|replica| replica.broker != leader && is_near(replica.broker))
             .filter_map(shard);
         let near: Vec<_> = near.filter(|&(id, shard)| cx.is_reachable(id, shard)).collect();
-        // Several followers in the rack share the partitions.
+        // If several followers are in the rack, spread the partitions across them.
         let turn = (partition.id.0 as usize).checked_rem(near.len())?;
         near.get(turn).copied()
     }
 
-    /// Checks the progress of a follower after its answer. `bytes`: bytes returned; `end`: the partition's end as the
-    /// follower knows it. Falls back to the leader if the follower lags.
+    /// Checks a follower's progress after its reply, and falls back to the leader if it lags. `bytes` is the number of
+    /// bytes returned, and `end` is the partition's end as the follower knows it.
     pub(crate) fn check_follower(
         &mut self,
         cx: &mut Context,
@@ -143,7 +143,7 @@ impl Consumers {
         }
     }
 
-    /// Uses only the leader for the next seconds.
+    /// Uses only the leader for the next few seconds.
     fn fall_back_to_leader(&mut self, cx: &mut Context, id: AssignmentId, why: &'static str) {
         let wait = LEADER_ONLY_NANOS - cx.random.below(LEADER_ONLY_NANOS / 4);
         if let Some(at) = self.assignments.get_mut(&id) {
@@ -180,7 +180,7 @@ impl Consumers {
 }
 
 impl Context {
-    /// Whether this broker can be asked now: it is neither suspected nor waiting for a reconnect.
+    /// Whether this broker can be queried now, meaning that it is neither suspected nor waiting for a reconnect.
     fn is_reachable(&self, broker: BrokerId, shard: ShardId) -> bool {
         let shard = self.config.insist_on_shard.unwrap_or(shard);
         let Some(connection) = self.connections.find(broker, shard) else { return true };

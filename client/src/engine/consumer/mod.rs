@@ -1,6 +1,6 @@
-//! Records on their way in: positions, fetches, and batches that wait for the application.
+//! The consume path: positions, fetches, and batches that are waiting for the application.
 //!
-//! An `assignment` is one partition of one consumer. `fetch` reads ahead for it, and `accept` checks the bytes.
+//! An `assignment` is one partition of one consumer. `fetch` prefetches for it, and `accept` validates the bytes.
 
 pub(crate) mod accept;
 pub(crate) mod assignment;

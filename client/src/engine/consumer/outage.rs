@@ -1,4 +1,4 @@
-//! Tells consumers that they reach no broker, once per delivery timeout. Their assignments keep trying.
+//! Notifies consumers that no broker is reachable, once per delivery timeout. Their assignments keep retrying.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Checks per delivery timeout. An outage is reported if all of them have seen it.
+/// Number of checks per delivery timeout. An outage is reported if all of them detect it.
 const CHECKS: u64 = 8;
 
 impl Consumers {

@@ -1,4 +1,4 @@
-//! Consumers without a group that read all partitions of a topic, also those that are added later.
+//! Consumers without a group that read all partitions of a topic, including those that are added later.
 
 use super::assignment::{Assignment, Stage};
 use super::consumers::Consumers;
@@ -6,20 +6,20 @@ use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AssignmentId, ConsumerId, Effects, Position};
 
-/// Longest time between two looks for new partitions, ns.
+/// Maximum interval between checks for new partitions, in ns.
 const LOOK_NANOS_MAX: u64 = 5_000 * MILLIS;
 
 #[derive(Debug)]
 pub(crate) struct Subscriber {
     pub consumer: ConsumerId,
-    /// Number of partitions in the last description. 0: there was none yet.
+    /// Number of partitions in the last topic description, or 0 if there has been none yet.
     assigned: u32,
-    /// Where the next partitions start.
+    /// The start position for the partitions that are assigned next.
     position: Position,
 }
 
 impl Consumers {
-    /// Lets a consumer read all partitions of a topic, now and later.
+    /// Subscribes a consumer to all current and future partitions of a topic.
     pub(crate) fn subscribe(
         &mut self,
         cx: &mut Context,
@@ -44,7 +44,7 @@ impl Consumers {
         readers.find(|id| self.assignments.get(id).is_some_and(|at| at.consumer == consumer))
     }
 
-    /// Describes a topic again and again, while it has subscribers.
+    /// Refreshes a topic's metadata periodically while it has subscribers.
     pub(crate) fn look_for_partitions(&self, cx: &mut Context, topic: usize) {
         if self.readers.get(&topic).is_some_and(|it| !it.subscribers.is_empty()) {
             cx.describe_topic(topic);
@@ -53,7 +53,7 @@ impl Consumers {
         }
     }
 
-    /// The topic does not exist, so all its partitions count as added later.
+    /// Called when the topic does not exist. All its partitions then count as added later.
     pub(crate) fn await_creation(&mut self, topic: usize) {
         let Some(readers) = self.readers.get_mut(&topic) else { return };
         readers.subscribers.iter_mut().for_each(|it| it.position = Position::Beginning);

@@ -1,7 +1,7 @@
-//! Lets a driver decompress batches between two steps of the engine, so that it need not hold its lock meanwhile.
+//! Lets a driver decompress batches between engine steps, so that it does not have to hold its lock while doing so.
 //!
-//! The compressed batch stays in the buffer of its assignment, and the driver works on a copy. So a seek, a pause or a
-//! rebalance in between needs no rule: the result then matches no batch, and is dropped.
+//! The compressed batch stays in its assignment's buffer, and the driver works on a clone. A seek, pause or rebalance
+//! in between therefore needs no special handling: the result simply matches no batch, and is dropped.
 
 use corelog_protocol::compression::Codec;
 
@@ -35,7 +35,7 @@ impl Unpacked {
 }
 
 impl Unpacking {
-    /// Returns the plain form of a batch. None: the driver has to decompress it first.
+    /// Returns the uncompressed form of a batch, or None if the driver has to decompress it first.
     pub(crate) fn plain(
         &mut self,
         batch: &FetchedBatch,

@@ -1,8 +1,8 @@
-//! A consumer of many partitions lets the broker watch those that it has read to their end, and fetches only the ones
-//! that change. A long poll would name them all again for each record.
+//! A consumer with many partitions has the broker watch those that it has read to the end, and fetches only the ones
+//! that change. A long poll would have to list them all again for each record.
 //!
-//! That takes one more round trip for a record, so a consumer of few partitions keeps its long polls. A watched
-//! assignment counts as `FetchState::InFlight`: a seek or a new leader cancels its wait as it cancels a fetch.
+//! This costs an extra round trip per record, so a consumer with few partitions keeps using long polls. A watched
+//! assignment counts as `FetchState::InFlight`, so a seek or a new leader cancels its wait just as it cancels a fetch.
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{FetchedPartition, WatchReply};
@@ -17,7 +17,7 @@ use crate::engine::step::time::MILLIS;
 use crate::engine::{ConsumerId, Effects, Isolation};
 
 impl Consumers {
-    /// Whether a consumer waits by watches on this connection. Only a long poll can wait for a number of bytes.
+    /// Whether a consumer uses watches on this connection. Only a long poll can wait for a minimum number of bytes.
     pub(super) fn uses_watches(
         &self,
         cx: &Context,

@@ -1,4 +1,5 @@
-//! Replies and refusals to admin requests. A reply about a topic also updates the metadata for producers and consumers.
+//! Handles replies to admin requests, and their refusals. A reply about a topic also updates the metadata for producers
+//! and consumers.
 
 use std::time::Duration;
 
@@ -94,8 +95,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Applies the description of a created or altered topic. Waiting records and readers continue at once, and new
-    /// partitions get records.
+    /// Applies the description of a created or altered topic, so that waiting records and readers continue immediately
+    /// and new partitions get records.
     fn on_topic_changed(&mut self, connection: usize, info: &TopicInfo, effects: &mut Effects<T>) {
         self.context.update_brokers(connection, info);
         if let Some(topic) = self.context.topics.find(&info.name)
@@ -105,7 +106,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Applies a topic description if it has more partitions than known and the topic is in use.
+    /// Applies a topic description if it has more partitions than are known, and the topic is in use.
     fn on_topic_described(
         &mut self,
         connection: usize,
@@ -173,7 +174,7 @@ enum Answer {
         topics: Vec<TopicSummary>,
         more: bool,
     },
-    /// The session of the link is alive.
+    /// The link's session is alive.
     Pong,
     Refused(ErrorCode),
     FailedPrecondition(FailedPrecondition),

@@ -1,5 +1,5 @@
-//! Life of links: handshake, sending, loss, reconnect. [`Engine::on_frame`] is the only place that matches an answer to
-//! its request.
+//! The link lifecycle: handshake, sending, loss and reconnect. [`Engine::on_frame`] is the only place that matches a
+//! reply to its request.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -32,7 +32,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Sends everything that may be sent on a connection. Opens a link if there is none and something waits.
+    /// Sends everything that may be sent on a connection. Opens a link if there is none and something is waiting to be
+    /// sent.
     pub(crate) fn pump(&mut self, connection: usize, effects: &mut Effects<T>) {
         if self.is_closed {
             return;
@@ -97,7 +98,7 @@ impl<T> Engine<T> {
         };
         let at = &mut cx.connections[connection];
         let ShardConnection { shard, incarnation, .. } = *at;
-        // The first link has no name yet if this is its own hello.
+        // If this hello is for the first link itself, that link has no id from the broker yet.
         let replaces = at.link.as_ref().map_or(0, |first| first.liveness.name);
         let Some(link) = at.link_by_id(id).filter(|it| it.state == LinkState::Connecting) else {
             return;
@@ -106,8 +107,8 @@ impl<T> Engine<T> {
             Ok(begun) => begun,
             Err(cause) => return self.abandon_login(connection, id, &cause, effects),
         };
-        // A login takes further round trips, and a broker delays those of an address with recent failures. But a broker that
-        // hangs must not keep a new client from its other bootstrap addresses.
+        // A login takes extra round trips, and a broker delays logins from an address with recent failures. However, a
+        // hung broker must not keep a new client from trying its other bootstrap addresses.
         let has_alternative =
             !cx.cluster.is_known() && cx.addresses.has_untried_beside(link.address);
         if !credentials.is_empty() && !has_alternative {
@@ -158,7 +159,7 @@ impl<T> Engine<T> {
         self.context.counters.bytes_received += bytes.len() as u64;
         let frame_bytes_max = self.context.config.frame_bytes_max as u32;
         let is_within_tls_record = bytes.is_empty();
-        // An answer can end this link, and the connection may already have a new one.
+        // Handling a reply can close this link, and the connection may then already have a new one.
         while let Some(link) = &mut self.context.connections[connection].link
             && link.id == id
         {
@@ -194,7 +195,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Handles a frame: finds its request, and passes the answer on.
+    /// Handles a frame: finds its request, and dispatches the reply.
     fn on_frame(
         &mut self,
         connection: usize,
@@ -227,13 +228,13 @@ impl<T> Engine<T> {
             FrameKind::Error => Some(wire::refusal(control)?),
             _ => None,
         };
-        // The request is removed here. Every path below must complete it, even if the answer is invalid.
+        // The request is removed here. Every path below must complete it, even if the reply is invalid.
         let in_flight = requests.finish(header.correlation).ok_or("answer without a request")?;
         match &in_flight.request {
             Request::Hello | Request::Reauthenticate => {}
             Request::Produce(request) => {
                 link.produce_bytes -= request.bytes;
-                // The later batches may still be in the socket's buffer, where the client cannot see them move.
+                // Later batches may still be in the socket buffer, where the client cannot observe their progress.
                 link.on_progress(self.context.now);
             }
             Request::Fetch(_) => link.fetches -= 1,
@@ -347,8 +348,8 @@ impl<T> Engine<T> {
         if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
             self.fail_connection(connection, Error::Refused(refusal), effects);
         } else {
-            // A listed broker that has got a new disk, or was removed, is as good as dead: other brokers take over. Its
-            // final code would make the application give up.
+            // A listed broker that has a new disk, or was removed, is effectively dead, and other brokers will take
+            // over. Passing on its fatal error code would make the application give up.
             let at = &mut self.context.connections[connection];
             let is_replaced = at.incarnation.is_some()
                 && matches!(code, ErrorCode::WrongCluster | ErrorCode::BrokerRemoved);
@@ -403,7 +404,7 @@ impl<T> Engine<T> {
                     let cx = &mut self.context;
                     self.consumers.on_offset_resolved(cx, id, generation, answer, effects);
                 }),
-            // A request with an invalid answer has ended with an error.
+            // A request that got an invalid reply has already completed with an error.
             ControlRequest::Admin(id) => {
                 return match refusal {
                     Some(refusal) => {
@@ -425,7 +426,7 @@ impl<T> Engine<T> {
         if let Some(connection) = self.context.connections.find_link(id) {
             self.context.note_link_failure(connection, cause);
             if self.context.connections[connection].second.is_some() {
-                // The broker closes a replaced link, and that may overtake its answer on the second one.
+                // The broker closes a replaced link, and the close may arrive before its reply on the second link.
                 self.query_batches_in_flight(connection);
             }
             self.on_link_lost(connection, effects);
@@ -442,7 +443,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Handles a lost link. Requests that were sent completely have an unknown outcome. The rest is sent again.
+    /// Handles a lost link. Requests that were sent in full have an unknown outcome, and the others are resent.
     fn on_link_lost(&mut self, connection: usize, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         let Some(mut link) = cx.connections[connection].link.take() else { return };
@@ -479,14 +480,14 @@ impl<T> Engine<T> {
         partitions.sort_unstable();
         partitions.dedup();
         for queue in producer.queues.iter_mut().filter(|queue| queue.connection == connection) {
-            // Batches of level `none` on the lost link may be lost. Their level allows that.
+            // Batches of level `none` on the lost link may be lost, which their durability level allows.
             queue.unconfirmed = 0;
         }
         for partition in partitions {
             producer.on_link_lost(cx, partition, link.sent, effects);
         }
         if was_open || broker != BOOTSTRAP {
-            // The broker may restart with another number of shards, and its lanes may get new leaders.
+            // The broker may restart with a different number of shards, and its lanes may get new leaders.
             cx.send_scouts();
         }
     }

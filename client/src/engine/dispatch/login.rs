@@ -1,4 +1,5 @@
-//! Ends a login that has failed for good, and with it all work that waits for its connection. New work tries again.
+//! Handles a login that has failed permanently, and fails all work that is waiting for its connection. New work
+//! triggers a new attempt.
 
 use corelog_protocol::scram::SaltedPassword;
 
@@ -8,18 +9,18 @@ use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::{Credentials, Effects, Engine, LinkId};
 
 impl<T> Engine<T> {
-    /// Supplies the result of PBKDF2 for the engine's password, which saves its first login some milliseconds. It is
-    /// ignored if a broker names another salt or other iterations.
+    /// Supplies the PBKDF2 result for the engine's password, which saves a few milliseconds on the first login. It is
+    /// ignored if a broker specifies a different salt or iteration count.
     pub fn set_salted_password(&mut self, salted_password: SaltedPassword) {
         self.context.authenticator.set_salted_password(salted_password);
     }
 
-    /// Replaces the credentials for further logins, as after a rotation. They must be those of the same user.
+    /// Replaces the credentials for future logins, for example after a rotation. They must belong to the same user.
     pub fn set_credentials(&mut self, credentials: Credentials) {
         self.context.authenticator.set_credentials(credentials);
     }
 
-    /// Ends a login that the client itself cannot or must not continue.
+    /// Aborts a login that the client itself cannot or must not continue.
     pub(crate) fn abandon_login(
         &mut self,
         connection: usize,
@@ -37,10 +38,11 @@ impl<T> Engine<T> {
         self.fail_connection(connection, Error::Login { address, cause: cause.into() }, effects);
     }
 
-    /// Handles a link that TLS has ended.
+    /// Handles a link that was closed because of a TLS failure.
     ///
-    /// Once a broker has accepted the client, the profile is known to be right. A wrong certificate is then an outage of
-    /// that broker, which the client rides out like any other. Before that, it gives up when no address is left to try.
+    /// Once a broker has accepted the client, the profile is known to be correct. A bad certificate is then treated as
+    /// an outage of that broker, which the client rides out like any other. Before that, the client gives up when no
+    /// address is left to try.
     pub(crate) fn on_tls_failed(&mut self, id: LinkId, cause: &str, effects: &mut Effects<T>) {
         let cx = &mut self.context;
         if let Some(connection) = cx.connections.find_link(id)
@@ -56,14 +58,15 @@ impl<T> Engine<T> {
         self.on_closed(id, cause, effects);
     }
 
-    /// Closes a link in its handshake, and fails everything that waits for it, since another attempt would end the same way.
+    /// Closes a link during its handshake, and fails everything that is waiting for it, because another attempt would
+    /// fail the same way.
     pub(crate) fn fail_connection(
         &mut self,
         connection: usize,
         error: Error,
         effects: &mut Effects<T>,
     ) {
-        // Taken first, since the close would pass them on to the next broker.
+        // Take these first, because closing would move them to the next broker.
         let requests = std::mem::take(&mut self.context.connections[connection].control_requests);
         self.close_link(connection, effects);
         for request in requests {

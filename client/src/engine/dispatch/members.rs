@@ -1,4 +1,4 @@
-//! Commands for members of consumer groups, and the delivery of their answers and timers.
+//! Commands for consumer group members, and delivery of their replies and timers.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use crate::engine::group::{GroupConfig, Member, MemberState};
 use crate::engine::{ConsumerConfig, ConsumerId, Effects, Engine, Now, OutOfRange, RequestId};
 
 impl<T> Engine<T> {
-    /// Begins to join a group. [`Effect::Readable`](crate::engine::Effect::Readable) says when the member has an event.
+    /// Starts joining a group. [`Effect::Readable`](crate::engine::Effect::Readable) signals when the member has an
+    /// event.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a name or the subscription is out of bounds.
@@ -22,7 +23,7 @@ impl<T> Engine<T> {
         }
         config.consumer.rack = config.consumer.rack.or_else(|| self.context.config.rack.clone());
         self.context.now = now.monotonic;
-        // The member moves a position that is out of range by itself, since it has to report that.
+        // The member resets an out-of-range position itself, because it has to report the reset.
         let reading = ConsumerConfig { out_of_range: OutOfRange::Error, ..config.consumer.clone() };
         let state = MemberState::checked(config, &mut self.context)?;
 
@@ -32,7 +33,8 @@ impl<T> Engine<T> {
         Ok(id)
     }
 
-    /// Acts on a member, then sends everything that may be sent. None: the member has left, or the engine is closed.
+    /// Acts on a member, then sends everything that may be sent. Returns None if the member has left, or the engine is
+    /// closed.
     pub fn member<R>(
         &mut self,
         now: Now,
@@ -52,7 +54,7 @@ impl<T> Engine<T> {
         self.members.len() + self.workers.len()
     }
 
-    /// Makes all members leave and all workers drain. Returns a request for the end of each.
+    /// Makes all members leave and all workers drain. Returns one request for each, which completes when it is done.
     pub fn dismiss_members(
         &mut self,
         now: Now,
@@ -86,7 +88,7 @@ impl<T> Engine<T> {
         Some(result)
     }
 
-    /// Passes answers and timers to their members and queue workers.
+    /// Delivers replies and timers to their members and queue workers.
     pub(crate) fn advance_members(&mut self, effects: &mut Effects<T>) {
         while let Some((id, answer)) = self.context.requests.for_members.pop_front() {
             if self.workers.contains_key(&id) {

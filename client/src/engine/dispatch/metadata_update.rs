@@ -1,4 +1,4 @@
-//! Applies the answers to describe requests. When a partition has a new leader, its batches, its readers and the
+//! Applies the replies to describe requests. When a partition has a new leader, its batches, its readers and the
 //! requests about it move to that leader's connection, in order.
 
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ impl<T> Engine<T> {
                     return Err("description of another topic");
                 }
                 // The refresh remains active while the metadata is applied. Otherwise each partition without a leader
-                // would request it again at once.
+                // would request it again immediately.
                 match self.on_topic_info(connection, topic, &info, effects) {
                     true => self.finish_refresh(topic),
                     false => self.context.retry_describe(topic, 0),
@@ -99,8 +99,9 @@ impl<T> Engine<T> {
             && self.is_complete(topic)
     }
 
-    /// Applies a topic description: partitions, lanes and leaders. Returns false if the topic must be described again:
-    /// the answer was older than the known metadata, or lacks a partition that a record or reader waits for.
+    /// Applies a topic description: partitions, lanes and leaders. Returns false if the topic must be described again,
+    /// because the reply was older than the known metadata, or lacks a partition that a record or reader is waiting
+    /// for.
     fn apply_topic_info(
         &mut self,
         topic: usize,
@@ -193,8 +194,8 @@ impl<T> Engine<T> {
 }
 
 impl<T> Producer<T> {
-    /// Takes over the partitions of a topic and their leaders. Returns false if some of the description is older than
-    /// the known one.
+    /// Updates a topic's partitions and their leaders. Returns false if part of the description is older than the known
+    /// metadata.
     fn update_partitions(&mut self, cx: &mut Context, topic: usize, info: &TopicInfo) -> bool {
         let mut is_new = true;
         for (number, place) in info.places.iter().enumerate() {
@@ -234,7 +235,7 @@ impl<T> Producer<T> {
                 queue.not_before = cx.now;
             }
             if is_elected {
-                // The broker has just been elected, so it is alive: skip the remaining reconnect delay.
+                // The broker has just been elected, so it is alive: skip the remaining reconnect backoff.
                 cx.connections[leader].not_before = cx.now;
             }
         }
@@ -311,8 +312,8 @@ impl Consumers {
 }
 
 impl Context {
-    /// Connection to a partition's leader. None: the partition has no leader, or its leader is not in the list of
-    /// brokers.
+    /// Returns the connection to a partition's leader, or None if the partition has no leader or its leader is not in
+    /// the broker list.
     pub(super) fn connection_to_leader(&mut self, place: &PartitionPlace) -> Option<usize> {
         if self.cluster.is_known() {
             self.cluster.get(place.broker)?;

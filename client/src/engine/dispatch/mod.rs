@@ -1,6 +1,6 @@
-//! Passes commands, frames and timers on to the parts of the engine. Only this folder sees the whole `Engine`.
+//! Dispatches commands, frames and timers to the parts of the engine. Only this folder sees the whole `Engine`.
 //!
-//! Start reading at `links`, which matches each answer to its request.
+//! Start reading at `links`, which matches each reply to its request.
 
 pub(crate) mod admin;
 pub(crate) mod links;

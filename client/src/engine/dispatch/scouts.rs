@@ -1,7 +1,7 @@
-//! Finds the leaders again after a lost or silent connection.
+//! Rediscovers leaders after a connection is lost or goes silent.
 //!
-//! A leader leads a whole lane, and thousands of topics may share a few lanes. So the client describes only one topic of
-//! each lane, its *scout*, and applies the answer to the other topics of that lane.
+//! Leadership is per lane, and thousands of topics may share a few lanes. The client therefore describes only one topic
+//! per lane, called the lane's scout, and applies the reply to the other topics in that lane.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::engine::cluster::context::Context;
 use crate::engine::{Effects, Engine};
 
 impl Context {
-    /// Describes a topic of each lane that has no scout yet.
+    /// Describes one topic in each lane that has no scout yet.
     pub(super) fn send_scouts(&mut self) {
         let mut covered = self.scouted_lanes();
         for topic in self.topics.known() {
@@ -40,7 +40,7 @@ impl<T> Engine<T> {
         info: &TopicInfo,
         effects: &mut Effects<T>,
     ) {
-        // A lane without a leader is left out: each of its topics would ask for the leader by itself.
+        // Lanes without a leader are skipped, because each of their topics would then ask for the leader separately.
         let mut leaders = BTreeMap::new();
         for place in &info.places {
             if let Some(connection) = self.context.connection_to_leader(place) {
@@ -73,7 +73,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// A scout's login has failed for good. Each further scout would only cost another failed login.
+    /// Called when a scout's login has failed permanently. Any further scout would only cause another failed login.
     pub(super) fn fail_known_topics(&mut self, error: &Error, effects: &mut Effects<T>) {
         let known = self.context.topics.known();
         for &topic in &known {
@@ -84,8 +84,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// A scout has got its last answer, but it may be idle or deleted while other topics still wait for a leader. One of
-    /// these takes over in each lane.
+    /// Called when a scout has received its last reply. The scout may be idle or deleted while other topics are still
+    /// waiting for a leader, so one of those takes over in each lane.
     pub(super) fn replace_scout(&mut self) {
         let mut covered = self.context.scouted_lanes();
         let requested = self.context.requests.partitions();

@@ -3,9 +3,9 @@
 //! ```text
 //! request ── 0.6 s ──► ping ── 0.6 s ──► second link ── its hello is answered ──► first link closed
 //! ```
-//! Any byte on the first link ends this, so a slow answer costs only pings. The broker refuses the second link if it is
-//! itself the reason for the silence. After the replacement the producer asks which of its batches have arrived, and
-//! sends only the missing ones.
+//! Any byte received on the first link cancels this sequence, so a slow reply costs only pings. The broker refuses the
+//! second link if the broker itself is the cause of the silence. After the replacement the producer asks which of its
+//! batches have arrived, and sends only the missing ones.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -19,19 +19,22 @@ use crate::engine::connection::wire;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Effect, Effects, Engine, LinkId};
 
-/// Correlation id of pings. They are not in the request table: a pong does not show that the broker still leads.
+/// Correlation id of pings. They are not in the request table, because a pong does not show that the broker is still
+/// the leader.
 pub(crate) const PING: u64 = u64::MAX;
 
-/// Maximum time for the handshake of a second link, in periods. Below that it gets as long as the silence has lasted.
+/// Maximum handshake timeout for a second link, in periods. Up to this limit, the timeout equals the duration of the
+/// silence so far.
 const HANDSHAKE_PERIODS_MAX: u32 = 8;
 
 impl Context {
-    /// Time from the last bytes to the ping, and from the ping to the second link, ns.
+    /// Time from the last received bytes to the ping, and from the ping to the second link, in ns.
     fn period_nanos(&self) -> u64 {
         self.config.silence_nanos_max.max(MILLIS) / 2
     }
 
-    /// Measures the silence if something is in flight, including batches of level `none`. Follows a broker that has moved.
+    /// Tracks silence while anything is in flight, including batches of level `none`. Reopens the second link if the
+    /// broker has moved to another address.
     pub(crate) fn watch_link<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
         let end = self.now.after(self.period_nanos());
         let at = &mut self.connections[connection];
@@ -62,7 +65,7 @@ impl Context {
             self.ping(connection, effects);
         } else {
             self.addresses.resolve_soon();
-            // A change that waits for the pong is not sent yet, so another broker can take it.
+            // A change that is waiting for the pong has not been sent yet, so it can go to another broker.
             let holds_requests =
                 at.broker == self.cluster.metadata_broker && !at.control_requests.is_empty();
             if at.second.is_none() && link.liveness.may_replace() {
@@ -83,7 +86,8 @@ impl Context {
         }
     }
 
-    /// Takes the next control request to send. A change cannot be repeated, so after an idle time it waits for a pong.
+    /// Takes the next control request to send. A change cannot be retried, so after an idle period it waits for a pong
+    /// first.
     pub(crate) fn next_control_request<T>(
         &mut self,
         connection: usize,
@@ -122,7 +126,7 @@ impl Context {
         effects: &mut Effects<T>,
     ) {
         match (refusal.code, refusal.retry_after_ms) {
-            // The first link is only slow, and the address works. A connection limit comes with a time to retry.
+            // The first link is merely slow, and the address works. A connection limit would come with a retry delay.
             (ErrorCode::Overloaded, 0) => {
                 if let Some(link) = &mut self.connections[connection].link {
                     link.liveness.on_only_slow();
@@ -137,7 +141,7 @@ impl Context {
         }
     }
 
-    /// Gives up the second link. The next period of silence opens another one.
+    /// Abandons the second link. The next period of silence opens another one.
     pub(crate) fn fail_second<T>(
         &mut self,
         connection: usize,
@@ -153,14 +157,14 @@ impl Context {
 }
 
 impl<T> Engine<T> {
-    /// Makes the producer ask for the unanswered batches of a connection before it sends them again.
+    /// Makes the producer query the status of a connection's unacknowledged batches before resending them.
     pub(crate) fn query_batches_in_flight(&mut self, connection: usize) {
         for queue in self.producer.queues.iter_mut().filter(|it| it.connection == connection) {
             queue.query_through = queue.in_flight.back().map_or(0, |batch| batch.id);
         }
     }
 
-    /// Reads the answer to the hello of a second link. If the broker accepts the link, it replaces the first one.
+    /// Handles the reply to a second link's hello. If the broker accepts the link, it replaces the first one.
     pub(crate) fn on_second_received(
         &mut self,
         id: LinkId,

@@ -3,8 +3,8 @@
 use crate::engine::{AssignmentId, ConsumerId, Effects, Engine, Now, Position};
 
 impl<T> Engine<T> {
-    /// Assigns all partitions of a topic from `position` on. Partitions that are added later are found within 5 s, and
-    /// read from their beginning. Partitions that are assigned already stay as they are.
+    /// Assigns all partitions of a topic starting at `position`. Partitions that are added later are found within 5 s,
+    /// and read from their beginning. Partitions that are already assigned are left unchanged.
     ///
     /// # Panics
     /// If there is no such consumer.
@@ -27,7 +27,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// The assignment by which a consumer reads a partition.
+    /// The assignment through which a consumer reads a partition.
     #[must_use]
     pub fn assignment(
         &self,

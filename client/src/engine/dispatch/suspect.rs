@@ -1,14 +1,14 @@
-//! Failure detection. A broker that owes an answer and is silent is *suspected*: it may be dead or partitioned from the
-//! cluster. The client then asks another broker for the current leaders. The connection is closed only when a partition
-//! has a new leader, because the batches in flight can then be sent there. `silence.rs` finds out whether only the
-//! connection is dead.
+//! Failure detection. A broker that stays silent while a reply is outstanding is suspected of being dead or partitioned
+//! from the cluster. The client then asks another broker for the current leaders. The connection is closed only when a
+//! partition has a new leader, because the batches in flight can then be sent there. `silence.rs` finds out whether
+//! only the connection is dead.
 
 use crate::engine::cluster::addresses::NO_ANSWER;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::{Effects, Engine};
 
 impl<T> Engine<T> {
-    /// Suspects silent connections, closes those with an overdue answer, and renews sessions.
+    /// Suspects silent connections, closes those with an overdue reply, and renews sessions.
     pub(crate) fn check_links(&mut self, effects: &mut Effects<T>) {
         for connection in 0..self.context.connections.len() {
             self.suspect_if_silent(connection);
@@ -24,7 +24,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Suspects a connection if it has been silent for too long. Requests that any broker can answer move to another
+    /// Suspects a connection if it has been silent for too long. Requests that any broker can handle move to another
     /// broker, and the leaders of all lanes are looked up again.
     fn suspect_if_silent(&mut self, connection: usize) {
         let cx = &mut self.context;

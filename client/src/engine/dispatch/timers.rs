@@ -1,4 +1,4 @@
-//! Timers: end of linger, delivery deadlines, retries, overdue answers.
+//! Timers for linger, delivery deadlines, retries and reply timeouts.
 
 use crate::engine::cluster::context::Retry;
 use crate::engine::producer::deadlines::Due;
@@ -8,8 +8,8 @@ use crate::engine::step::time::Monotonic;
 use crate::engine::{Context, Effects, Engine, Now};
 
 impl<T> Engine<T> {
-    /// Time at which to report [`Event::Timer`](crate::engine::Event::Timer), unless another event comes first. May be earlier
-    /// than necessary. If the time has passed already, report the event at once.
+    /// Time at which to report [`Event::Timer`](crate::engine::Event::Timer), unless another event comes first. May be
+    /// earlier than necessary. If the time has already passed, report the event immediately.
     #[must_use]
     pub fn next_wake(&self) -> Option<Monotonic> {
         if self.is_closed {
@@ -52,8 +52,8 @@ impl<T> Engine<T> {
         self.context.addresses.resolve_if_due(self.context.now, effects);
     }
 
-    /// Fails the records whose deadline has come. A driver calls this, and carries out the effects, before it continues
-    /// to write to a socket that was full. A late timer would otherwise let an expired record leave.
+    /// Fails the records whose deadline has passed. A driver calls this, and carries out the effects, before it resumes
+    /// writing to a socket that was full. Otherwise, a late timer would let an expired record be sent.
     pub fn expire_records(&mut self, now: Now, effects: &mut Effects<T>) {
         self.context.now = now.monotonic;
         self.on_deadlines(effects);
@@ -67,7 +67,7 @@ impl<T> Engine<T> {
             self.producer.deadlines.remove_first();
             match due {
                 Due::Batch { partition, batch } => {
-                    // A broker drops an incomplete frame. The link's other batches are sent again, and stored once.
+                    // A broker discards an incomplete frame. The link's other batches are resent, and stored only once.
                     if let Some(connection) =
                         self.producer.connection_with_unsent(&self.context, partition, batch)
                     {

@@ -1,11 +1,11 @@
-//! Commands for workers of queues.
+//! Commands for queue workers.
 
 use crate::Error;
 use crate::engine::worker::{QueueConfig, Worker, WorkerState};
 use crate::engine::{ConsumerConfig, ConsumerId, Effects, Engine, Now};
 
 impl<T> Engine<T> {
-    /// Creates the worker of a queue. It sends nothing until it is used.
+    /// Creates a queue worker. It sends nothing until it is used.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a name or a setting is out of bounds.
@@ -15,14 +15,15 @@ impl<T> Engine<T> {
         }
         let topic = self.context.topic(&config.topic)?;
         config.check()?;
-        // The consumer only lends its id, under which answers, timers and the driver find the worker.
+        // The consumer only provides an id, which replies, timers and the driver use to find the worker.
         let id = self.consumers.create(ConsumerConfig::default());
         let worker_id = self.context.random.next_u64().max(1);
         self.workers.insert(id, WorkerState::new(config, topic, worker_id));
         Ok(id)
     }
 
-    /// Acts on a worker, then sends everything that may be sent. None: the worker has ended, or the engine is closed.
+    /// Acts on a worker, then sends everything that may be sent. Returns None if the worker has ended, or the engine is
+    /// closed.
     pub fn worker<R>(
         &mut self,
         now: Now,
@@ -50,7 +51,7 @@ impl<T> Engine<T> {
             self.workers.remove(&id);
             self.consumers.end(id);
         } else if worker.state.is_drain_overdue(worker.cx.now) {
-            // The id is not given back, since jobs that the application still holds would reach its next owner.
+            // The id is not freed, because jobs that the application still holds would otherwise reach its next owner.
             self.workers.remove(&id)?.close(id, effects);
         }
         Some(result)

@@ -1,10 +1,10 @@
-//! Offsets that a transaction commits for a member.
+//! Offsets that a transaction commits on behalf of a member.
 //!
-//! A *claim* is the member's positions at one moment, held by one transaction. Each record takes effect exactly once
-//! because a claim is refused in these cases, until the application rewinds:
+//! A claim is a snapshot of the member's positions, held by one transaction. Each record takes effect exactly once
+//! because claims are refused in the following cases, until the application rewinds:
 //!
-//! - The member has given up a partition with uncommitted records. The next owner processes them again.
-//! - The previous claim was aborted. A later position would cover records whose results are gone.
+//! - The member has given up a partition with uncommitted records, which the next owner will process again.
+//! - The previous claim was aborted, so a later position would cover records whose results are gone.
 //! - The outcome of the previous claim is unknown.
 
 use corelog_protocol::ids::{Epoch, Offset};
@@ -44,7 +44,7 @@ enum State {
     Aborted,
 }
 
-/// The span of the records that the application has got from a partition.
+/// The range of records that the application has received from a partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delivered {
     first: Offset,
@@ -54,7 +54,7 @@ pub(super) struct Delivered {
 /// The uncommitted positions of a member.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    /// Unique within the engine, which reuses the ids of its consumers.
+    /// Unique within the engine, unlike consumer ids, which are reused.
     ticket: u64,
     group: String,
     offsets: Vec<(AssignmentId, TransactionOffset)>,
@@ -78,7 +78,7 @@ impl Claim {
 }
 
 impl Claims {
-    /// The member has released or lost a partition.
+    /// Called when the member has released or lost a partition.
     pub fn on_given_up(&mut self, owned: &Owned) {
         if owned.uncommitted().is_some() {
             self.abandoned.get_or_insert_with(|| owned.name.clone());
@@ -110,7 +110,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Claims the positions behind all returned records. `previous`: an earlier claim of the same transaction.
+    /// Claims the positions after all returned records. `previous` is an earlier claim by the same transaction.
     pub(crate) fn claim(&mut self, previous: Option<&Claim>) -> Result<Claim, Error> {
         if self.state.config.commits != Commits::Manual {
             return Err(AUTOMATIC);
@@ -148,7 +148,8 @@ impl<T> Member<'_, T> {
         Ok((self.state.session.id.clone(), self.state.session.epoch))
     }
 
-    /// Leaves out the partitions that the member has given up without uncommitted records. The coordinator would refuse them.
+    /// Removes the partitions that the member has given up without uncommitted records, because the coordinator would
+    /// refuse them.
     pub(crate) fn prune_claim(&self, claim: &mut Claim) {
         claim.offsets.retain(|(reader, _)| self.state.owned.contains_key(reader));
     }
@@ -178,8 +179,8 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Continues each partition with uncommitted records at its committed offset. Joins the group again if that offset is
-    /// unknown, because a transaction may have changed it.
+    /// Rewinds each partition with uncommitted records to its committed offset. Rejoins the group if that offset is
+    /// unknown because a transaction may have changed it.
     pub fn rewind_to_committed(&mut self) {
         if matches!(self.state.claims.state, State::Committing(_)) {
             self.rejoin();

@@ -1,4 +1,4 @@
-//! Commits of a member. Each partition has at most one offset that waits, so a later commit replaces an earlier one.
+//! A member's offset commits. Each partition has at most one pending offset, so a later commit replaces an earlier one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,8 @@ use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
 };
 
-/// Bytes of offsets in one request, which must fit the smallest frame limit of a broker. And of one offset, without text.
+/// Maximum bytes of offsets in one request, which must fit a broker's smallest frame limit, and the size of one offset
+/// without its text.
 const COMMIT_BYTES_MAX: usize = 48 << 10;
 const OFFSET_BYTES: usize = 72;
 
@@ -21,11 +22,11 @@ const OFFSET_BYTES: usize = 72;
 pub(super) struct Committer {
     /// Time of the next automatic commit.
     automatic_at: Monotonic,
-    /// Number of the latest wanted offset.
+    /// Sequence number of the most recently requested offset.
     ticket: u64,
-    /// Calls of the application that wait, each for all tickets up to its own, until a deadline.
+    /// Pending application calls. Each waits for all tickets up to its own, until a deadline.
     calls: VecDeque<(RequestId, u64, Monotonic)>,
-    /// Calls whose offset waits for the end of its partition, by the request for that end.
+    /// Calls whose offset is waiting to be checked against the partition's end, keyed by the request for that end.
     unchecked: BTreeMap<RequestId, UncheckedCall>,
 }
 
@@ -38,7 +39,8 @@ struct UncheckedCall {
 }
 
 impl Committer {
-    /// The partitions with an offset that is still being checked. The member must keep them meanwhile.
+    /// The partitions with an offset that is still being checked. The member must not release them until the check is
+    /// done.
     pub fn unchecked(&self) -> impl Iterator<Item = AssignmentId> {
         self.unchecked.values().map(|unchecked| unchecked.reader)
     }
@@ -48,7 +50,7 @@ impl Committer {
 #[derive(Debug)]
 pub(super) struct Wanted {
     offset: CommittedOffset,
-    /// The oldest and the latest ticket that it stands for.
+    /// The oldest and the latest ticket that this offset covers.
     oldest: u64,
     latest: u64,
 }
@@ -119,7 +121,7 @@ impl<T> Member<'_, T> {
         offset <= reached.unwrap_or_default()
     }
 
-    /// Continues the call that has asked for the end of a partition. Ignores the answers to other requests.
+    /// Resumes the call that queried the end of a partition. Ignores replies to other requests.
     pub(super) fn on_end_found(&mut self, request: RequestId, answer: &Result<AdminReply, Error>) {
         let Some(UncheckedCall { call, reader, offset }) =
             self.state.committer.unchecked.remove(&request)
@@ -140,7 +142,7 @@ impl<T> Member<'_, T> {
         self.await_commits(call, wanted);
     }
 
-    /// Registers a call that ends when all wanted offsets are committed.
+    /// Registers a call that completes when all pending offsets are committed.
     fn await_commits(&mut self, request: RequestId, accepted: Result<(), Error>) {
         let deadline = self.cx.now.after(self.cx.config.request_nanos_max);
         let committer = &mut self.state.committer;
@@ -158,8 +160,8 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Keeps the offsets that the end or a time has resolved to, since a second query may skip records. Commits the group's
-    /// first position in a partition, so that its lag counts from there.
+    /// Stores the offsets that an end or time position resolved to, because resolving it again could skip records.
+    /// Commits the group's first position in a partition, so that its lag is measured from there.
     fn keep_resolved_starts(&mut self) {
         let resolved = self
             .state
@@ -204,7 +206,8 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Begins a due automatic commit, and ends the calls that are done or late. Returns when that is next necessary.
+    /// Starts an automatic commit if one is due, and completes the calls that are done or have timed out. Returns when
+    /// this is next needed.
     pub(super) fn advance_commits(&mut self) -> Option<Monotonic> {
         let now = self.cx.now;
         self.keep_resolved_starts();
@@ -223,7 +226,7 @@ impl<T> Member<'_, T> {
         calls.front().map(|it| it.2).into_iter().chain(automatic).min()
     }
 
-    /// Builds a request with the offsets that have waited longest. None: there are none.
+    /// Builds a request with the offsets that have waited longest. Returns None if there are none.
     pub(super) fn next_commit(&self) -> Option<(GroupCommit, SentCommit)> {
         let owned = self.state.owned.iter();
         let mut wanted: Vec<_> =
@@ -254,7 +257,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Gives up all wanted offsets.
+    /// Fails all pending offsets.
     pub(super) fn fail_commits(&mut self, error: &Error) {
         self.state.owned.values_mut().for_each(|it| it.wanted = None);
         let Committer { calls, unchecked, .. } = &mut self.state.committer;

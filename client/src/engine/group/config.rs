@@ -1,4 +1,4 @@
-//! Settings of a group's member.
+//! Group member settings.
 
 use std::time::Duration;
 
@@ -17,36 +17,38 @@ use crate::engine::{ConsumerConfig, OutOfRange, Position};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupConfig {
-    /// Name of the group: any UTF-8 of 1 to 249 bytes.
+    /// Name of the group: any UTF-8 string of 1 to 249 bytes.
     pub group: String,
     /// The topics to read. Topics and partitions that are created later are picked up.
     pub subscription: Subscription,
-    /// Makes the member static. If it closes or crashes, and joins again under this name within the session timeout, it gets its
-    /// partitions back at once. A predecessor that still runs loses them, and from then on gets only `FencedInstance`.
-    /// At most 249 bytes. Default none.
+    /// Makes the member static. If it closes or crashes, and rejoins under this name within the session timeout, it
+    /// gets its partitions back immediately. A predecessor that is still running loses them, and from then on gets only
+    /// `FencedInstance`. At most 249 bytes. Default none.
     pub instance: Option<String>,
-    /// Where to begin in a partition without a committed offset. Default: the beginning.
+    /// Where to start in a partition without a committed offset. Default: the beginning.
     ///
-    /// [`Position::End`] is the end when the *group* began: no later record is skipped, even in partitions and topics that are
-    /// added later. The offset of the end or of a time is committed at once, also with [`Commits::Manual`].
+    /// [`Position::End`] means the end at the time the group started, so no later record is skipped, even in partitions
+    /// and topics that are added later. The offset that the end or a time resolves to is committed immediately, even
+    /// with [`Commits::Manual`].
     pub start: Position,
     /// When offsets are committed. Default: automatically, every 5 s.
     pub commits: Commits,
     /// See [`assume_done_on_next_recv`](Self::assume_done_on_next_recv). Default false.
     pub assumes_done_on_next_recv: bool,
-    /// Maximum time until the application asks for the next record. A slower member then leaves its group, and joins again
-    /// when it asks. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
+    /// Maximum time before the application asks for the next record. A slower member leaves its group, and rejoins on
+    /// the next call. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
     pub processing_max: Duration,
-    /// A member that is frozen or cut off loses its partitions after this time. Must be within the broker's bounds.
+    /// A member that is frozen or unreachable loses its partitions after this time. Must be within the broker's bounds.
     /// Default: the broker's `groups.session_timeout_ms`, 45 s.
     pub session_timeout: Option<Duration>,
-    /// A member whose connection has closed loses its partitions after this time, unless it is back. The member also pauses
-    /// after this time without an answer from its coordinator. Must be within the broker's bounds. At least three heartbeat
-    /// intervals apply, and at most the session timeout.
-    /// Default: the broker's `groups.reconnect_grace_ms`, 3 s; for a static member the session timeout.
+    /// A member whose connection has closed loses its partitions after this time, unless it has reconnected. The member
+    /// also pauses after this long without a reply from its coordinator. Must be within the broker's bounds. The
+    /// effective value is at least three heartbeat intervals, and at most the session timeout. Default: the broker's
+    /// `groups.reconnect_grace_ms`, 3 s, or the session timeout for a static member.
     pub reconnect_grace: Option<Duration>,
-    /// How records are fetched. Its rack also guides the assignment. By default a position that retention has removed
-    /// continues at the oldest record, after [`Error::RecordsLost`](crate::Error::RecordsLost).
+    /// How records are fetched. Its rack also influences partition assignment. By default, if retention has removed the
+    /// current position, reading continues at the oldest record after reporting
+    /// [`Error::RecordsLost`](crate::Error::RecordsLost).
     pub consumer: ConsumerConfig,
 }
 
@@ -57,12 +59,12 @@ pub enum Commits {
     /// At this interval, before a partition is released, and when the member leaves. Each partition is committed up to its
     /// first record that is not [done](crate::group::Received::done).
     Every(Duration),
-    /// Only when the application says so. Transactions need this.
+    /// Only when the application commits explicitly. Required for transactions.
     Manual,
 }
 
 impl GroupConfig {
-    /// Defaults, for a member that reads these topics.
+    /// Default settings for a member that reads these topics.
     pub fn new(group: &str, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let topics = topics.into_iter().map(Into::into).collect();
         Self {
@@ -79,7 +81,8 @@ impl GroupConfig {
         }
     }
 
-    /// Defaults, for a member that reads every topic whose whole name matches a regular expression of up to 256 bytes.
+    /// Default settings for a member that reads every topic whose whole name matches a regular expression of up to 256
+    /// bytes.
     #[must_use]
     pub fn matching(group: &str, pattern: &str) -> Self {
         let mut config = Self::new(group, None::<String>);
@@ -136,10 +139,11 @@ impl GroupConfig {
         self
     }
 
-    /// Counts a record as done as soon as the application asks for the next one, or closes the member, as Kafka's clients do.
+    /// Counts a record as done as soon as the application asks for the next one or closes the member, as Kafka clients
+    /// do.
     ///
-    /// That spares a plain loop its call of `done`. But it **skips records** if the application works on several at a
-    /// time, passes them to other tasks, or goes on after one has failed.
+    /// This saves a simple loop from calling `done`. However, it **skips records** if the application works on several
+    /// at a time, passes them to other tasks, or continues after one has failed.
     #[must_use]
     pub fn assume_done_on_next_recv(mut self) -> Self {
         self.assumes_done_on_next_recv = true;

@@ -1,4 +1,4 @@
-//! The state of a member, and the calls of the application.
+//! A member's state, and the calls that the application makes on it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +22,8 @@ use crate::engine::{
 };
 use crate::{Error, ErrorCode, Refusal};
 
-/// A revoked partition waits so long for the records that the application holds, ns. It may hold them until more come.
+/// How long a revoked partition waits for the records that the application holds, in ns. The wait is bounded because
+/// the application may hold them until more arrive.
 const FINISHING_NANOS_MAX: u64 = 5_000_000_000;
 
 const FENCED: &str =
@@ -35,18 +36,18 @@ pub(crate) struct MemberState {
     pub(super) committer: Committer,
     pub(super) claims: Claims,
     pub(super) missing_topics: MissingTopics,
-    /// The partitions that the member has not released, by their reader.
+    /// The partitions that the member has not released, keyed by reader.
     pub(super) owned: BTreeMap<AssignmentId, Owned>,
     /// Returned before any further record.
     notices: VecDeque<Result<Rebalance, GroupError>>,
     /// Batch that is being returned record by record.
     current: Option<BatchRecords>,
     pub(super) in_progress: InProgress,
-    /// Time since which the application has had work without asking for more.
+    /// Since when the application has been processing without asking for more.
     pub(super) busy_since: Option<Monotonic>,
 }
 
-/// The last event that the application got. Its next call finishes it.
+/// The last event returned to the application. The application's next call marks it as finished.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) enum InProgress {
     #[default]
@@ -61,13 +62,14 @@ pub(super) struct Owned {
     pub id: PartitionId,
     pub name: TopicPartition,
     pub stage: Stage,
-    /// Where reading began, or was last sought.
+    /// The position at which reading started, or of the last seek.
     pub start: Position,
-    /// Offset after the last record that was returned since then. Before the first: the resolved end or time.
+    /// Offset after the last record returned since then. Until the first record, this is the offset that the end or
+    /// time resolved to.
     pub returned: Option<Offset>,
-    /// How far records were returned before the last seek, at most up to its offset.
+    /// How far records had been returned before the last seek, capped at the seek offset.
     before_seek: Option<Offset>,
-    /// The records that the application has got since the assignment or the last rewind.
+    /// The records that the application has received since the assignment or the last rewind.
     pub delivered: Option<Delivered>,
     pub unfinished: Unfinished,
     pub committed: Option<Offset>,
@@ -81,8 +83,8 @@ pub(super) struct Owned {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     Reading,
-    /// A broker did not know the partition, or got a damaged fetch. The next heartbeat revokes the partition,
-    /// or reading starts again.
+    /// A broker did not know the partition, or received a corrupted fetch. After the next heartbeat, the partition is
+    /// either revoked or read again.
     Unknown,
     /// Waits until the application has handled the revocation.
     Revoking,
@@ -92,7 +94,7 @@ pub(super) enum Stage {
     Releasing,
 }
 
-/// A member of a group, borrowed from its engine by [`Engine::member`](crate::engine::Engine::member).
+/// A group member, borrowed from its engine by [`Engine::member`](crate::engine::Engine::member).
 #[derive(Debug)]
 pub struct Member<'a, T> {
     pub(crate) id: ConsumerId,
@@ -187,7 +189,7 @@ impl<T> Member<'_, T> {
             let (group, error) = (self.state.config.group.as_str().into(), Error::Refused(refusal));
             return Some(GroupEvent::Error(GroupError { group, partition: None, error }));
         }
-        // Without a valid session, other members may own the partitions by now.
+        // Without a valid session, other members may own the partitions already.
         let may_read =
             self.state.notices.is_empty() && self.cx.now < self.state.session.valid_until;
         let event = match may_read.then(|| take(self)).flatten() {
@@ -269,7 +271,8 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Whether the name of an owned partition leads to another one, since its topic was deleted and created again.
+    /// Whether an owned partition's name now refers to a different partition, because its topic was deleted and
+    /// recreated.
     pub(super) fn is_recreated(&self, reader: AssignmentId) -> bool {
         let read =
             self.consumers.assignments.get(&reader).and_then(|it| it.partition_in(&self.cx.topics));
@@ -281,14 +284,15 @@ impl<T> Member<'_, T> {
         self.state.owned.entry(reader).and_modify(|it| it.returned = Some(end));
     }
 
-    /// Returns the unread rest of the current batch to its reader, which applies pauses, seeks and its end.
+    /// Returns the unread remainder of the current batch to its reader, so that pauses, seeks and unassignment apply to
+    /// it.
     fn give_back(&mut self) {
         if let Some(records) = self.state.current.take().filter(|it| it.len() > 0) {
             self.consumers.give_back(self.cx, records.into_batch(), self.effects);
         }
     }
 
-    /// The id under which the member appears in its group. It changes when the member joins again.
+    /// The id under which the member appears in its group. It changes when the member rejoins.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.state.session.id
@@ -305,7 +309,7 @@ impl<T> Member<'_, T> {
         sorted(read.map(|it| it.name.clone()).collect())
     }
 
-    /// Continues a partition from `position`, and clears its error. The committed offset does not go back by that.
+    /// Continues a partition from `position`, and clears its error. This does not move the committed offset back.
     ///
     /// # Errors
     /// [`Error::NotAssigned`].
@@ -325,7 +329,7 @@ impl<T> Member<'_, T> {
         self.consumers.seek(self.cx, reader, position, self.effects);
     }
 
-    /// Pauses (true) or resumes a partition. The member keeps it meanwhile.
+    /// Pauses (true) or resumes a partition. The member keeps the partition while it is paused.
     ///
     /// # Errors
     /// [`Error::NotAssigned`].
@@ -345,7 +349,7 @@ impl<T> Member<'_, T> {
             .ok_or_else(|| Error::NotAssigned { topic: topic.into(), partition })
     }
 
-    /// Stops the partitions that an assignment lacks, and starts its new ones.
+    /// Stops reading the partitions that are not in the new assignment, and starts reading the added ones.
     pub(super) fn on_assignment(&mut self, assignment: Vec<GroupPartition>, beginning: Beginning) {
         self.give_back();
         let mut new: BTreeMap<_, _> = assignment.into_iter().map(|it| (it.id, it)).collect();
@@ -393,7 +397,7 @@ impl<T> Member<'_, T> {
         self.announce(Rebalance::Assigned, assigned);
     }
 
-    /// Starts the partitions again that the coordinator knows and another broker did not.
+    /// Restarts the partitions that the coordinator knows but another broker did not.
     pub(super) fn restart_unknown(&mut self) {
         for (&reader, owned) in
             self.state.owned.iter_mut().filter(|it| it.1.stage == Stage::Unknown)
@@ -416,7 +420,8 @@ impl<T> Member<'_, T> {
         self.announce(Rebalance::Lost, lost.map(|it| it.name).collect());
     }
 
-    /// The error for a commit of records whose partition was lost, which the application does not know yet.
+    /// The error for committing records from a partition that was lost, when the application has not been notified of
+    /// the loss yet.
     pub(super) fn unreported_loss(&self) -> Option<Error> {
         self.state.notices.iter().find_map(|notice| {
             let Ok(Rebalance::Lost(names)) = notice else { return None };
@@ -450,7 +455,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Whether the next call of the application would return something.
+    /// Whether the application's next call would return something.
     pub(super) fn has_events(&self) -> bool {
         let has_data = self.state.current.is_some() || !self.consumers[self.id].readable.is_empty();
         !self.state.notices.is_empty() || has_data && self.cx.now < self.state.session.valid_until
@@ -458,15 +463,15 @@ impl<T> Member<'_, T> {
 }
 
 impl Owned {
-    /// The highest offset that is committed, or waits for its commit.
+    /// The highest offset that is committed or waiting to be committed.
     pub fn highest_commit(&self) -> Option<Offset> {
         self.wanted.as_ref().map(Wanted::offset).max(self.committed)
     }
 
     /// The offset to commit once all returned records are processed.
     ///
-    /// Before the first record that is the resolved start, so that the group notices if records are deleted from there on.
-    /// An offset from the application may not exist, so it does not count.
+    /// Before the first record, this is the resolved start position, so that the group notices if records are deleted
+    /// from there on. An offset supplied by the application is not used, because it may not exist.
     pub fn position(&self, consumers: &Consumers, reader: AssignmentId) -> Option<Offset> {
         let is_resolved = !matches!(self.start, Position::Offset(_));
         self.returned

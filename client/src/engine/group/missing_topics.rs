@@ -1,6 +1,7 @@
-//! Tells the application once about each listed topic that does not exist.
+//! Notifies the application once about each listed topic that does not exist.
 //!
-//! The coordinator's metadata may be behind. So the member waits for a second heartbeat, and then describes the topic itself.
+//! The coordinator's metadata may be stale, so the member waits for a second heartbeat, and then describes the topic
+//! itself.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::member::Member;
 use crate::Error;
 use crate::engine::{AdminReply, AdminRequest, RequestId};
 
-/// The topics that the last heartbeat's answer has named as missing.
+/// The topics that the last heartbeat reply listed as missing.
 #[derive(Debug, Default)]
 pub(super) struct MissingTopics(BTreeMap<String, Inquiry>);
 
@@ -36,7 +37,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Ignores the answers to other requests.
+    /// Ignores replies to other requests.
     pub(super) fn on_topic_described(
         &mut self,
         request: RequestId,

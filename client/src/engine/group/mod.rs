@@ -1,8 +1,11 @@
-//! Members of consumer groups. A member is a consumer whose partitions a coordinator assigns.
+//! Consumer group members. A member is a consumer whose partitions are assigned by a coordinator.
 //!
-//! `member` has the state and the application's side, `session` the heartbeats, `commits` the offsets, `unfinished` their limit, `positions` where reading
-//! starts and continues, `claims` the offsets that transactions commit, and `missing_topics` the topics that do not exist. Requests travel as
-//! admin requests about a partition of the internal topic, so they find the coordinator as any request finds a leader.
+//! `member` has the state and the application-facing API, `session` the heartbeats, and `commits` the offset commits.
+//! `unfinished` limits how far offsets may be committed, and `positions` decides where reading starts and resumes.
+//! `claims` handles the offsets that transactions commit, and `missing_topics` the topics that do not exist.
+//!
+//! Requests are sent as admin requests for a partition of the internal topic, so they find the coordinator the same way
+//! that any request finds a leader.
 
 mod claims;
 mod commits;
@@ -26,16 +29,16 @@ pub use unfinished::Hold;
 use super::{ConsumedRecord, ConsumerId, FetchedBatch};
 use crate::Error;
 
-/// A partition, by the name of its topic and its number there.
+/// A partition, identified by topic name and partition number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TopicPartition {
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// Number of the partition, from 0.
+    /// Zero-based partition number.
     pub partition: u32,
 }
 
-/// A change of a member's partitions. Partitions that it does not name are read without a pause.
+/// A change to a member's partitions. Partitions that it does not list are read without interruption.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Rebalance {
@@ -43,19 +46,20 @@ pub enum Rebalance {
     Assigned(Vec<TopicPartition>),
     /// These partitions are about to go to other members. Commits that begin now still complete first.
     Revoked(Vec<TopicPartition>),
-    /// The member was removed from the group, and joins again. It can no longer commit these partitions.
+    /// The member was removed from the group, and is rejoining. It can no longer commit these partitions.
     Lost(Vec<TopicPartition>),
 }
 
-/// An error of a member. The member stays usable, and keeps trying to reach its group. Only a refusal with
-/// `FencedInstance` is final: every later call returns it too.
+/// A member error. The member stays usable, and keeps trying to reach its group. Only a refusal with `FencedInstance`
+/// is fatal, and every later call returns it too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct GroupError {
     /// Name of the group.
     pub group: Arc<str>,
-    /// The partition that could not be read. If its data or position is at fault, it stops until it is sought.
-    /// A position that is out of range continues as [`ConsumerConfig::out_of_range`](crate::ConsumerConfig::out_of_range) says.
+    /// The partition that could not be read. If its data or position is at fault, it stops until the next seek. An
+    /// out-of-range position is handled as [`ConsumerConfig::out_of_range`](crate::ConsumerConfig::out_of_range)
+    /// specifies.
     pub partition: Option<TopicPartition>,
     /// The cause.
     pub error: Error,
@@ -66,7 +70,7 @@ pub struct GroupError {
 pub enum GroupEvent<D> {
     /// A [`ConsumedRecord`] or a [`FetchedBatch`].
     Data(D),
-    /// The member's partitions change.
+    /// The member's partitions are changing.
     Rebalance(Rebalance),
     /// A request or a partition has failed.
     Error(GroupError),
@@ -75,7 +79,7 @@ pub enum GroupEvent<D> {
 pub(super) type Members = BTreeMap<ConsumerId, MemberState>;
 
 impl<D> GroupEvent<D> {
-    /// Converts the data, if this is data.
+    /// Converts the data, if this event carries data.
     pub fn map<E>(self, convert: impl FnOnce(D) -> E) -> GroupEvent<E> {
         match self {
             Self::Data(data) => GroupEvent::Data(convert(data)),

@@ -8,7 +8,7 @@ use super::member::Member;
 use crate::Error;
 use crate::engine::{AssignmentId, OutOfRange, Position};
 
-/// When the group began, as its coordinator has stored it.
+/// When the group started, as stored by its coordinator.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Beginning {
     at_ms: i64,
@@ -20,7 +20,8 @@ impl Beginning {
         Self { at_ms: reply.began_ms, first_new_partition: reply.first_new_partition }
     }
 
-    /// Translates the configured start into a position that is the same for every member, whenever it gets the partition.
+    /// Translates the configured start into a position that is the same for every member, no matter when it gets the
+    /// partition.
     pub fn start_in(self, partition: PartitionId, configured: Position) -> Position {
         match configured {
             Position::End | Position::Offset(_) if partition >= self.first_new_partition => {
@@ -34,8 +35,8 @@ impl Beginning {
 }
 
 impl<T> Member<'_, T> {
-    /// The application has got all records before `offset`, which the partition does not have. Moves the position as
-    /// configured, and tells the application.
+    /// Called when the application has received all records before `offset`, and `offset` is out of range. Resets the
+    /// position as configured, and notifies the application.
     pub(super) fn on_out_of_range(
         &mut self,
         reader: AssignmentId,
@@ -52,12 +53,12 @@ impl<T> Member<'_, T> {
         };
         let Some(owned) = self.state.owned.get_mut(&reader) else { return };
         owned.returned = Some(target);
-        // After a seek backwards, the group has read some of the deleted records before.
+        // After a backward seek, the group has already read some of the deleted records.
         let first_unread = owned.highest_commit().map_or(offset, |committed| committed.max(offset));
         let error = if first_unread < log_start {
             owned.lost = owned.lost.saturating_add(log_start.0 - first_unread.0);
-            // Also with manual commits: no record below the log start can be processed again, and a successor must not
-            // count the same loss.
+            // Commit even in manual mode, because no record below the log start offset can be processed again, and a
+            // successor must not count the same loss.
             self.want(reader, CommittedOffset { offset: log_start, ..CommittedOffset::default() });
             self.cx.requests.wake_member(self.id);
             Error::RecordsLost { first: first_unread, end: log_start }

@@ -1,4 +1,4 @@
-//! A member's conversation with its coordinator. One request is in flight at a time, so a commit carries the epoch of the
+//! A member's session with its coordinator. One request is in flight at a time, so a commit carries the epoch of the
 //! latest heartbeat, and a partition is released only after its last commit.
 
 use std::time::Duration;
@@ -16,34 +16,35 @@ use crate::engine::step::time::{MILLIS, nanos};
 use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::{Error, ErrorCode};
 
-/// Maximum time for one request, ns. The next attempt goes to the coordinator that is known then.
+/// Timeout for one request, in ns. The next attempt goes to whichever coordinator is known by then.
 const ATTEMPT_NANOS_MAX: u64 = 3_500 * MILLIS;
-/// Lower bound of `processing_max`, ns. An idle member wakes once in this time.
+/// Lower bound of `processing_max`, ns. An idle member wakes up once per this interval.
 const PROCESSING_NANOS_MIN: u64 = 10 * MILLIS;
 
 #[derive(Debug)]
 pub(super) struct Session {
     pub id: String,
-    /// The member's id before it joined again. Empty during its first session.
+    /// The member's id before it rejoined. Empty during its first session.
     previous_id: String,
-    /// The leave of a stalled or rejoining member's previous id, until it is answered. It precedes all other requests.
+    /// The leave request for a stalled or rejoining member's previous id, until it gets a reply. It is sent before all
+    /// other requests.
     stalled_leave: Option<GroupHeartbeat>,
     pub epoch: i32,
     pub life: Life,
-    /// The calls that wait for the leave.
+    /// The calls that are waiting for the member to leave.
     leave_calls: Vec<RequestId>,
     /// The coordinator keeps the member at least until then, unless an operator or a successor with its instance id removes it.
     pub valid_until: Monotonic,
-    /// Longest session timeout that a coordinator has named, ns.
+    /// Longest session timeout that a coordinator has reported, in ns.
     timeout: Option<u64>,
     heartbeat_at: Monotonic,
-    /// The client's number of lost links at the last successful heartbeat.
+    /// The client's lost link count at the last successful heartbeat.
     lost_links: u64,
     in_flight: Option<(RequestId, Sent)>,
     /// Consecutive failed requests, and the earliest time of the next one.
     failures: u32,
     not_before: Monotonic,
-    /// Last successful heartbeat, or last report that there is none.
+    /// Time of the last successful heartbeat, or of the last error that reported a lack of contact.
     contact_at: Monotonic,
     /// Time of the member's entry in the engine's retries.
     wake_at: Monotonic,
@@ -52,12 +53,13 @@ pub(super) struct Session {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Life {
     Active,
-    /// The application has exceeded `processing_max`, perhaps at a record. The member commits and leaves, and joins again
-    /// when the application returns.
+    /// The application has exceeded `processing_max`, possibly on a specific record. The member commits and leaves, and
+    /// rejoins when the application calls again.
     Stalled(Option<(PartitionId, Offset)>),
-    /// A successor has the member's instance id. The member never joins again, since it could lock that one out.
+    /// A successor has taken the member's instance id. The member never rejoins, because it could lock out the
+    /// successor.
     Fenced,
-    /// The member ends at this time at the latest.
+    /// The member is leaving, and is removed at this time at the latest.
     Leaving(Monotonic),
     Left,
 }
@@ -92,12 +94,12 @@ impl Session {
     }
 }
 
-/// The client's name, for people, and a random number.
+/// The client's name, for readability, followed by a random number.
 fn new_id(cx: &mut Context) -> String {
     format!("{:.48}-{:016x}", cx.config.client_name, cx.random.next_u64())
 }
 
-/// A timeout for the wire, where 0 stands for the broker's default.
+/// Converts a timeout to its wire format, in which 0 means the broker's default.
 fn millis(timeout: Duration) -> u32 {
     timeout.as_millis().try_into().unwrap_or(u32::MAX).max(1)
 }
@@ -216,7 +218,7 @@ impl<T> Member<'_, T> {
         if state.session.life != Life::Active {
             return None;
         }
-        // An idle application may take a record at any moment, and that sets no timer.
+        // An idle application may take a record at any moment, which does not set a timer.
         let limit = nanos(state.config.processing_max).max(PROCESSING_NANOS_MIN);
         let overdue_at = state.busy_since.unwrap_or(now).after(limit);
         if now < overdue_at {
@@ -250,7 +252,7 @@ impl<T> Member<'_, T> {
         self.restart_session(&Error::DeadlineExceeded { sent: false });
     }
 
-    /// Leaves the group and joins again, so that the coordinator names the committed offsets anew.
+    /// Leaves and rejoins the group, so that the coordinator sends the committed offsets again.
     pub(super) fn rejoin(&mut self) {
         let session = &self.state.session;
         if session.epoch == GroupHeartbeat::JOIN
@@ -260,7 +262,7 @@ impl<T> Member<'_, T> {
         }
         let leave = GroupHeartbeat { epoch: GroupHeartbeat::LEAVE, ..self.state.heartbeat() };
         self.state.session.stalled_leave = Some(leave);
-        // The answer to a request of the old session must not reach the new one.
+        // A reply to a request from the old session must not reach the new one.
         self.state.session.in_flight = None;
         self.restart_session(&Error::DeadlineExceeded { sent: true });
         self.advance();
@@ -291,7 +293,7 @@ impl<T> Member<'_, T> {
         }
         let (now, session) = (self.cx.now, &self.state.session);
         let has_unchecked = self.state.committer.unchecked().next().is_some();
-        // Only a heartbeat ends the grace after a lost connection, so no commit may hold it up.
+        // Only a heartbeat ends the grace period after a lost connection, so commits must not delay it.
         let is_heartbeat_due = session.heartbeat_at <= now
             || commit.is_some() && session.lost_links != self.cx.connections.lost_links();
         let (request, sent) = match (&session.stalled_leave, session.life, commit) {

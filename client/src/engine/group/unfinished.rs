@@ -1,7 +1,8 @@
-//! The records that the application has got and not finished. No commit passes the first of them in a partition.
+//! Tracks the records that the application has received but not finished. A commit never advances past the first of
+//! them in a partition.
 //!
-//! A record is *held* while the application has it, and then either *done* or *dropped*. A dropped record stays unfinished
-//! until it is returned again, or until the application passes it with a seek or `commit_offset`.
+//! A record is held while the application has it, and is then either marked done or dropped. A dropped record stays
+//! unfinished until it is returned again, or until the application skips it with a seek or `commit_offset`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,9 +17,9 @@ use crate::engine::{AssignmentId, Monotonic, Position};
 /// The unfinished records of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Unfinished {
-    /// The number of holds by their first offset. After a seek, a record may be held twice.
+    /// Number of holds, keyed by first offset. After a seek, a record may be held twice.
     held: BTreeMap<Offset, u32>,
-    /// Covers all dropped records, so that any number of them takes no memory.
+    /// One range that covers all dropped records, so memory use does not grow with their number.
     dropped: Option<Range<Offset>>,
 }
 
@@ -45,7 +46,8 @@ impl Owned {
         Some(Error::NotDone { topic, partition, offset })
     }
 
-    /// A seek in front of the dropped records returns those that still exist. A seek behind them skips them on purpose.
+    /// A seek to before the dropped records redelivers those that still exist. A seek past them skips them
+    /// deliberately.
     pub(super) fn forget_dropped_for_seek(&mut self, position: Position) {
         self.unfinished.dropped = self.dropped().filter(|dropped| match position {
             Position::Beginning | Position::End => false,
@@ -63,8 +65,8 @@ impl Owned {
 }
 
 impl<T> Member<'_, T> {
-    /// Keeps the record or batch that was just returned from counting as processed, until [`Self::on_done`].
-    /// None if the member's config assumes that instead.
+    /// Keeps the record or batch that was just returned from counting as processed, until [`Self::on_done`]. Returns
+    /// None if the member is configured to assume that records are done.
     pub fn hold(&mut self) -> Option<Hold> {
         let InProgress::Records(reader, first) = self.state.in_progress else { return None };
         if self.state.config.assumes_done_on_next_recv {
@@ -73,13 +75,13 @@ impl<T> Member<'_, T> {
         let owned = self.state.owned.get_mut(&reader)?;
         let end = owned.returned?;
 
-        // After a seek backwards, all dropped records come again.
+        // After a backward seek, all dropped records are redelivered.
         owned.unfinished.dropped = owned.dropped().filter(|dropped| dropped.start < first);
         *owned.unfinished.held.entry(first).or_default() += 1;
         Some(Hold { reader, offsets: first..end })
     }
 
-    /// The application has finished these records.
+    /// Called when the application has finished these records.
     pub fn on_done(&mut self, hold: Hold) {
         let Some(owned) = self.state.owned.get_mut(&hold.reader) else { return };
         let first = hold.offsets.start;
@@ -95,7 +97,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// The application has given up these records.
+    /// Called when the application has dropped these records.
     pub fn on_dropped(&mut self, hold: Hold) {
         let Some(owned) = self.state.owned.get_mut(&hold.reader) else { return };
         let Range { start, end } = hold.offsets;
@@ -115,8 +117,8 @@ impl<T> Member<'_, T> {
         self.on_done(hold);
     }
 
-    /// Begins the last commit of the revoked partitions whose records are finished, or whose time for that is over.
-    /// Returns the next such time.
+    /// Starts the final commit for revoked partitions whose records are finished, or whose wait for them has timed out.
+    /// Returns the next such timeout.
     pub(super) fn release_finished(&mut self) -> Option<Monotonic> {
         let mut next = None;
         let mut has_released = false;

@@ -8,24 +8,25 @@ use super::sequencer::{BatchSequence, EarlierSequences};
 use crate::engine::step::time::Monotonic;
 use crate::{Durability, Error};
 
-/// A batch of this size is worth a request of its own, so it does not wait for the answers to earlier batches.
+/// A batch of this size is worth its own request, so it does not wait for the replies to earlier batches.
 const GATHER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Batch<T> {
-    /// Increases over all batches of the engine.
+    /// Increases monotonically across all of the engine's batches.
     pub id: u64,
     pub kind: BatchKind,
-    /// The tokens of the records without a result. An expired record has none, but may still be in the body.
+    /// Tokens of the records that have no result yet. An expired record has no token, but may still be in the body.
     pub tokens: Vec<T>,
     pub record_count: u32,
     pub body: Body,
-    /// The batch takes no more records: it is full, was flushed, or the next record is of another kind.
+    /// Whether the batch accepts no more records, because it is full or was flushed, or the next record is of a
+    /// different kind.
     pub is_closed: bool,
     /// Bytes counted in the memory budget.
     pub bytes: usize,
     pub linger_until: Monotonic,
-    /// End of the wait for the answers to earlier batches.
+    /// Time at which the batch stops waiting for the replies to earlier batches.
     pub gather_until: Monotonic,
     /// When the first record was accepted.
     pub accepted_at: Monotonic,
@@ -35,11 +36,11 @@ pub(crate) struct Batch<T> {
     pub state: BatchState,
     /// Error of the last refused attempt.
     pub refusal: Option<Error>,
-    /// Sequence by which the broker recognizes the batch. Set on the first send. None at level `none`, which is never
-    /// sent again.
+    /// The sequence that the broker uses to deduplicate the batch, set on the first send. None at level `none`, because
+    /// such batches are never resent.
     pub sequence: Option<BatchSequence>,
     pub earlier: EarlierSequences,
-    /// An earlier attempt may have been appended: the answer was lost, or left the outcome open.
+    /// Whether an earlier attempt may have been appended, because its reply was lost or left the outcome open.
     pub outcome_unknown: bool,
 }
 
@@ -67,12 +68,12 @@ pub(crate) enum BatchState {
     Sent {
         end: u64,
     },
-    /// To be sent again, after a delay in ns.
+    /// To be resent after a backoff, in ns.
     Refused {
         error: Error,
         retry_nanos: u64,
     },
-    /// Reported as failed at the deadline. The answer is still outstanding.
+    /// Reported as failed at the deadline. The reply is still outstanding.
     Expired,
 }
 
@@ -81,7 +82,7 @@ impl<T> Batch<T> {
         !self.is_closed
     }
 
-    /// Counts a record that the body has just taken.
+    /// Accounts for a record that was just added to the body.
     pub(crate) fn add_record(&mut self, token: T, timing: Timing) {
         if timing.has_own_deadline || !self.record_deadlines.is_empty() {
             self.add_deadline(timing);
@@ -91,7 +92,7 @@ impl<T> Batch<T> {
     }
 
     fn add_deadline(&mut self, timing: Timing) {
-        // The records so far have shared the deadline of the batch.
+        // Until now, all records have shared the batch's deadline.
         if self.record_deadlines.is_empty() {
             for position in 0..self.record_count {
                 self.record_deadlines.push(position, self.deadline);
@@ -100,7 +101,7 @@ impl<T> Batch<T> {
         self.record_deadlines.push(self.record_count, timing.deadline);
         self.deadline = self.deadline.max(timing.deadline);
 
-        // Send at once if lingering would use more than half of the record's time.
+        // Send immediately if lingering would use up more than half of the time until the record's deadline.
         let half_time = timing.accepted_at.after(timing.deadline.since(timing.accepted_at) / 2);
         if self.linger_until.max(self.gather_until) > half_time {
             self.linger_until = timing.accepted_at;
@@ -113,17 +114,17 @@ impl<T> Batch<T> {
         self.record_deadlines.earliest().unwrap_or(self.deadline)
     }
 
-    /// Whether the body has records whose failure is reported already.
+    /// Whether the body contains records that have already been reported as failed.
     pub(crate) fn has_expired_records(&self) -> bool {
         self.tokens.len() < self.record_count as usize
     }
 
-    /// Takes no more records.
+    /// Stops accepting records.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
     }
 
-    /// `is_behind`: an earlier batch of the partition is unanswered.
+    /// `is_behind` is true if an earlier batch of the partition is still awaiting its reply.
     pub(crate) fn is_due(&self, now: Monotonic, is_behind: bool) -> bool {
         let gathers = is_behind
             && now < self.gather_until

@@ -1,7 +1,8 @@
-//! Delivery deadlines, the earliest first. Most batches are finished long before their deadline. Their entries are not
-//! searched for, but remain until up to half of the list may be obsolete, and are then removed together.
+//! Delivery deadlines, earliest first. Most batches finish long before their deadline. Their entries are removed
+//! lazily: they remain until up to half of the list may be obsolete, and are then removed together.
 //!
-//! So a batch costs one push and two lookups. The list has at most twice the entries of the records in flight, plus 64.
+//! A batch therefore costs one push and two lookups. The list has at most twice as many entries as the records in
+//! flight need, plus 64.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,7 +12,7 @@ use crate::engine::step::time::Monotonic;
 /// Number of new entries that are always allowed before pruning.
 const OBSOLETE_MIN: usize = 64;
 
-/// Subject of a delivery deadline. At equal times the oldest batch comes first.
+/// What a delivery deadline applies to. On a tie, the oldest batch comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Due {
     Batch {
@@ -25,7 +26,7 @@ pub(crate) enum Due {
 
 #[derive(Debug, Default)]
 pub(crate) struct Deadlines {
-    /// Entries are mostly pushed in the order of time, which moves nothing in the heap.
+    /// Entries are mostly pushed in time order, which requires no moves in the heap.
     by_time: BinaryHeap<Reverse<(Monotonic, Due)>>,
     /// Number of entries after the last pruning.
     kept_last: usize,

@@ -1,10 +1,10 @@
 //! Fails each record at its deadline. An expired record that is still unsent is never sent.
 //!
-//! | The record's batch | The error is | The other records of the batch |
+//! | The record's batch | The error is | The other records in the batch |
 //! | --- | --- | --- |
-//! | waits, or was refused for certain | definite | are copied into a new batch just before they are sent |
-//! | lies at least partly in the driver's buffer | definite, since the engine closes that link first | the same |
-//! | has left without an answer | indefinite | stay in the batch, since a broker recognizes only the same bytes |
+//! | is waiting, or was definitely refused | definite | are copied into a new batch just before they are sent |
+//! | is at least partly in the driver's buffer | definite, because the engine closes that link first | the same |
+//! | was sent and has no reply yet | indefinite | stay in the batch, because a broker deduplicates only identical bytes |
 
 use super::batch::{Batch, BatchState};
 use super::deadlines::Due;
@@ -24,7 +24,7 @@ impl<T> Producer<T> {
         (is_unsent && !batch.outcome_unknown).then_some(queue.connection)
     }
 
-    /// Fails the records of a batch whose deadline has come. There must be at least one.
+    /// Fails the records of a batch whose deadline has passed. There must be at least one.
     pub(crate) fn expire_records(
         &mut self,
         cx: &mut Context,
@@ -44,7 +44,7 @@ impl<T> Producer<T> {
             self.deadlines.add(batch.next_deadline(), Due::Batch { batch: id, partition: at });
             self.fail(cx, at, expired, flush, error, effects);
         } else if matches!(batch.state, BatchState::Sent { .. }) {
-            // The batch stays in the window until its answer arrives or the connection is lost.
+            // The batch stays in the window until its reply arrives or the connection is lost.
             batch.state = BatchState::Expired;
             let tokens = std::mem::take(&mut batch.tokens);
             self.fail(cx, at, tokens, flush, error, effects);
@@ -54,7 +54,8 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// The error for an expired record of this batch. None if all its records have theirs.
+    /// The error for an expired record of this batch. Returns None if all its records have already been reported as
+    /// failed.
     fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Option<Error> {
         // The error blames the broker only if the partition has a leader, and the link to it has really failed.
         let is_unreachable = cx.topics.partitions[at].leader().is_some() && {

@@ -1,4 +1,4 @@
-//! Flushes: each one waits for the records that were accepted before it.
+//! Flush tracking. Each flush waits for the records that were accepted before it.
 
 use std::collections::VecDeque;
 

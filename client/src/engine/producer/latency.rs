@@ -1,4 +1,4 @@
-//! Connects the producer with its latency objective: feeds it measurements, and reports when its state changes.
+//! Connects the producer to its latency objective: feeds in measurements, and reports state changes.
 
 use super::produce::Producer;
 use crate::engine::cluster::context::Context;

@@ -1,6 +1,6 @@
-//! Records on their way out, until each is delivered or has failed.
+//! The produce path, which tracks each record until it is delivered or has failed.
 //!
-//! `produce` batches and sends them, `outcomes` handles the answers, and `expiry` the deadlines.
+//! `produce` batches and sends records, `outcomes` handles the replies, and `expiry` handles the deadlines.
 
 pub(crate) mod batch;
 pub(crate) mod deadlines;

@@ -23,7 +23,7 @@ pub(crate) struct Acked<'a> {
 }
 
 impl<T> Producer<T> {
-    /// Whether an acknowledgment fits its batch: the right partition and record count, and at least the requested
+    /// Whether an acknowledgment matches its batch: the right partition and record count, and at least the requested
     /// level.
     pub(crate) fn is_ack_valid(&self, request: &ProduceRequest, ack: &ProduceAck) -> bool {
         let in_flight = &self.queues[request.partition].in_flight;
@@ -56,7 +56,7 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// The socket has taken all bytes of a batch of level `none`, which completes it.
+    /// Called when a batch of level `none` has been fully written to the socket, which completes it.
     pub(crate) fn on_written(
         &mut self,
         cx: &mut Context,
@@ -84,7 +84,7 @@ impl<T> Producer<T> {
         let queue = &mut self.queues[at];
         let Some(batch) = queue.in_flight.iter().find(|batch| batch.id == id) else { return };
         let code = refusal.code;
-        // The broker's metadata may be older than the leader's. Only the refresh requested below is final.
+        // The broker's metadata may be older than the leader's. Only the refresh requested below is conclusive.
         let is_stale = means_stale_metadata(code, has_peers);
         // The batch may have been appended, on this leader or its successor. The next leader recognizes it by its
         // producer sequence, so sending it again is safe.
@@ -104,7 +104,7 @@ impl<T> Producer<T> {
             && !batch.outcome_unknown
             && batch.state != BatchState::Expired
         {
-            // `send_batch` takes the batch apart, once the batches behind it have come back too.
+            // `send_batch` splits the batch once the batches after it have been refused too.
             queue.on_refused(id, Error::Refused(refusal), 0);
             return self.reschedule_queue(cx, at);
         }
@@ -112,7 +112,7 @@ impl<T> Producer<T> {
             // Sequences have no gaps, so all later batches are missing too.
             queue.query_through = queue.query_through.min(id - 1);
             self.lose_answer(cx, at, id, effects);
-            // `send_batch` must see that the query is answered.
+            // `send_batch` must see that the query got its reply.
             self.queues[at].on_refused(id, Error::Refused(refusal), 0);
             return self.reschedule_queue(cx, at);
         }
@@ -176,7 +176,8 @@ impl<T> Producer<T> {
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
         let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
         let is_expired = batch.state == BatchState::Expired;
-        // The first batch of an epoch follows no gap: the leader could not judge the previous sequence that it named.
+        // The first batch of an epoch cannot follow a gap, so this refusal means that the leader could not check the
+        // previous sequence that the batch named.
         let is_unjudged = refusal.code == ErrorCode::UnknownProducer
             && sequence.sequence == 0
             && batch.earlier.named().is_some();
@@ -194,7 +195,8 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// Handles a lost link for the batches of one partition. `sent`: bytes of the stream that the socket had taken.
+    /// Handles a lost link for the batches of one partition. `sent` is the number of stream bytes that had been written
+    /// to the socket.
     pub(crate) fn on_link_lost(
         &mut self,
         cx: &mut Context,
@@ -219,7 +221,7 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// The answer to a batch was invalid, so its outcome is unknown.
+    /// Called when the reply to a batch was invalid, which leaves its outcome unknown.
     pub(crate) fn on_invalid_ack(
         &mut self,
         cx: &mut Context,
@@ -231,8 +233,8 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// Sends a batch again whose answer was lost. The broker deduplicates it if it has appended the first attempt. A
-    /// batch without a sequence fails, and so does one that was reported at its deadline.
+    /// Resends a batch whose reply was lost. The broker deduplicates it if it appended the first attempt. A batch
+    /// without a sequence fails instead, as does one that was already reported at its deadline.
     fn lose_answer(&mut self, cx: &mut Context, at: usize, id: u64, effects: &mut Effects<T>) {
         let queue = &mut self.queues[at];
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
@@ -262,8 +264,8 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Reports the outcome of a batch that has been removed from its queue. `Ok(None)`: a batch of level `none` was
-    /// sent.
+    /// Reports the outcome of a batch that has been removed from its queue. `Ok(None)` means that a batch of level
+    /// `none` was sent.
     pub(crate) fn conclude(
         &mut self,
         cx: &mut Context,
@@ -281,7 +283,7 @@ impl<T> Producer<T> {
         let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, .. } = batch;
         let acked = match outcome {
             Ok(acked) => acked,
-            // An earlier attempt without an answer may have been appended, whatever the error of this attempt.
+            // An earlier attempt that got no reply may have been appended, regardless of this attempt's error.
             Err(error) if batch.outcome_unknown && error.is_definite() => {
                 let error = match cx.with_cause(error) {
                     Error::QuorumLost { tried, .. } => Error::QuorumLost { sent: true, tried },
@@ -319,7 +321,7 @@ impl<T> Producer<T> {
         if records == u64::from(record_count) {
             effects.push(delivered(0, tokens));
         } else {
-            // The records that have expired in flight have offsets too, between these runs.
+            // Records that expired in flight also got offsets, which fall between these runs.
             let mut rest = tokens.drain(..);
             for (position, count) in record_deadlines.runs() {
                 effects.push(delivered(position, rest.by_ref().take(count).collect()));
@@ -329,7 +331,7 @@ impl<T> Producer<T> {
         self.on_records_done(kind.flush, records, effects);
     }
 
-    /// Reports failed records of a partition. `flush`: the flush that waits for them.
+    /// Reports failed records of a partition. `flush` is the flush that waits for them.
     pub(crate) fn fail(
         &mut self,
         cx: &mut Context,

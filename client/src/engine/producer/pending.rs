@@ -57,7 +57,7 @@ impl<T> Pending<T> {
 }
 
 impl<T> Producer<T> {
-    /// Keeps a record until the topic's metadata has been refreshed. `number` rises with each record.
+    /// Keeps a record until the topic's metadata has been refreshed. `number` increases with each record.
     pub(crate) fn add_pending(&mut self, topic: usize, number: u64, pending: Pending<T>) {
         let Pending { timing, bytes, .. } = pending;
         self.pending.entry(topic).or_default().insert(number, pending);
@@ -66,8 +66,8 @@ impl<T> Producer<T> {
         self.deadlines.add(timing.deadline, Due::Pending { topic, number });
     }
 
-    /// Appends the pending records of a topic to its partitions, since the metadata is known. Records for a missing
-    /// partition continue to wait.
+    /// Appends a topic's pending records to its partitions, now that the metadata is known. Records for a missing
+    /// partition keep waiting.
     pub(crate) fn append_pending(
         &mut self,
         cx: &mut Context,
@@ -165,7 +165,7 @@ impl<T> Producer<T> {
         self.fail_one(cx, topic, partition, (token, kind.flush), error, effects);
     }
 
-    /// Reports the failure of a record that is in no batch. `flush`: the flush that waits for it.
+    /// Reports the failure of a record that is not in any batch. `flush` is the flush that waits for it.
     fn fail_one(
         &mut self,
         cx: &mut Context,

@@ -15,7 +15,7 @@ const POOL_MAX: usize = 256;
 /// Buffers that grew beyond this for one large record are not pooled.
 const POOL_BYTES_MAX: usize = 1 << 20;
 
-/// Limits of the configured batch size: a small frame, and the largest frame of the protocol with some room.
+/// Bounds on the configured batch size: a small frame, and the protocol's largest frame minus some headroom.
 const BATCH_BYTES_MIN: usize = 4 << 10;
 const BATCH_BYTES_MAX: usize = crate::engine::cluster::context::FRAME_BYTES_HARD - 4096;
 
@@ -34,7 +34,7 @@ pub(crate) struct BatchPool<T> {
     deadlines: Vec<RecordDeadlines>,
 }
 
-/// A batch builder and the maximum bytes of its batch.
+/// A batch builder, and the maximum size of its batch in bytes.
 #[derive(Debug)]
 pub(crate) struct Builder {
     pub batch: BatchBuilder,

@@ -1,4 +1,4 @@
-//! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the answers to
+//! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the replies to
 //! sent batches, `pending.rs` the records of topics without metadata.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -30,22 +30,22 @@ use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 pub(crate) const INVALID_DELAY: &str =
     "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
 
-/// Memory counted per batch besides its bytes: entries in queues and maps.
+/// Memory charged per batch in addition to its bytes, for its entries in queues and maps.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// All records accepted and not yet delivered or failed.
 #[derive(Debug)]
 pub(crate) struct Producer<T> {
-    /// When the latest record was accepted. New producer ids begin with this time.
+    /// When the latest record was accepted. New producer ids are prefixed with this time.
     pub accepted_at: Wall,
     /// One queue per partition, by the index of the partition.
     pub queues: Vec<Queue<T>>,
-    /// Records that wait for metadata, by topic and then in the order of their acceptance.
+    /// Records that are waiting for metadata, by topic and then in acceptance order.
     pub pending: BTreeMap<usize, BTreeMap<u64, Pending<T>>>,
     /// Bytes counted against `memory_bytes_max`.
     pub memory_used: usize,
     next_batch: u64,
-    /// End of linger, partition and batch id, in the order of time, because all batches linger equally long.
+    /// Linger deadline, partition and batch id. Sorted by time, because all batches linger equally long.
     pub lingering: VecDeque<(Monotonic, usize, u64)>,
     pub deadlines: Deadlines,
     pub flushes: Flushes,
@@ -58,14 +58,14 @@ pub(crate) struct Producer<T> {
 /// The connections that may have something to send after a record was accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sendable {
-    /// The record has joined a batch that waits for an answer or for a timer that is already set.
+    /// The record was added to a batch that is waiting for a reply, or for a timer that is already set.
     Nothing,
     On(usize),
     /// Any connection, since metadata was requested.
     Anywhere,
 }
 
-/// The batch that has taken a record.
+/// The batch that a record was added to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Appended {
     ToOpenBatch,
@@ -91,7 +91,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Accepts a record with its due time as one more header.
+    /// Accepts a record, adding its due time as an extra header.
     #[cold]
     fn accept_delayed(
         &mut self,
@@ -223,8 +223,8 @@ impl<T> Producer<T> {
             }
             (None, Some(key)) => partition_of_key(key, count),
             (None, None) => {
-                // A full batch ends the partition's turn, even if the next batch could begin there at once. A fast
-                // sender would otherwise never leave the partition.
+                // Move on after a full batch, even if the next batch could start in the same partition immediately.
+                // Otherwise, a fast sender would never leave the partition.
                 let has_room = |number: u32| {
                     let last = self.queues[topic.partitions[number as usize]].waiting.back();
                     last.is_some_and(|batch| batch.has_room(bytes))
@@ -262,8 +262,8 @@ impl<T> Producer<T> {
             && let Body::Open(builder) = &mut batch.body
         {
             let before = builder.batch.len_bytes();
-            // Without chosen deadlines, all records of a batch expire with the first. So a record that comes much later
-            // begins a new batch.
+            // Without explicit deadlines, all records in a batch expire with the first one, so a record that arrives
+            // much later starts a new batch.
             let age_max = cx.config.producer.delivery_nanos_max / 8;
             let is_alike =
                 timing.accepted_at.since(batch.accepted_at) <= age_max && batch.kind == kind;
@@ -291,7 +291,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// A builder that contains this record. A record larger than the maximum batch gets a batch of its own.
+    /// A builder that contains this record. A record larger than the maximum batch gets its own batch.
     fn builder_with(&mut self, record: &NewRecord<'_>) -> Result<Box<Builder>, &'static str> {
         let mut builder = self.pool.builder();
         let error = match builder.batch.push(record) {
@@ -321,7 +321,7 @@ impl<T> Producer<T> {
     ) {
         self.prune_timers();
         let id = self.next_batch;
-        // Leaves an id for each record, in case the batch must be split.
+        // Reserve an id for each record, in case the batch must be split.
         self.next_batch += u64::from(RECORDS_PER_BATCH);
         let ProducerConfig { linger_nanos, gather_nanos, delivery_nanos_max, .. } =
             cx.config.producer;
@@ -363,7 +363,7 @@ impl<T> Producer<T> {
     }
 
     /// Lists the queue as ready on its connection if the next batch may be sent. First moves the queue to the leader's
-    /// connection, if that is another one and nothing is in flight.
+    /// connection, if that is a different one and nothing is in flight.
     pub(crate) fn wake_queue(&mut self, cx: &mut Context, at: usize) {
         let partition = cx.topics.partitions[at];
         let queue = &mut self.queues[at];
@@ -386,7 +386,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Sends batches of the ready queues of a connection, while its window has room.
+    /// Sends batches from a connection's ready queues while its window has space.
     pub(crate) fn send_batches(
         &mut self,
         cx: &mut Context,
@@ -399,7 +399,8 @@ impl<T> Producer<T> {
             if link.produce_bytes >= cx.config.producer.window_bytes {
                 return;
             }
-            // Behind a full socket, a record could be withdrawn only by closing the link. So it waits here.
+            // Once queued behind a full socket, a record could be withdrawn only by closing the link, so it waits here
+            // instead.
             let next = self.queues[at].waiting.front();
             if link.sent < link.ordered
                 && next.is_some_and(|batch| !batch.record_deadlines.is_empty())
@@ -417,7 +418,7 @@ impl<T> Producer<T> {
             if !queue.may_send(&cx.topics.partitions[at], cx.now, window) {
                 continue;
             }
-            // The timer may come later than the event that lets this batch go.
+            // The timer may fire later than the event that releases this batch.
             if let Some(late) =
                 queue.waiting.front().filter(|batch| batch.next_deadline() <= cx.now)
             {
@@ -427,7 +428,7 @@ impl<T> Producer<T> {
             }
             let Some(batch) = queue.waiting.pop_front() else { continue };
             if queue.waiting.is_empty() {
-                // The end of gathering would wake the driver for nothing.
+                // The batching timer would now wake the driver for nothing.
                 cx.retries.remove(&(batch.gather_until, Retry::Partition(at)));
             }
             self.send_batch(cx, at, batch, frame_bytes_max, effects);
@@ -484,7 +485,8 @@ impl<T> Producer<T> {
                 let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
                 return self.split_or_fail(cx, at, batch, &bytes, error, effects);
             }
-            // This leader may have the batch from its predecessor, and a query carries only the header.
+            // This leader may already have the batch from its predecessor, so send a query first, which carries only
+            // the header.
             let queue = &mut self.queues[at];
             queue.query_through = queue.query_through.max(batch.id);
         }
@@ -568,7 +570,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Closes all open batches, so that they are sent at once, and returns the flush that waits for them.
+    /// Closes all open batches, so that they are sent immediately, and returns the flush that waits for them.
     pub(crate) fn flush(&mut self, cx: &mut Context, effects: &mut Effects<T>) -> FlushId {
         let id = self.flushes.request();
         for at in 0..self.queues.len() {
@@ -588,7 +590,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Records that were delivered or failed no longer hold up their flush.
+    /// Called when records have been delivered or have failed, so that they no longer block their flush.
     pub(crate) fn on_records_done(&mut self, flush: u64, records: u64, effects: &mut Effects<T>) {
         self.flushes.on_done(flush, records);
         self.report_flushes(effects);

@@ -1,5 +1,5 @@
-//! Outgoing batches of one partition: sent ones without an answer, closed ones that wait, and one open batch that takes
-//! new records. Keeps their order, also when the broker refuses some.
+//! Outgoing batches of one partition: sent batches awaiting a reply, closed batches waiting to be sent, and one open
+//! batch that accepts new records. Preserves their order even when the broker refuses some.
 //!
 //! ```text
 //!  in_flight                      waiting
@@ -9,7 +9,7 @@
 //!  - While `in_flight` contains a refused batch, no further batch is sent. Once all of them are refused, they return
 //!    to the front of `waiting` and are sent again in order.
 //!  - The broker deduplicates batches and keeps their order, by their producer sequences.
-//!  - A batch of level `none` is sent only when no earlier batch awaits an answer, because it could not be reordered
+//!  - A batch of level `none` is sent only when no earlier batch is awaiting a reply, because it could not be reordered
 //!    later.
 
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ pub(crate) struct Queue<T> {
     /// Limits the window to one batch, from a refusal until a batch is appended.
     pub one_at_a_time: bool,
     pub redirects: Redirects,
-    /// Id of the last batch sent on this connection without requesting an answer (level `none`), 0 if none. The broker
+    /// Id of the last batch sent on this connection without requesting a reply (level `none`), 0 if none. The broker
     /// may not have read it yet, so batches on another connection could overtake it. Reset when a later batch is
     /// acknowledged.
     pub unconfirmed: u64,
@@ -89,8 +89,7 @@ impl<T> Queue<T> {
         self.take(id).or_else(|| self.waiting.remove(index_in(&self.waiting, id)?))
     }
 
-    /// Whether the next batch may be sent, as far as this partition is concerned. The connection has a window of its
-    /// own.
+    /// Whether the next batch may be sent, as far as this partition is concerned. The connection has its own window.
     pub(crate) fn may_send(&self, partition: &Partition, now: Monotonic, window: usize) -> bool {
         let Some(next) = self.waiting.front() else { return false };
         self.is_due(next, now)
@@ -100,7 +99,7 @@ impl<T> Queue<T> {
             && self.keeps_order(next)
     }
 
-    /// Whether the next batch has finished lingering and gathering, or another batch waits behind it.
+    /// Whether the next batch has finished lingering and accumulating records, or another batch is waiting behind it.
     fn is_due(&self, next: &Batch<T>, now: Monotonic) -> bool {
         let is_behind = !self.in_flight.is_empty();
         next.is_due(now, is_behind) || self.waiting.len() > 1
@@ -117,15 +116,15 @@ impl<T> Queue<T> {
         self.in_flight.len() < window
     }
 
-    /// Whether the delay after a refusal still runs, or batches in flight must return to `waiting` first.
+    /// Whether the backoff after a refusal is still running, or batches in flight must return to `waiting` first.
     fn awaits_retry(&self, now: Monotonic) -> bool {
         now < self.not_before
             || self.has_refused()
             || self.in_flight.iter().any(|batch| !self.is_current(batch))
     }
 
-    /// Whether sending the batch now keeps the order: no unanswered batch can end up behind it, and the broker still
-    /// remembers the oldest one.
+    /// Whether sending the batch now preserves ordering: no unacknowledged batch can end up after it, and the broker
+    /// still remembers the oldest one.
     fn keeps_order(&self, batch: &Batch<T>) -> bool {
         if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
             return false;
@@ -137,17 +136,18 @@ impl<T> Queue<T> {
         if !batch.kind.level.is_acknowledged() {
             return unanswered.next().is_none();
         }
-        // Answered batches leave `in_flight`, but still take up room in the broker's memory of this producer.
+        // Acknowledged batches are removed from `in_flight`, but still take up a slot in the broker's state for this
+        // producer.
         let oldest = unanswered.find_map(|it| it.sequence);
         batch.sequence.is_some() || oldest.is_none_or(|it| self.sequencer.has_room_after(it))
     }
 
-    /// Whether the broker is asked for the batch, before its records are sent again.
+    /// Whether the broker must be asked if it has the batch before the records are resent.
     pub(crate) fn must_query(&self, batch: &Batch<T>) -> bool {
         batch.id <= self.query_through && batch.outcome_unknown
     }
 
-    /// Begins a new producer epoch. Batches that were sent remember their sequence in the one that ends.
+    /// Starts a new producer epoch. Batches that were already sent remember their sequence from the previous epoch.
     pub(crate) fn begin_epoch(&mut self) {
         for batch in self.in_flight.iter_mut().chain(&mut self.waiting) {
             self.sequencer.remember_epoch(batch);
@@ -155,13 +155,13 @@ impl<T> Queue<T> {
         self.sequencer.begin_epoch();
     }
 
-    /// Whether the batch has no sequence, or one of the current epoch. Batches of a former epoch must return to
+    /// Whether the batch has no sequence, or one from the current epoch. Batches from an earlier epoch must return to
     /// `waiting` first.
     fn is_current(&self, batch: &Batch<T>) -> bool {
         batch.sequence.is_none_or(|it| self.sequencer.is_current(it.current))
     }
 
-    /// Whether an earlier batch of the current epoch is still to be answered or sent again.
+    /// Whether an earlier batch of the current epoch is still awaiting its reply or a resend.
     pub(crate) fn has_earlier(&self, id: u64) -> bool {
         let earlier = self.in_flight.iter().take_while(|batch| batch.id != id);
         let mut current =
@@ -186,7 +186,7 @@ impl<T> Queue<T> {
 
     /// Removes and returns a batch in flight.
     pub(crate) fn take(&mut self, id: u64) -> Option<Batch<T>> {
-        // Answers usually arrive in order, so this is the first one.
+        // Replies usually arrive in order, so this is the first one.
         let at = self.in_flight.iter().position(|batch| batch.id == id)?;
         self.in_flight.remove(at)
     }

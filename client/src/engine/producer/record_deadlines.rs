@@ -2,17 +2,17 @@
 
 use crate::engine::step::time::Monotonic;
 
-/// The times of one record.
+/// The timing of one record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub accepted_at: Monotonic,
     pub deadline: Monotonic,
-    /// The sender has chosen the deadline. Otherwise it is the end of the delivery timeout, which need not be exact.
+    /// Whether the sender chose the deadline. Otherwise it is derived from the delivery timeout, and need not be exact.
     pub has_own_deadline: bool,
 }
 
-/// Has one entry for each token of its batch, in the same order. Stays empty until the batch gets a record with a chosen
-/// deadline, so other batches pay nothing for a record.
+/// Has one entry for each token in its batch, in the same order. Stays empty until the batch gets a record with an
+/// explicit deadline, so other batches have no per-record cost.
 #[derive(Debug, Default)]
 pub(crate) struct RecordDeadlines {
     entries: Vec<Entry>,
@@ -22,7 +22,7 @@ pub(crate) struct RecordDeadlines {
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     deadline: Monotonic,
-    /// Index of the record in the bytes of its batch.
+    /// Index of the record within the encoded batch.
     position: u32,
 }
 
@@ -55,7 +55,7 @@ impl RecordDeadlines {
         runs.filter_map(|run| Some((run.first()?.position, run.len())))
     }
 
-    /// Removes the records whose deadline has come, and moves their tokens to `expired`.
+    /// Removes the records whose deadline has passed, and moves their tokens to `expired`.
     pub(crate) fn expire<T>(&mut self, now: Monotonic, tokens: &mut Vec<T>, expired: &mut Vec<T>) {
         let mut entries = self.entries.iter();
         expired.extend(
@@ -66,7 +66,7 @@ impl RecordDeadlines {
         self.find_earliest();
     }
 
-    /// Keeps the records whose position passes the test.
+    /// Keeps the records whose position satisfies the predicate.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(u32) -> bool) {
         self.entries.retain(|entry| is_kept(entry.position));
         self.find_earliest();

@@ -1,18 +1,18 @@
-//! Producer sequences of one partition's batches, by which brokers recognize a batch that is sent again.
+//! Producer sequences for one partition's batches, which brokers use to deduplicate retries.
 //!
-//! A batch gets its sequence when it is first sent, and keeps it on every retry. Within a producer epoch the broker
-//! accepts sequences only without gaps.
+//! A batch gets its sequence when it is first sent, and keeps it on every retry. Within a producer epoch, the broker
+//! accepts only consecutive sequences.
 //!
-//! A gap remains when a batch was given up before the broker appended it, or was lost with the leader that had
-//! acknowledged it. The next batch is then refused. The producer begins a new epoch, and all unanswered batches get new
-//! sequences.
+//! A gap in the sequence remains if a batch was abandoned before the broker appended it, or was lost along with the
+//! leader that had acknowledged it. The next batch is then refused, so the producer starts a new epoch, and all
+//! unacknowledged batches get new sequences.
 //!
-//! A batch may already have been appended under its previous sequence. Its retry therefore names the previous sequence
-//! as well, and the leader checks both at once. After several epochs there are several previous sequences. The leader can
-//! judge only the one of the last epoch in its log, so the retries name them in turn.
+//! A batch may already have been appended under its previous sequence. Its retry therefore carries the previous
+//! sequence as well, and the leader checks both together. After several epochs there are several previous sequences.
+//! The leader can check only the one from the last epoch in its log, so successive retries cycle through them.
 //!
-//! After the last epoch (32,767) the partition continues with a new producer id, for which the previous sequences mean
-//! nothing.
+//! After the last epoch (32,767), the partition continues with a new producer id, for which the previous sequences are
+//! meaningless.
 
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, advance_sequence};
 use corelog_protocol::ids::ProducerId;
@@ -22,8 +22,8 @@ use corelog_protocol::random::Random;
 use super::batch::Batch;
 use crate::engine::step::time::Wall;
 
-/// Maximum batches in flight per partition. Brokers remember as many per producer: they could not
-/// recognize a retry of an older one.
+/// Maximum number of batches in flight per partition. Brokers remember this many per producer, and could not
+/// deduplicate a retry of an older one.
 pub(crate) const WINDOW_MAX: usize = 5;
 
 /// Identifies a batch of a producer within its partition.
@@ -43,29 +43,31 @@ pub(crate) struct BatchSequence {
     ordinal: u64,
 }
 
-/// Maximum number of epochs that a batch with an unknown outcome lives through. Each needs another loss of data.
+/// Maximum number of epochs that a batch with an unknown outcome can survive. Each new epoch requires another data
+/// loss.
 const EARLIER_EPOCHS_MAX: usize = 256;
 
 /// Sequences under which a batch may be in the log: one for each ended epoch since its outcome became unknown.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierSequences {
     oldest_first: Vec<ProducerSequence>,
-    /// Retries in the current epoch whose previous sequence the leader could not judge.
+    /// Number of retries in the current epoch whose previous sequence the leader could not check.
     misses: usize,
 }
 
 impl EarlierSequences {
-    /// The sequence that the next retry names.
+    /// The previous sequence that the next retry carries.
     pub(crate) fn named(&self) -> Option<PreviousSequence> {
         let at = self.misses.checked_rem(self.oldest_first.len())?;
         let ProducerSequence { epoch, sequence, .. } = self.oldest_first[at];
         Some(PreviousSequence { epoch, sequence, has_older: at > 0 })
     }
 
-    /// Turns to the next sequence. Returns false if the leader has forgotten the producer, so that none will do.
+    /// Advances to the next sequence. Returns false if the leader has forgotten the producer, so that none of them will
+    /// work.
     pub(crate) fn try_next(&mut self) -> bool {
         self.misses += 1;
-        // Two rounds, since the leader may change during one.
+        // Go through the list twice, because the leader may change during one pass.
         self.misses + 1 < 2 * self.oldest_first.len()
     }
 }
@@ -75,9 +77,9 @@ pub(crate) struct Sequencer {
     /// [`ProducerId::NONE`] until the first batch needs an id.
     producer: ProducerId,
     epoch: u16,
-    /// Sequence number of the next record without one.
+    /// Sequence number for the next record that does not have one yet.
     next: u32,
-    /// Number of batches that have got a sequence.
+    /// Number of batches that have been assigned a sequence.
     count: u64,
 }
 
@@ -86,7 +88,7 @@ impl Sequencer {
         Self { producer: ProducerId::NONE, epoch: 0, next: 0, count: 0 }
     }
 
-    /// Draws the producer id, if the partition has none yet.
+    /// Generates the producer id, if the partition has none yet.
     pub(crate) fn ensure_id(&mut self, random: &mut Random, now: Wall) {
         if self.producer == ProducerId::NONE {
             self.producer = ProducerId::draw(now, random.next_u64());
@@ -98,8 +100,8 @@ impl Sequencer {
         (it.producer, it.epoch) == (self.producer, self.epoch)
     }
 
-    /// Sequence to send a batch with. None if the batch must not get a new one: its outcome is unknown in too
-    /// many epochs, or under another producer id.
+    /// The sequence to send a batch with. Returns None if the batch must not get a new one, because its outcome is
+    /// unknown in too many epochs or under another producer id.
     pub(crate) fn sequence_for<T>(&self, batch: &Batch<T>) -> Option<ProducerSequence> {
         let is_last = |it: BatchSequence| {
             batch.earlier.oldest_first.len() > EARLIER_EPOCHS_MAX
@@ -138,7 +140,7 @@ impl Sequencer {
     /// Adds the current epoch to the earlier sequences of a batch that was sent.
     pub(crate) fn remember_epoch<T>(&self, batch: &mut Batch<T>) {
         let Some(BatchSequence { current, .. }) = batch.sequence else { return };
-        // A batch that was not sent in this epoch names a sequence that no batch had.
+        // A batch that was not sent in this epoch records a sequence that no batch has used.
         let unused =
             ProducerSequence { producer: self.producer, epoch: self.epoch, sequence: self.next };
         batch.earlier.oldest_first.push(if self.is_current(current) { current } else { unused });

@@ -1,7 +1,9 @@
-//! Builds new batches from one that a broker does not take, so that no record fails because of its neighbors.
+//! Builds new batches from one that a broker does not accept, so that no record fails because of the other records in
+//! its batch.
 //!
-//! A batch may be too large for its leader: it was filled before the client knew the limit of that broker or of its topic.
-//! Or its topic is compacted, and some of its records have no key. Or some of its records have expired.
+//! A batch may be too large for its leader, because it was filled before the client knew the broker's or the topic's
+//! limit. A batch is also rebuilt if its topic is compacted and some of its records have no key, or if some of its
+//! records have expired.
 
 use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
 
@@ -15,8 +17,8 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD};
 
 impl<T> Producer<T> {
-    /// Puts the parts of a batch at the front of its queue. Fails a single record, and a batch that may be stored
-    /// already: the broker would not recognize its parts.
+    /// Splits a batch and puts the parts at the front of its queue. Fails the batch instead if it has only one record,
+    /// or if it may already be stored, because the broker could not deduplicate its parts.
     pub(crate) fn split_or_fail(
         &mut self,
         cx: &mut Context,
@@ -35,8 +37,8 @@ impl<T> Producer<T> {
         self.requeue_parts(at, batch, parts);
     }
 
-    /// A compacted topic has refused this batch. Fails the records without a key, and puts the remaining ones at the front of
-    /// the queue.
+    /// Called when a compacted topic has refused this batch. Fails the records without a key, and puts the remaining
+    /// ones at the front of the queue.
     pub(crate) fn fail_keyless(
         &mut self,
         cx: &mut Context,
@@ -63,7 +65,8 @@ impl<T> Producer<T> {
         self.fail(cx, at, keyless, flush, error, effects);
     }
 
-    /// Puts a copy of the batch without its expired records at the front of the queue. No broker may have the batch.
+    /// Puts a copy of the batch without its expired records at the front of the queue. The batch must not be stored on
+    /// any broker.
     pub(crate) fn drop_expired(
         &mut self,
         cx: &mut Context,
@@ -112,8 +115,9 @@ impl<T> Producer<T> {
     }
 }
 
-/// Builders with the first `count` records of a batch and with the rest, each with the index of its first record. A
-/// timestamp that is too far from the first of its part begins a further part. Only kept records are copied and counted.
+/// Returns builders for the first `count` records of a batch and for the rest, each with the index of its first record.
+/// A timestamp that is too far from the first one in its part starts an additional part. Only records that are kept are
+/// copied and counted.
 fn split(
     batch: &[u8],
     count: u32,

@@ -28,18 +28,19 @@ pub enum AdminRequest {
     DeleteRecords { topic: String, partition: u32, before: Offset },
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
-    /// A request about a transaction, for the leader of a partition. That is a partition of `__transactions` for requests to
-    /// a coordinator, and any partition in the lane of a write. The caller has set the partition ids within the request.
+    /// A transaction request for the leader of a partition. This is a partition of `__transactions` for coordinator
+    /// requests, and any partition in the target lane for a write. The caller has already set the partition ids in the
+    /// request.
     Transaction { topic: String, partition: u32, request: Box<TransactionMessage> },
-    /// The lanes of a topic's partitions, from the engine's metadata. Waits until that has this partition.
+    /// The lanes of a topic's partitions, from the engine's metadata. Waits until the metadata includes this partition.
     Layout { topic: String, partition: u32 },
-    /// Sends nothing, and is answered at its deadline. A timer for drivers that repeat requests.
+    /// Sends nothing, and completes at its deadline. Serves as a timer for drivers that retry requests.
     Sleep,
     /// A request about the queues of a partition. The engine fills in the partition's id.
     Queue { topic: String, partition: u32, request: Box<QueueRequest> },
 }
 
-/// The answer to an [`AdminRequest`].
+/// The reply to an [`AdminRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminReply {
     /// The reply to a call. An operation with a failed precondition ends with [`Error::FailedPrecondition`] instead.
@@ -50,17 +51,17 @@ pub enum AdminReply {
     Topics(Vec<TopicSummary>),
     /// Offsets of the requested partition.
     Offsets(PartitionOffsets),
-    /// The partition's committed log start.
+    /// The partition's committed log start offset.
     RecordsDeleted(Offset),
-    /// The answer of a group's coordinator.
+    /// The reply from a group coordinator.
     Group(GroupReply),
-    /// The answer about a queue.
+    /// The reply to a queue request.
     Queue(QueueReply),
-    /// The answer to a request about a transaction.
+    /// The reply to a transaction request.
     Transaction(TransactionReply),
-    /// Id and lane of each partition of a topic, by its number.
+    /// Id and lane of each partition of a topic, indexed by partition number.
     Layout(Vec<(PartitionId, LaneId)>),
-    /// The commit or the leave of a group's member is complete, or the answer of a queue's worker.
+    /// A group member's commit or leave has completed, or a queue worker's ack has.
     Done,
 }
 
@@ -68,7 +69,7 @@ pub enum AdminReply {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PartitionOffsets {
-    /// The oldest offset kept.
+    /// Log start offset: the oldest offset that is retained.
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
@@ -77,19 +78,20 @@ pub struct PartitionOffsets {
     pub stable_end: Offset,
     /// Offset of the requested position. The end is the high watermark.
     pub found: Offset,
-    /// Number of offsets from the position to the end. For a position by offset it leaves out deleted records, and near the
-    /// position also markers and aborted records. So it is 0 for a consumer that has nothing left to read.
+    /// Number of offsets from the position to the end. For a position given as an offset, it excludes deleted records,
+    /// as well as markers and aborted records near the position. It is therefore 0 for a consumer that has nothing left
+    /// to read.
     pub backlog: u64,
     /// For a position by offset or by append time: how long ago the first record from there on was appended, by the leader's
     /// clock. `None` for other positions, and if there is no readable record.
     pub age: Option<Duration>,
-    /// For a position by timestamp: that of the record found, ms since the Unix epoch. `None` for other positions, and if
-    /// there is no readable record.
+    /// For a position given as a timestamp: the timestamp of the record found, in ms since the Unix epoch. `None` for
+    /// other positions, and if there is no readable record.
     pub timestamp_ms: Option<i64>,
 }
 
 impl AdminRequest {
-    /// The time for which the broker may hold this request back, if that is more than `usual_nanos`.
+    /// How long the broker may hold this request, if that is longer than `usual_nanos`.
     pub(crate) fn long_wait_nanos(&self, usual_nanos: u64) -> Option<u64> {
         let Self::Queue { request, .. } = self else { return None };
         let QueueRequest::Watch(watch) = &**request else { return None };
@@ -118,7 +120,7 @@ impl AdminRequest {
         }
     }
 
-    /// Topic and number of the partition, if only its leader can answer.
+    /// The topic and partition number, if only that partition's leader can handle the request.
     pub(crate) fn partition(&self) -> Option<(&str, u32)> {
         match self {
             Self::Offsets { topic, partition, .. }
@@ -147,7 +149,7 @@ impl AdminRequest {
         }
     }
 
-    /// Error for a final refusal.
+    /// The error for a non-retriable refusal.
     pub(crate) fn error(&self, refusal: Refusal) -> Error {
         match self {
             Self::Call(

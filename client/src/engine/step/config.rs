@@ -1,4 +1,4 @@
-//! Settings of the engine, each with unit, bound and default.
+//! Engine settings, each with its unit, bounds and default.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,9 +13,11 @@ use crate::{Durability, Partitioner};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// Bootstrap addresses, tried in turn. At least one, unless there are `names`. The brokers report the rest of the cluster.
+    /// Bootstrap addresses, tried in order. At least one is required, unless there are `names`. The brokers report the
+    /// rest of the cluster.
     pub addresses: Vec<SocketAddr>,
-    /// Further bootstrap addresses, as `host:port`. They are resolved every 30 s, and whenever a broker does not answer.
+    /// Additional bootstrap addresses, as `host:port`. They are resolved every 30 s, and whenever a broker does not
+    /// respond.
     pub names: Vec<String>,
     /// Client name that brokers show in their logs. At most 249 bytes.
     pub client_name: String,
@@ -25,28 +27,29 @@ pub struct Config {
     pub on_behalf_of: Option<IpAddr>,
     /// For tests: every connection asks for this shard, which forwards requests for other shards.
     pub insist_on_shard: Option<ShardId>,
-    /// Maximum bytes of a frame from the broker, control part and payload together. Default 16 MiB, which is also the
-    /// hard limit.
+    /// Maximum size in bytes of a frame from the broker, including the control part and the payload. Default 16 MiB,
+    /// which is also the hard limit.
     pub frame_bytes_max: usize,
-    /// First and longest delay before a failed connection is tried again. The delay doubles in between, and a jitter of
-    /// up to half is taken off. Default 10 ms and 2 s.
+    /// Initial and maximum reconnect backoff. The backoff doubles with each failure, and jitter shortens it by up to
+    /// half. Default 10 ms and 2 s.
     pub reconnect_nanos_min: u64,
-    /// Longest delay between two connection attempts. At most 250 ms while the member of a group waits for its coordinator.
+    /// Maximum backoff between connection attempts. Capped at 250 ms while a group member is waiting for its
+    /// coordinator.
     pub reconnect_nanos_max: u64,
-    /// Maximum time without an answer to a request. After it the connection is closed. It restarts while the
-    /// connection moves a large frame in either direction, or gets acknowledgments. Default 30 s.
+    /// Request timeout, after which the connection is closed. It restarts while the connection is transferring a large
+    /// frame in either direction, or receiving acknowledgments. Default 30 s.
     pub request_nanos_max: u64,
-    /// Time without a word from a broker that owes an answer, after which the client suspects it and asks another
+    /// How long a broker may stay silent while a reply is outstanding before the client suspects it and asks another
     /// broker for the current leaders. Default 500 ms.
     pub suspect_nanos: u64,
-    /// Time without a byte from the broker while something is in flight, after which the client tries a second
-    /// connection. It sends a ping after half of the time. At least 1 ms. Default 1.2 s.
+    /// How long the client waits without receiving a byte while something is in flight before it tries a second
+    /// connection. It sends a ping after half this time. At least 1 ms. Default 1.2 s.
     pub silence_nanos_max: u64,
     /// Maximum age of a topic's metadata. Older metadata is still used, and refreshed in the background, so that added
     /// partitions are found. Kafka calls this `metadata.max.age.ms`. Default 60 s.
     pub topic_nanos_max: u64,
-    /// A consumer with more partitions lets the broker watch them, and fetches only those that change. That takes one
-    /// more round trip than a long poll, but idle partitions cost nothing. Default 64.
+    /// A consumer with more partitions than this has the broker watch them, and fetches only those that change. That
+    /// takes one more round trip than a long poll, but idle partitions cost nothing. Default 64.
     pub long_poll_partitions_max: usize,
     /// Rack of the client, for consumers that set none: see [`ConsumerConfig::rack`]. Default none.
     pub rack: Option<String>,
@@ -62,38 +65,39 @@ pub struct ProducerConfig {
     pub durability: Durability,
     /// Time that a batch waits for more records unless it is full, ns. Default 0.
     pub linger_nanos: u64,
-    /// Maximum time that a batch below 64 KiB gathers records while an earlier batch of its partition is unanswered, ns.
-    /// So batches grow with the load, and a lone record never waits: Nagle's algorithm (RFC 896) with a time limit.
-    /// Default 1 ms. 0: a batch leaves as soon as the window has room.
+    /// Maximum time that a batch below 64 KiB accumulates records while an earlier batch of its partition is
+    /// unacknowledged, in ns. Batches thus grow with the load, and a lone record never waits. This is Nagle's algorithm
+    /// (RFC 896) with a time limit. Default 1 ms. With 0, a batch is sent as soon as the window has space.
     pub gather_nanos: u64,
-    /// Latency objective, ns: 99 of 100 records are to be delivered within this time. The engine reports whether that is
-    /// so, and changes no setting: see [`ObjectiveReport`](crate::engine::ObjectiveReport). At least 1. Default none.
+    /// Latency objective in ns: 99 of 100 records should be delivered within this time. The engine only reports whether
+    /// they are, and changes no setting. See [`ObjectiveReport`](crate::engine::ObjectiveReport). At least 1. Default
+    /// none.
     pub objective_nanos: Option<u64>,
-    /// Maximum bytes of a batch. Default 256 KiB. A single larger record travels alone.
+    /// Maximum batch size in bytes. Default 256 KiB. A larger record is sent in its own batch.
     pub batch_bytes_max: usize,
     /// Compression of batches. A batch that would not get smaller is sent uncompressed. Default none. Compression runs
     /// on the thread that steps the engine. On one core of a shared virtual machine, 256 KiB of short JSON took 0.5 ms
     /// with LZ4 (to 28 %) and 1.7 ms with Zstandard (to 19 %).
     pub compression: Compression,
-    /// Maximum number of unanswered batches per partition, 1 to 5. Default 5: brokers remember as many per producer, to
-    /// deduplicate batches that are sent again.
+    /// Maximum number of unacknowledged batches per partition, 1 to 5. Default 5, which is how many batches brokers
+    /// remember per producer to deduplicate retries.
     pub window_batches: usize,
-    /// Maximum unanswered bytes per connection. Default 8 MiB. One batch may always leave.
+    /// Maximum unacknowledged bytes per connection. Default 8 MiB. One batch can always be sent.
     pub window_bytes: usize,
-    /// Maximum time from `produce` to delivery or failure. Default 30 s. Also the time after which a consumer
-    /// reports that it reaches no broker.
+    /// Maximum time from `produce` to delivery or failure. Default 30 s. Also the time after which a consumer reports
+    /// that no broker is reachable.
     pub delivery_nanos_max: u64,
     /// Memory budget: maximum bytes accepted and not yet delivered or failed. Beyond it `produce` returns `Full`.
     /// Default 64 MiB.
     pub memory_bytes_max: usize,
-    /// Partition choice for records without key and partition. Default sticky.
+    /// How to choose a partition for records that have neither a key nor a partition. Default sticky.
     pub partitioner: Partitioner,
     /// The simulator's planted bug: a batch is sent together with its expired records. Default false.
     pub sends_expired_records: bool,
 }
 
 impl Config {
-    /// Defaults, with these bootstrap addresses.
+    /// Default settings with these bootstrap addresses.
     #[must_use]
     pub fn new(addresses: Vec<SocketAddr>) -> Self {
         Self {
@@ -141,19 +145,20 @@ impl Default for ProducerConfig {
 #[non_exhaustive]
 pub struct ConsumerConfig {
     /// Fetch budget: maximum bytes fetched and not yet taken, over all partitions of the consumer. Compressed batches
-    /// count as they were received, since they are decompressed when taken. Default 16 MiB. One batch may exceed it.
+    /// count with their compressed size, since they are decompressed when taken. Default 16 MiB. One batch may exceed
+    /// it.
     pub ahead_bytes_max: usize,
     /// Maximum bytes per partition in one fetch, at least 1. Default 1 MiB.
     pub partition_bytes_max: u32,
     /// Maximum time that the broker holds a fetch without data, ms, at least 10. Default 500 ms.
     pub wait_ms_max: u32,
-    /// Minimum bytes that a fetch waits for, at least 1. Default 1: the broker answers as soon as there is any data.
+    /// Minimum bytes that a fetch waits for, at least 1. Default 1: the broker replies as soon as there is any data.
     pub bytes_min: u32,
-    /// Reaction to a position that is outside the partition's offsets. Default: report an error.
+    /// What to do if a position is outside the partition's offset range. Default: report an error.
     pub out_of_range: OutOfRange,
-    /// Rack or zone of the consumer, as brokers name theirs (`cluster.rack`). If a replica is in this rack, partitions
-    /// are fetched from it, even if it is a follower. Followers serve the same records, up to some hundred milliseconds
-    /// later. Default none, like an empty name: partitions are fetched from their leaders.
+    /// Rack or zone of the consumer, matching the brokers' `cluster.rack`. If a replica is in this rack, partitions are
+    /// fetched from it, even if it is a follower. Followers serve the same records, up to a few hundred milliseconds
+    /// later. Default none. With none or an empty name, partitions are fetched from their leaders.
     pub rack: Option<String>,
     /// Whether records of open and aborted transactions are returned. Default: they are not.
     pub isolation: Isolation,
@@ -162,10 +167,10 @@ pub struct ConsumerConfig {
 /// Visibility of transactions to a consumer. Kafka calls this `isolation.level`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Isolation {
-    /// Skips aborted transactions. A partition ends at its last stable offset, in front of its oldest open transaction.
+    /// Skips aborted transactions. A partition ends at its last stable offset, just before its oldest open transaction.
     #[default]
     ReadCommitted,
-    /// Returns all records up to the high watermark, also those of open and aborted transactions.
+    /// Returns all records up to the high watermark, including those of open and aborted transactions.
     ReadUncommitted,
 }
 
@@ -180,17 +185,17 @@ impl Isolation {
     }
 }
 
-/// Reaction of a consumer whose position is outside the partition's offsets: removed by retention, or beyond the end.
-/// Kafka calls this `auto.offset.reset`.
+/// What a consumer does when its position is outside the partition's offset range, either because retention removed it
+/// or because it is beyond the end. Kafka calls this `auto.offset.reset`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub enum OutOfRange {
-    /// Return [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) and stop reading the partition until it is
-    /// sought.
+    /// Return [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) and stop reading the partition until the next
+    /// seek.
     #[default]
     Error,
-    /// Continue at the oldest record kept, and count it in [`Counters`](crate::Counters). Removed records are skipped
-    /// silently. After an offset beyond the end, records are read again.
+    /// Continue at the oldest retained record, and count it in [`Counters`](crate::Counters). Removed records are
+    /// skipped silently. If the offset was beyond the end, records are read again.
     Earliest,
     /// Continue at the end, and count it. Records in between are skipped.
     Latest,
@@ -265,11 +270,11 @@ impl Default for ConsumerConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Position {
-    /// The oldest record kept.
+    /// The oldest retained record.
     Beginning,
     /// The end: only records that are committed from now on. For a consumer that reads committed, the last stable offset.
     End,
-    /// This offset, which must be in the partition or its end.
+    /// This offset, which must be within the partition or equal to its end.
     Offset(Offset),
     /// The first record whose timestamp is this time or later, ms since the Unix epoch. The end if there is none.
     /// Producers choose timestamps, so older ones may follow.

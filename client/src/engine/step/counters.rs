@@ -1,6 +1,6 @@
-//! The counters of an engine.
+//! The engine's counters.
 
-/// Counters since the engine was created. A plain list: no field depends on another.
+/// Counters since the engine was created. The fields are independent of each other.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct Counters {
@@ -14,20 +14,20 @@ pub struct Counters {
     pub batches_sent: u64,
     /// Batches that were sent again after a failed attempt.
     pub batches_retried: u64,
-    /// Producer epochs begun because a batch had been given up and left a gap in the sequence.
+    /// Producer epochs started because an abandoned batch left a gap in the sequence.
     pub producer_epochs: u64,
     /// Records received for consumers, from leaders and followers.
     pub records_fetched: u64,
     /// Fetched records that came from a follower in the consumer's rack. Part of `records_fetched`.
     pub records_of_followers: u64,
-    /// Partitions asked for in fetches from leaders, summed over all fetches.
+    /// Partitions requested in fetches from leaders, summed over all fetches.
     pub fetches_of_leaders: u64,
-    /// The same from followers in the consumer's rack.
+    /// The same for fetches from followers in the consumer's rack.
     pub fetches_of_followers: u64,
-    /// Times that a consumer fell back from a follower to the leader, because the follower refused, was silent or
+    /// Times that a consumer fell back from a follower to the leader, because the follower refused, was unresponsive or
     /// lagged.
     pub followers_left: u64,
-    /// Positions that were out of range and were reset, as [`OutOfRange`](crate::OutOfRange) says.
+    /// Out-of-range positions that were reset according to [`OutOfRange`](crate::OutOfRange).
     pub positions_moved: u64,
     /// Bytes sent over all connections.
     pub bytes_sent: u64,
@@ -35,15 +35,16 @@ pub struct Counters {
     pub bytes_saved: u64,
     /// Bytes received over all connections.
     pub bytes_received: u64,
-    /// Reads of a socket that have left an answer incomplete. While this grows, a consumer without records is not
-    /// stalled, but on a slow link.
+    /// Socket reads that left a reply incomplete. While this is growing, a consumer that gets no records is on a slow
+    /// link, not stalled.
     pub partial_reads: u64,
     /// Connection attempts, including failed ones.
     pub connects: u64,
     /// Connections that went silent and were replaced by a second one.
     pub connections_replaced: u64,
-    /// Records of level `none` whose batch was refused. They count as delivered, too. Producers are not notified of them.
+    /// Records of level `none` whose batch was refused. They also count as delivered, and producers are not notified of
+    /// the refusal.
     pub records_refused_unanswered: u64,
-    /// Connections closed because the broker broke the protocol.
+    /// Connections closed because the broker violated the protocol.
     pub protocol_errors: u64,
 }

@@ -16,24 +16,25 @@ pub enum Credentials {
         user: String,
         /// The user's password.
         password: SecretString,
-        /// The source of nonces, different for each engine. The engine's seed is too short, and its generator predictable.
+        /// The source of nonces, different for each engine. The engine's seed is too short for this, and its generator
+        /// is predictable.
         nonce_key: Secret,
     },
     /// OAUTHBEARER. The engine sends the token itself, so the driver must encrypt its connections.
     Token(TokenSource),
 }
 
-/// Supplies the newest token. The engine asks it for each connection, and before a session expires.
+/// Supplies the newest token. The engine calls it for each connection, and before a session expires.
 #[derive(Clone)]
 pub struct TokenSource(Arc<dyn Fn() -> Result<SecretString, String> + Send + Sync>);
 
 impl TokenSource {
-    /// `newest` runs inside a step of the engine, so it must be quick. Its error is a cause for people.
+    /// `newest` runs inside an engine step, so it must be fast. Its error is a human-readable cause.
     pub fn new(newest: impl Fn() -> Result<SecretString, String> + Send + Sync + 'static) -> Self {
         Self(Arc::new(newest))
     }
 
-    /// Returns the newest token, as the message of its mechanism.
+    /// Returns the newest token, encoded as its mechanism's message.
     pub(crate) fn message(&self) -> Result<Vec<u8>, String> {
         let token = (self.0)()?;
         let message = Bearer::encode(token.expose_secret());

@@ -1,4 +1,5 @@
-//! Events that the driver reports to the engine, and effects that the engine orders. `mod.rs` has the rules of both.
+//! Events that the driver reports to the engine, and effects that the engine asks the driver to carry out. `mod.rs` has
+//! the rules for both.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,9 +11,9 @@ use crate::engine::step::ids::ConsumerId;
 use crate::engine::{AdminReply, FlushId, LinkId, ObjectiveReport, RequestId};
 use crate::{Durability, Error, Leader, StageTimes};
 
-/// An event of a connection, or the timer.
+/// A connection event or a timer event.
 ///
-/// Events of a link that the engine has closed, or never opened, are ignored. So the driver need not filter late
+/// Events for a link that the engine has closed, or never opened, are ignored, so the driver need not filter out late
 /// events.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
@@ -21,25 +22,25 @@ pub enum Event<'a> {
     Connected { link: LinkId },
     /// Bytes were received. They may end anywhere within a frame. The engine copies the bytes that it keeps.
     Received { link: LinkId, bytes: &'a [u8] },
-    /// The socket has taken this many more of the bytes ordered by [`Effect::Send`].
+    /// This many more of the bytes from [`Effect::Send`] were written to the socket.
     ///
-    /// Must be reported before `Closed`, and before the bytes that answer the request. A request that did not leave
-    /// whole cannot have been executed and is retried. After one that did leave whole, the outcome is unknown.
+    /// Must be reported before `Closed`, and before the bytes of the reply. A request that was not sent in full cannot
+    /// have been executed, and is retried. If it was sent in full, the outcome is unknown.
     Sent { link: LinkId, bytes: u64 },
     /// The connection could not be established, was lost, or was closed by the broker.
     Closed { link: LinkId },
-    /// Like `Closed`, with the reason for which the connection could not be established.
+    /// Like `Closed`, with the reason why the connection could not be established.
     ConnectFailed {
         /// The connection.
         link: LinkId,
-        /// Error of the operating system, for people.
+        /// Human-readable operating system error.
         cause: &'a str,
     },
     /// Like `Closed`, because one side does not accept the other's certificate, or because of bytes that are not valid TLS.
     TlsFailed { link: LinkId, cause: &'a str },
-    /// The answer to [`Effect::Resolve`]: the addresses of the name, or why there are none.
+    /// The result of [`Effect::Resolve`]: the name's addresses, or the reason why there are none.
     Resolved {
-        /// The name, as ordered.
+        /// The name, as requested.
         name: &'a str,
         /// Result of the lookup.
         found: Result<Vec<SocketAddr>, String>,
@@ -51,13 +52,14 @@ pub enum Event<'a> {
 /// Whether the driver has work after [`Engine::produce`](crate::engine::Engine::produce) has accepted a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Accepted {
-    /// The record has joined a waiting batch. There is no new effect, and the time of the next wake-up is the same.
+    /// The record was added to a waiting batch. There are no new effects, and the next wake-up time is unchanged.
     Joined,
-    /// The record may have left, or set a timer. The driver carries out the effects, and asks for [`Engine::next_wake`](crate::engine::Engine::next_wake).
+    /// The record may have been sent, or may have set a timer. The driver must carry out the effects and call
+    /// [`Engine::next_wake`](crate::engine::Engine::next_wake).
     Scheduled,
 }
 
-/// An order to the driver. Orders for one link must be carried out in sequence.
+/// A request to the driver. Effects for one link must be carried out in order.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 #[allow(clippy::large_enum_variant, reason = "drivers match on the answers, and reuse the list")]
@@ -65,9 +67,9 @@ pub enum Effect<T> {
     /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine's first bytes are the preamble that
     /// names it.
     Connect { link: LinkId, address: SocketAddr, shard: ShardId },
-    /// Send these bytes after those ordered before. The engine limits the bytes outstanding.
+    /// Send these bytes after those submitted earlier. The engine limits the number of outstanding bytes.
     Send { link: LinkId, bytes: Outgoing },
-    /// Close at once and drop unsent bytes. No event need follow.
+    /// Close immediately and drop unsent bytes. No event needs to follow.
     Close { link: LinkId },
     /// Look up one of [`Config::names`](crate::engine::Config::names) without blocking, and report [`Event::Resolved`].
     Resolve {
@@ -80,7 +82,7 @@ pub enum Effect<T> {
     Failed(Failed<T>),
     /// Every record accepted before this flush is delivered or failed.
     Flushed { flush: FlushId },
-    /// An admin request has ended.
+    /// An admin request has completed.
     Answered { request: RequestId, answer: Result<AdminReply, Error> },
     /// The producer's latency objective is now missed, or met again.
     Objective(ObjectiveReport),
@@ -91,15 +93,15 @@ pub enum Effect<T> {
 /// Effects in the order in which they must be carried out. The driver drains and reuses the vector.
 pub type Effects<T> = Vec<Effect<T>>;
 
-/// Bytes to send: a short head, and for a produce request the batch. The engine keeps a share in the batch until its
-/// outcome is known. A driver sends both with one vectored write.
+/// Bytes to send: a short head, and for a produce request the batch. The engine keeps a reference to the batch until
+/// its outcome is known. A driver sends both with one vectored write.
 #[derive(Clone)]
 pub struct Outgoing {
     head: Head,
     body: Option<Arc<Vec<u8>>>,
 }
 
-/// Leaves out the bytes, which may hold a token.
+/// Omits the bytes, which may contain a token.
 impl std::fmt::Debug for Outgoing {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Outgoing").field("len", &self.len()).finish_non_exhaustive()
@@ -150,13 +152,13 @@ impl Outgoing {
 pub struct Delivered<T> {
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// Number of the partition in its topic, from 0.
+    /// Zero-based partition number within the topic.
     pub partition: u32,
     /// Offset of the first record; the rest follow without gaps. None at level `none`, which is not acknowledged.
     pub base_offset: Option<Offset>,
     /// Level reached, at least the one requested.
     pub level: Durability,
-    /// Time of the append at the leader, ms since the Unix epoch. 0 at level `none`.
+    /// Append time at the leader, in ms since the Unix epoch. 0 at level `none`.
     pub append_time_ms: i64,
     /// Leader that acknowledged the batch. None at level `none`.
     pub leader: Option<Leader>,

@@ -1,4 +1,4 @@
-//! The identifiers by which commands, events and effects name a connection, a call or a consumer.
+//! The identifiers that commands, events and effects use to refer to a connection, a call or a consumer.
 
 /// Identifies one TCP connection. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

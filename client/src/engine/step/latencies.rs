@@ -33,7 +33,7 @@ impl Latencies {
         self.count
     }
 
-    /// The time that this share of the values does not exceed, such as 0.99. None if the histogram is empty.
+    /// The latency at the given quantile, such as 0.99. Returns None if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = (self.count as f64 * share.clamp(0.0, 1.0)).ceil() as u64;
@@ -44,7 +44,8 @@ impl Latencies {
         })
     }
 
-    /// The upper bound and the count of each bucket that has values, ascending. For export to a system for metrics.
+    /// The upper bound and count of each non-empty bucket, in ascending order. Useful for exporting to a metrics
+    /// system.
     pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
         used.map(|(number, count)| (Duration::from_nanos(top_of(number)), *count))

@@ -1,4 +1,4 @@
-//! The figures and states that an application can ask of its client.
+//! The metrics and states that an application can query from its client.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use corelog_protocol::ids::ShardId;
 use super::counters::Counters;
 use super::latencies::Latencies;
 
-/// The figures of a client at one moment. Consumers have their own [`lag`](crate::Consumer::lag).
+/// A snapshot of a client's metrics. Consumers have their own [`lag`](crate::Consumer::lag).
 ///
 /// ```no_run
 /// # let client = corelog::Builder::from_env().connect()?;
@@ -20,11 +20,12 @@ use super::latencies::Latencies;
 pub struct Metrics {
     /// Counts since the client was created.
     pub counters: Counters,
-    /// The depth of the producer's queue: records that are accepted, and have no result yet.
+    /// Producer queue depth: the number of accepted records that have no result yet.
     pub records_queued: u64,
     /// The part of the [memory budget](crate::Builder::memory_max) that is in use.
     pub bytes_queued: usize,
-    /// Time from the send to the acknowledgment, for all delivered records. Each counts as the oldest one of its batch.
+    /// Time from send to acknowledgment, for all delivered records. Each record is counted with the latency of the
+    /// oldest one in its batch.
     pub latency: Latencies,
 }
 
@@ -32,11 +33,11 @@ pub struct Metrics {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Connection {
-    /// None: no host name of the client has an address.
+    /// None if none of the client's host names has resolved.
     pub address: Option<SocketAddr>,
-    /// The core of the broker.
+    /// The broker's shard.
     pub shard: ShardId,
-    /// Whether the broker answers.
+    /// Whether the broker is responding.
     pub state: ConnectionState,
 }
 
@@ -50,8 +51,8 @@ pub enum ConnectionState {
     Connecting,
     /// The broker has accepted the client.
     Open,
-    /// Open, but the broker owes an answer and has sent nothing for about a second.
+    /// Open, but a reply is outstanding and the broker has sent nothing for about a second.
     Silent,
-    /// The last attempt has failed, for the cause in this text. The client keeps trying while requests wait.
+    /// The last attempt failed for the given reason. The client keeps retrying while requests are waiting.
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! The input and the output of a step of the engine: settings, time, events, effects, admin requests and counters.
+//! The inputs and outputs of an engine step: settings, time, events, effects, admin requests and counters.
 
 pub(crate) mod admin;
 pub mod config;

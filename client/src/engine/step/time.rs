@@ -6,7 +6,7 @@ pub use corelog_protocol::time::{Monotonic, Now, Wall};
 
 pub(crate) const MILLIS: u64 = 1_000_000;
 
-/// Converts a duration to ns. One of more than 584 years stands for "never".
+/// Converts a duration to ns. Durations over 584 years mean "never".
 pub(crate) fn nanos(duration: Duration) -> u64 {
     duration.as_nanos().try_into().unwrap_or(u64::MAX)
 }

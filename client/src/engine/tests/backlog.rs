@@ -1,9 +1,9 @@
-//! A consumer whose two partitions have begun in separate fetches.
+//! A consumer whose two partitions started out in separate fetches.
 
 use super::peer::{Scene, config, entry};
 use crate::engine::ConsumerConfig;
 
-/// Answers each fetch with one record of this size, and returns the number of partitions in the following fetches.
+/// Responds to each fetch with one record of this size, and returns the number of partitions in the following fetches.
 fn next_fetches(value_bytes: usize, ends: [u64; 2]) -> Vec<usize> {
     let mut scene = Scene::with_topic(config(), &[0; 2]);
     scene.consume(ConsumerConfig::default(), 0..2, 0);

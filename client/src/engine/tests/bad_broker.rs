@@ -1,5 +1,5 @@
 //! Protocol violations, case by case. The client closes the connection, counts one protocol error, uses nothing from
-//! the answer, and still reports every record.
+//! the response, and still reports every record.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::checksum::crc32c;
@@ -138,8 +138,8 @@ fn silent_broker_causes_no_busy_timer() {
     scene.produce("r", 1);
     scene.later(1_000);
     let link = scene.connect();
-    // The hello was sent a second after the connection attempt began. So its answer deadline is later than that of the
-    // handshake.
+    // The hello was sent one second after the connection attempt began, so its response deadline is later than the
+    // handshake deadline.
     let mut wakes = 0;
     while scene.open_links().contains(&link) {
         let wake = scene.engine.next_wake().expect("the handshake has a deadline");

@@ -7,8 +7,8 @@ use super::peer::*;
 use crate::engine::*;
 use crate::{Compression, Offset, pack_batch};
 
-/// Reads from `start` in a batch with the offsets 10 to 15, of which `kept` have records. Checks that the consumer
-/// continues after that batch, and returns it.
+/// Reads from `start` in a batch with offsets 10 to 15, of which only `kept` still have records. Checks that the
+/// consumer continues after that batch, and returns the batch.
 fn read(compression: Compression, kept: &[u64], start: u64) -> FetchedBatch {
     let mut scene = Scene::with_topic(config(), &[0]);
     let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(start)));

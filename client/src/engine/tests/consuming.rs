@@ -135,7 +135,7 @@ fn damaged_repeated_or_uncommitted_entries_are_errors() {
             fetched = take(&mut scene, consumer);
         }
         assert_eq!(error(fetched), expected);
-        // The assignment stops until it is sought.
+        // The assignment stops until the next seek.
         assert!(scene.requests().is_empty());
         scene.seek(assignment, Position::Offset(Offset(4)));
         let requests = scene.requests();
@@ -144,7 +144,7 @@ fn damaged_repeated_or_uncommitted_entries_are_errors() {
     }
 }
 
-/// A refusal "out of range" of a partition with offsets 10 to 19.
+/// An out-of-range error for a partition with offsets 10 to 19.
 fn out_of_range() -> FetchReply {
     FetchReply {
         partitions: vec![FetchedPartition {
@@ -185,7 +185,7 @@ fn offset_out_of_range_is_reset_as_configured() {
             scene.answer(&requests[0], &out_of_range());
             assert_eq!(scene.engine.position(assignment), Some(Offset(target)));
             assert_eq!(scene.engine.counters().positions_moved, round);
-            // The retry is delayed, so a broker that always refuses is not asked in a busy loop.
+            // The retry is delayed, so a broker that always rejects the fetch is not polled in a busy loop.
             assert!(scene.requests().is_empty());
             scene.sleep(20);
         }
@@ -236,7 +236,7 @@ fn seek_does_not_wait_for_the_previous_fetch() {
     scene.seek(assignment, Position::Offset(Offset(8)));
     let requests = scene.requests();
     assert_eq!(requests[0].fetch().partitions[0].offset, Offset(8));
-    // The answer to the old fetch is ignored, and causes no second fetch.
+    // The response to the old fetch is ignored, and does not trigger a second fetch.
     scene.answer_fetch(&old[0], 9, &[(100, entry(100, 0, &["a"]))]);
     assert!(scene.requests().is_empty());
     scene.answer_fetch(&requests[0], 9, &[(100, entry(100, 8, &["i"]))]);
@@ -336,7 +336,7 @@ fn busy_partitions_leave_budget_for_those_of_other_shards() {
     scene.consume(ConsumerConfig::default(), 0..32, 0);
     let mut in_flight = VecDeque::from(scene.handshake());
     let mut fetched = BTreeSet::new();
-    // The answers come one at a time, so the budget of two fetches is never free at once.
+    // The responses arrive one at a time, so the budget for both fetches is never free at the same time.
     for _ in 0..200 {
         let request = in_flight.pop_front().expect("a fetch");
         fetched.extend(request.fetch().partitions.iter().map(|wanted| wanted.partition));
@@ -385,12 +385,12 @@ fn consumer_resumes_at_its_position_after_a_lost_connection() {
     assert_eq!(fetch.fetch().partitions[0].offset, Offset(1));
 }
 
-/// A fetch of many partitions returns with the first record of any, but costs as much as for all.
+/// A fetch of many partitions returns as soon as any of them has a record, but its cost covers all of them.
 #[test]
 fn fetches_of_many_partitions_are_throttled() {
     let mut scene = Scene::with_topic(config(), &[0; 1000]);
     scene.consume(ConsumerConfig::default(), 0..1000, 0);
-    // A broker that answers at once, without data.
+    // A broker that responds immediately, without data.
     let answer_all = |scene: &mut Scene| -> usize {
         let requests = scene.requests();
         for one in &requests {
@@ -404,7 +404,7 @@ fn fetches_of_many_partitions_are_throttled() {
         assert!(at_once < 50_000, "unlimited fetches");
     }
     assert!(at_once >= 10_000, "a burst of {at_once} only");
-    // Fetching resumes by itself, with every partition.
+    // Fetching resumes automatically, with every partition.
     scene.sleep(20);
     let mut later = 0;
     while let partitions @ 1.. = answer_all(&mut scene) {
@@ -462,7 +462,7 @@ fn seek_in_a_topic_with_an_invalid_name_is_refused() {
 fn partitions_refused_together_are_retried_in_one_fetch() {
     let mut scene = Scene::with_topic(config(), &[0; 100]);
     scene.consume(ConsumerConfig::default(), 0..100, 0);
-    // The first partitions are fetched alone, and the rest together as soon as one of these fetches is answered.
+    // The first partitions are fetched alone, and the rest together as soon as one of these fetches gets a response.
     let first = scene.requests().remove(0);
     scene.answer_fetch(&first, 0, &[]);
     let others = scene.requests().remove(0);

@@ -26,7 +26,7 @@ fn record_that_waited_for_metadata_keeps_its_deadline() {
     let mut info = topic("new", &[3]);
     info.places[0].partition.0 = 200;
     scene.answer(&describe, &TopicDescribeReply { topic: info });
-    // Neither record gets an answer.
+    // Neither record gets a response.
     scene.sleep(499);
     assert_eq!(scene.reports(), []);
     scene.sleep(1);

@@ -88,7 +88,7 @@ fn broker_that_has_not_joined_is_skipped_for_the_next_address() {
 fn batches_in_flight_during_an_election_are_appended_once_and_in_order() {
     let mut cluster = started();
     cluster.elect(2);
-    // The old leader accepts all three batches, and later answers that their outcome is unknown.
+    // The old leader accepts all three batches, and later reports that their outcome is unknown.
     (2..=4).for_each(|token| send(&mut cluster, token));
     cluster.run(3);
     assert_eq!(cluster.values(), named(1..=1));
@@ -177,7 +177,7 @@ fn brokers_that_redirect_in_circles_are_asked_with_backoff() {
 fn new_leader_is_asked_at_once_after_many_refusals() {
     let mut cluster = started();
     let consumer = cluster.scene.consume(ConsumerConfig::default(), [0], 1);
-    // Each broker reports another leader, in an epoch that all of them know.
+    // Each broker reports a different leader, in an epoch that all of them know.
     for id in 1..=3 {
         cluster.broker(id).view = View { leader: id % 3 + 1, epoch: 2 };
     }
@@ -203,7 +203,7 @@ fn ever_higher_epochs_do_not_disable_the_backoff() {
     let mut cluster = started();
     cluster.request_counts.clear();
     send(&mut cluster, 2);
-    // Each broker reports another leader, with an ever higher epoch.
+    // Each broker reports a different leader, with an ever higher epoch.
     for round in 0..2_000 {
         for id in 1..=3 {
             cluster.broker(id).view = View { leader: id % 3 + 1, epoch: 10 + round };
@@ -511,9 +511,9 @@ fn record_lost_with_its_leader_does_not_block_later_ones() {
     assert_eq!(cluster.scene.engine.counters().producer_epochs, 1);
 }
 
-/// Random elections, stale views, silent brokers and crashes. In the end all brokers work again. Then each record was
-/// reported once, acknowledged records are in the log once and in order, and records that failed definitely are not in
-/// it.
+/// Random elections, stale views, silent brokers and crashes, after which all brokers recover. Each record must then
+/// have been reported once, acknowledged records must be in the log once and in order, and definitely failed records
+/// must not be in it.
 #[test]
 fn random_failovers_append_each_acknowledged_record_once_and_in_order() {
     let (mut moved, mut failed, mut told_all) = (0, 0, 0);
@@ -561,7 +561,7 @@ fn random_failovers_append_each_acknowledged_record_once_and_in_order() {
             cluster.broker(id).is_silent = false;
         }
         cluster.elect_and_tell(1 + random.below(3) as u32, &[1, 2, 3]);
-        // Batches from before are delivered or expire.
+        // Earlier batches are either delivered or expire.
         cluster.run(4_000);
         token += 1;
         send(&mut cluster, token);

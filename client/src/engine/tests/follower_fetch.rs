@@ -113,7 +113,7 @@ fn refusing_follower_is_replaced_by_the_leader_for_some_seconds() {
     assert_eq!(read(&mut cluster, consumer), named(3..=3));
     assert_eq!(fetches(&cluster)[2], 1, "no fetch goes to the follower meanwhile");
     cluster.run(4_000);
-    // The fetch that waits at the leader is answered there. The next one goes to the follower.
+    // The fetch that is waiting at the leader is served there. The next one goes to the follower.
     send(&mut cluster, 4..=6);
     cluster.run(50);
     assert_eq!(read(&mut cluster, consumer), named(4..=6));

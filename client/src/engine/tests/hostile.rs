@@ -77,7 +77,7 @@ fn frame_length_above_the_limit_closes_the_connection_at_the_header() {
         scene.bytes(link, &header.encode());
         assert!(scene.links[&link].closed, "{bytes}");
     }
-    // A length within the limit is awaited. Only received bytes are buffered.
+    // The client waits for a frame whose length is within the limit, but buffers only the bytes actually received.
     let header = FrameHeader::new(FrameKind::FetchReply, 0, &[], 15 << 20);
     scene.bytes(link, &header.encode());
     assert!(!scene.links[&link].closed);
@@ -93,7 +93,7 @@ fn frame_above_4_kib_before_the_hello_closes_the_connection() {
     assert!(scene.links[&link].closed);
 }
 
-/// Bytes of the answer that a correct broker would send.
+/// Bytes of the response that a correct broker would send.
 fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
     let correlation = request.header.correlation;
     let mut encoder = Encoder::new();
@@ -140,8 +140,7 @@ fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Corrupts some bytes. With `fix_checksum` the checksums of the frame are recomputed, so that the checks behind them are
-/// reached.
+/// Corrupts some bytes. With `fix_checksum`, the frame's checksums are recomputed so that the later checks are reached.
 fn corrupt(bytes: &mut Vec<u8>, fix_checksum: bool, random: &mut Random) {
     for _ in 0..=random.below(4) {
         let at = random.below(bytes.len() as u64) as usize;

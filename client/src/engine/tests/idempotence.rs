@@ -1,4 +1,4 @@
-//! Idempotent producers: a lost answer neither loses nor duplicates a record.
+//! Idempotent producers: a lost response neither loses nor duplicates a record.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, PRODUCER_EPOCH_MAX};
@@ -71,7 +71,7 @@ fn refused_batch_and_the_batch_behind_the_gap_are_both_resent() {
     scene.refuse(&requests[0], ErrorCode::Overloaded, 10);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
     scene.sleep(20);
-    // After a refusal, one batch is sent at a time. A refused batch was not appended, so `sent_before` is not set.
+    // After a rejection, one batch is sent at a time. A rejected batch was not appended, so `sent_before` is not set.
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(0, 1)]);
     assert!(!requests[0].produce().sent_before);
@@ -167,7 +167,7 @@ fn unknown_producer_starts_a_new_epoch() {
     assert_eq!(scene.reports(), [delivered(1, 1)]);
 }
 
-/// Lets the broker forget the producer until the last epoch is in use.
+/// Makes the broker repeatedly forget the producer until the last epoch is in use.
 fn last_epoch(scene: &mut Scene) -> ClientRequest {
     scene.produce("r1", 1);
     for epoch in 1..=PRODUCER_EPOCH_MAX {
@@ -433,7 +433,7 @@ fn records_without_a_key_fail_alone_and_their_neighbors_keep_their_order() {
     let mut scene = lingering_scene();
     send_mixed(&mut scene, 1..=5, LeaderDurable);
     send_mixed(&mut scene, 7..=7, LeaderDurable);
-    // The broker of a compacted topic, which has the warm-up record.
+    // Simulates the broker for a compacted topic that already has the warm-up record.
     let (mut stored, mut next) = (Vec::new(), (0, 1));
     for _ in 0..10 {
         for request in scene.requests().iter().filter(|it| !it.payload.is_empty()) {
@@ -465,7 +465,7 @@ fn records_without_a_key_fail_alone_and_their_neighbors_keep_their_order() {
 fn batch_above_the_limit_of_its_topic_is_split_until_its_parts_fit() {
     let mut scene = lingering_scene();
     send_mixed(&mut scene, 1..=5, LeaderDurable);
-    // The broker of a topic that takes two records at a time, and has the warm-up record.
+    // Simulates the broker for a topic that accepts two records at a time, and already has the warm-up record.
     let (mut stored, mut next) = (Vec::new(), (0, 1));
     for _ in 0..20 {
         for request in scene.requests().iter().filter(|it| !it.payload.is_empty()) {

@@ -1,4 +1,4 @@
-//! Logins with passwords and tokens, and the failures that end all retries.
+//! Logins with passwords and tokens, and the failures that stop all retries.
 
 use std::sync::{Arc, LazyLock, Mutex};
 
@@ -55,7 +55,7 @@ fn exchange(hello: &ClientRequest) -> ServerExchange {
     ServerExchange::start(Mechanism::Sha256, first, &VERIFIER.salt, ITERATIONS_MIN, &[9; 16])
 }
 
-/// Plays the broker until it has the client's proof. Returns that request, and the right answer.
+/// Acts as the broker until it has the client's proof. Returns that request, and the correct response.
 fn challenge(scene: &mut Scene, hello: &ClientRequest) -> (ClientRequest, HelloReply) {
     let exchange = exchange(hello);
     scene.answer(hello, &AuthChallenge { data: exchange.challenge().to_vec() });

@@ -1,4 +1,4 @@
-//! A member of a group whose coordinator refuses it, or cannot be reached.
+//! A group member whose coordinator rejects it or is unreachable.
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -12,7 +12,7 @@ use crate::engine::ConsumerId;
 use crate::engine::group::{GroupConfig, GroupEvent, Member};
 use crate::{Error, ErrorCode};
 
-/// Returns a static member, and its request to join.
+/// Returns a static member, and its join request.
 fn joining() -> (Scene, ConsumerId, ClientRequest) {
     let mut scene = Scene::new(config());
     let mut settings = GroupConfig::new("g", ["t"]);
@@ -23,7 +23,7 @@ fn joining() -> (Scene, ConsumerId, ClientRequest) {
     (scene, id, join)
 }
 
-/// Accepts connections and describes topics. Returns the request that the coordinator has got, if any.
+/// Accepts connections and describes topics. Returns the request that the coordinator has received, if any.
 fn group_request(scene: &mut Scene) -> Option<ClientRequest> {
     let mut found = None;
     for _ in 0..4 {

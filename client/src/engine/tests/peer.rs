@@ -1,4 +1,4 @@
-//! One scripted broker: decodes the engine's requests, and sends the answers that a test chooses.
+//! One scripted broker: decodes the engine's requests, and sends the responses that a test chooses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,9 +27,9 @@ pub struct Scene {
     /// Names that the engine wanted resolved, in order.
     pub lookups: Vec<String>,
     pub objectives: Vec<ObjectiveReport>,
-    /// Sockets take no bytes, so `Sent` is not reported.
+    /// If set, sockets accept no bytes, so `Sent` is not reported.
     pub is_send_blocked: bool,
-    /// Further handshakes announce watches.
+    /// If set, subsequent handshakes announce support for watches.
     pub has_watches: bool,
 }
 
@@ -90,9 +90,9 @@ impl ClientRequest {
 pub fn config() -> Config {
     let mut config = Config::new(vec!["127.0.0.1:7000".parse().unwrap()]);
     config.producer.window_batches = 2;
-    // Scripts expect a batch per record while the window has room. `producing.rs` tests the default.
+    // Scripts expect one batch per record while the window has capacity. `producing.rs` tests the default.
     config.producer.gather_nanos = 0;
-    // Scripts leave requests unanswered for long. `silence.rs` tests the default.
+    // Scripts leave requests unanswered for a long time. `silence.rs` tests the default.
     config.silence_nanos_max = 3_600_000_000_000;
     config
 }
@@ -148,7 +148,7 @@ impl Scene {
         self.event(Event::Timer);
     }
 
-    /// Advances the time, and reports timers when they are due.
+    /// Advances time, and fires timers when they are due.
     pub fn sleep(&mut self, ms: u64) {
         let end = self.now.monotonic.after(ms * 1_000_000);
         while let Some(wake) = self.engine.next_wake().filter(|&wake| wake <= end) {
@@ -304,7 +304,7 @@ impl Scene {
         self.links.iter().filter(|(_, remote)| !remote.closed).map(|(&link, _)| link).collect()
     }
 
-    /// Establishes all pending connections and answers their hello. Returns the other requests.
+    /// Establishes all pending connections and responds to their hellos. Returns the other requests.
     pub fn handshake(&mut self) -> Vec<ClientRequest> {
         for link in self.open_links() {
             if self.links[&link].preamble.is_none() {
@@ -334,13 +334,13 @@ impl Scene {
         link
     }
 
-    /// Closes a link, as if the broker had.
+    /// Closes a link from the broker's side.
     pub fn close_link(&mut self, link: LinkId) {
         self.links.get_mut(&link).unwrap().closed = true;
         self.event(Event::Closed { link });
     }
 
-    /// Closes all links, as if the broker had.
+    /// Closes all links from the broker's side.
     pub fn cut(&mut self) {
         for link in self.open_links() {
             self.close_link(link);
@@ -383,12 +383,12 @@ impl Scene {
         self.answer(request, &error);
     }
 
-    /// Answers with a [`fetch_reply`].
+    /// Responds with a [`fetch_reply`].
     pub fn answer_fetch(&mut self, request: &ClientRequest, end: u64, entries: &[(u32, Vec<u8>)]) {
         self.bytes(request.link, &fetch_reply(request, end, entries));
     }
 
-    /// Answers with a [`refused_fetch`].
+    /// Responds with a [`refused_fetch`].
     pub fn refuse_partition(&mut self, request: &ClientRequest, end: u64, code: ErrorCode) {
         self.bytes(request.link, &refused_fetch(request, end, code));
     }

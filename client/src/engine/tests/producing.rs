@@ -72,7 +72,7 @@ fn record_that_joins_a_gathering_batch_leaves_no_work_for_the_driver() {
         let record = Scene::record("t", Some(0), &value);
         scene.engine.produce(scene.now, &record, 0, &mut scene.effects).unwrap()
     });
-    // The first record leaves, the second one begins a batch, and the last one ends its gathering.
+    // The first record is sent, the second starts a batch, and the last one ends that batch's accumulation.
     use Accepted::{Joined, Scheduled};
     assert_eq!(accepted, [Scheduled, Scheduled, Joined, Scheduled]);
 }
@@ -262,7 +262,7 @@ fn batch_of_level_none_waits_for_earlier_answers() {
     scene.send("t", Some(0), "r2", Unanswered, 2).unwrap();
     scene.send("t", Some(0), "r3", Unanswered, 3).unwrap();
     scene.produce("r4", 4);
-    // r2 gets no answer, so it is unknown whether it was appended. It waits, so that r1 can be retried in order.
+    // r2 gets no response, so it is unknown whether it was appended. It waits, so that r1 can be retried in order.
     let requests = scene.requests();
     assert_eq!((requests.len(), requests[0].values()), (1, vec!["r1".to_string()]));
     scene.refuse(&requests[0], ErrorCode::Overloaded, 50);
@@ -378,7 +378,7 @@ fn deadline_error_is_definite_only_for_unsent_records() {
     );
     assert!(!Error::DeadlineExceeded { sent: true }.is_definite());
     assert!(Error::DeadlineExceeded { sent: false }.is_definite());
-    // The late answer is not an error, and the record is not reported twice.
+    // The late response is not an error, and the record is not reported twice.
     scene.ack(&requests[0], 1);
     assert!(scene.reports().is_empty());
     assert_eq!(scene.engine.counters().protocol_errors, 0);
@@ -507,7 +507,7 @@ fn record_of_level_none_is_not_overtaken_when_its_partition_moves() {
     scene.send("t", Some(0), "r1", Unanswered, 1).unwrap();
     assert_eq!(scene.reports(), [Report::Delivered { partition: 0, base: None, tokens: vec![1] }]);
     assert_eq!(scene.requests()[0].values(), ["r1"]);
-    // A refusal for another partition causes a metadata refresh. It shows that the first partition has moved to shard
+    // A rejection for another partition causes a metadata refresh. It shows that the first partition has moved to shard
     // 2.
     scene.send("t", Some(1), "other", LeaderDurable, 2).unwrap();
     let requests = scene.requests();
@@ -562,8 +562,8 @@ fn keyed_records_use_the_key_hash_and_keyless_ones_rotate() {
     assert_eq!(scene.requests()[0].produce().partition, PartitionId(expected));
 }
 
-/// Sends records without a key in one go. Returns the partitions in the order of the sends, with the number of
-/// consecutive records for each.
+/// Sends a burst of records without a key. Returns the partitions in send order, each with its number of consecutive
+/// records.
 fn turns_of_keyless(scene: &mut Scene, records: u64, value: &str) -> Vec<(u32, usize)> {
     let mut sent = BTreeMap::new();
     for token in 0..records {

@@ -21,7 +21,7 @@ fn marker(base: u64, producer: u64, outcome: TransactionOutcome) -> Vec<u8> {
     packed_entry(100, base, &[""], |_| outcome.marker(ProducerId(producer), 0, 5))
 }
 
-/// Answers a fetch with the offsets 0 to 6. Producer 1 aborts, and then commits. Producer 2 commits in between.
+/// Responds to a fetch with offsets 0 to 6. Producer 1 aborts, and then commits. Producer 2 commits in between.
 fn answer(scene: &mut Scene, request: &ClientRequest, stable_end: u64) {
     let entries = [
         transactional(0, 1, "aborted"),
@@ -60,7 +60,7 @@ fn consumer_skips_aborted_batches_and_markers_and_moves_past_them() {
     let Some(Fetched::Batch(last)) = take(&mut scene, consumer) else { panic!("no batch") };
     let mut records = last.into_iter();
     assert_eq!(records.next().unwrap().value(), Some(&b"again"[..]));
-    // A commit behind the last record covers the markers, so the group's lag is 0.
+    // A commit after the last record covers the markers, so the group's lag is 0.
     assert_eq!((records.len(), records.offset()), (0, Offset(7)));
     assert!(take(&mut scene, consumer).is_none());
     assert_eq!(scene.engine.position(assignment), Some(Offset(7)));

@@ -1,5 +1,5 @@
-//! Partitions and consumers that share a fetch budget and a connection: each gets its turn, and ended consumers leave
-//! nothing behind.
+//! Partitions and consumers that share a fetch budget and a connection. None of them is starved, and closed consumers
+//! leave nothing behind.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
@@ -26,7 +26,7 @@ fn batches_of_a_paused_partition_give_way_and_are_fetched_again() {
     let value = "v".repeat(1500);
     let both = entry(100, 0, &["a", &value, &value]);
     scene.answer_fetch(&request, 9, &[(100, both)]);
-    // One record is taken, and the rest of the batch is returned.
+    // One record is taken, and the rest of the batch is given back.
     let Some(Fetched::Batch(batch)) = take(&mut scene, consumer) else { panic!("no batch") };
     let mut records = batch.into_iter();
     assert_eq!(records.next().map(|record| record.offset()), Some(Offset(0)));
@@ -119,8 +119,8 @@ fn unreachable_partition_is_distinguished_from_an_idle_one() {
     assert_eq!(scene.engine.unreachable_partition(consumer), unreachable);
 }
 
-/// A reader at offset 4 of a topic that is then deleted and recreated. `offset_confirmed`: the old topic had that offset as
-/// its end.
+/// A reader at offset 4 of a topic that is then deleted and recreated. With `is_reached`, the old topic has confirmed
+/// that offset as its end.
 fn recreated(out_of_range: OutOfRange, is_reached: bool) -> (Scene, ConsumerId) {
     let mut scene = Scene::with_topic(config(), &[0]);
     let consumer =

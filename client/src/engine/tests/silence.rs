@@ -205,7 +205,7 @@ fn oversized_batch_with_unknown_outcome_fails_only_if_the_broker_lacks_the_batch
     let mut queries = scene.requests();
     queries.retain(|it| it.header.kind == FrameKind::ProduceQuery);
     scene.bytes(hello.link, &ack_of(&sent[0], 1).encode_frame(queries[0].header.correlation));
-    // The second query waits for the answer to the first.
+    // The second query waits for the response to the first.
     queries.extend(scene.requests());
     scene.refuse(&queries[1], ErrorCode::BatchMissing, 0);
     let delivered = Report::Delivered { partition: 0, base: Some(1), tokens: vec![1] };

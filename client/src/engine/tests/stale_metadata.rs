@@ -23,7 +23,7 @@ struct Pair {
     sequences: Vec<(u16, u32)>,
     fetched: Vec<PartitionId>,
     described: u32,
-    /// The brokers do not answer describe requests.
+    /// Whether the brokers ignore describe requests.
     is_silent: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Replies that arrive after their assignment has moved. Each counts only for the request that it answers.
+//! Replies that arrive after their assignment's position has changed. Each reply applies only to its own request.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId, TopicId};
@@ -8,7 +8,7 @@ use super::consuming::{offsets, take, values};
 use super::peer::{ClientRequest, Scene, config, entry, topic};
 use crate::engine::{AssignmentId, ConsumerConfig, ConsumerId, Fetched, OutOfRange, Position};
 
-/// The end of both partitions, far behind all positions.
+/// The end offset of both partitions, far beyond all positions.
 const END: u64 = 1_000;
 
 /// A consumer with a backlog of small batches, whose slow fetch asks for offset 52 of partition 0 and 51 of partition 1.
@@ -38,7 +38,8 @@ impl Backlog {
         Self { scene, consumer, first, slow }
     }
 
-    /// Seeks partition 0, and lets the reply to its new fetch overtake the slow one, for which it then waits.
+    /// Seeks partition 0, and lets the reply to its new fetch overtake the slow fetch. The partition then waits for the
+    /// slow fetch.
     fn seek_and_overtake(&mut self, offset: u64) {
         self.scene.seek(self.first, Position::Offset(Offset(offset)));
         let [fast] = self.scene.requests().try_into().unwrap();
@@ -47,7 +48,7 @@ impl Backlog {
         assert!(self.scene.requests().is_empty());
     }
 
-    /// Answers the slow fetch. Only the record of partition 1 may reach the application.
+    /// Responds to the slow fetch. Only the record of partition 1 may reach the application.
     fn answer_slow(&mut self) {
         let entries = [(100, entry(100, 52, &["stale"])), (101, entry(101, 51, &["current"]))];
         self.scene.answer_fetch(&self.slow, END, &entries);

@@ -1,9 +1,9 @@
 //! Three scripted brokers with one shared log. Each broker has its own view of the current leader, so a test can make
 //! it stale, silent, dead or replaced.
 //!
-//! The log contains the entries that a quorum has. The true leader appends to it, deduplicates producer sequences, and
-//! acknowledges. A broker that only believes it leads appends nothing, and holds its requests until its view is
-//! updated.
+//! The log contains the entries that have reached a quorum. The true leader appends to it, deduplicates producer
+//! sequences, and acknowledges. A broker that only believes it leads appends nothing, and holds its requests until its
+//! view is updated.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,21 +29,21 @@ pub struct ThreeBrokers {
     pub fetches: Vec<ClientRequest>,
     /// Fetches waiting at followers, with their deadline.
     follower_fetches: Vec<(ClientRequest, Monotonic)>,
-    /// The leader refuses offsets beyond the end as out of range, instead of waiting for them.
+    /// Whether the leader rejects offsets beyond the end as out of range, instead of waiting for them.
     pub is_strict: bool,
-    /// A broker that learns that it no longer leads refuses its waiting fetches.
+    /// Whether a broker rejects its waiting fetches when it learns that it is no longer the leader.
     pub refuses_waiting_fetches: bool,
-    /// Error with which followers refuse follower fetches.
+    /// The error with which followers reject follower fetches.
     pub follower_error: Option<ErrorCode>,
-    /// Acknowledgments are lost: batches are appended without an answer.
+    /// Whether acknowledgments are lost, so that batches are appended without a response.
     pub drops_acks: bool,
-    /// All brokers refuse to describe topics, with this error.
+    /// If set, all brokers reject topic describe requests with this error.
     pub describe_error: Option<ErrorCode>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct View {
-    /// 0: no leader.
+    /// 0 if there is no leader.
     pub leader: u32,
     pub epoch: u64,
 }
@@ -54,16 +54,16 @@ pub struct ScriptedBroker {
     pub incarnation: u64,
     /// The broker refuses connections.
     pub is_down: bool,
-    /// The broker reads requests without answering.
+    /// The broker reads requests without responding.
     pub is_silent: bool,
     /// The broker completes the handshake, but has no metadata yet.
     pub is_joining: bool,
     pub is_of_other_cluster: bool,
-    /// Batches received while the broker wrongly believed it leads.
+    /// Batches received while the broker wrongly believed that it was the leader.
     unanswered: Vec<ClientRequest>,
-    /// Rack of the broker. Empty: none.
+    /// The broker's rack, or empty if it has none.
     pub rack: &'static str,
-    /// End of the log that the broker serves as a follower. None: it refuses follower fetches.
+    /// End of the log that the broker serves as a follower. `None` if it rejects follower fetches.
     pub follows_to: Option<u64>,
 }
 
@@ -130,7 +130,7 @@ impl ThreeBrokers {
         brokers.iter().for_each(|id| self.update_view(*id));
     }
 
-    /// Updates a broker's view, and answers the batches that it could not append.
+    /// Updates a broker's view, and responds to the batches that it could not append.
     pub fn update_view(&mut self, id: u32) {
         let view = self.truth;
         self.broker(id).view = view;
@@ -176,7 +176,7 @@ impl ThreeBrokers {
         self.log.iter().flat_map(|appended| appended.values.clone()).collect()
     }
 
-    /// Advances the time. The brokers answer within a millisecond.
+    /// Advances time. The brokers respond within a millisecond.
     pub fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             while self.serve() {}
@@ -191,7 +191,7 @@ impl ThreeBrokers {
         (1..=3).find(|&id| self::address(id) == address).expect("an address of the cluster")
     }
 
-    /// The broker that has a request, while its connection is open.
+    /// Returns the broker that received a request, as long as its connection is open.
     fn receiver_of(&self, request: &ClientRequest) -> Option<u32> {
         (!self.scene.links[&request.link].closed).then(|| self.id_of(request.link))
     }
@@ -343,7 +343,7 @@ impl ThreeBrokers {
         self.answer_leader_fetches();
     }
 
-    /// Answers the fetches at the leader that have data now.
+    /// Responds to the fetches at the leader that now have data.
     fn answer_leader_fetches(&mut self) {
         let (leader, end) = (self.truth.leader, self.values().len() as u64);
         for request in std::mem::take(&mut self.fetches) {
@@ -364,7 +364,7 @@ impl ThreeBrokers {
         }
     }
 
-    /// Answers the fetches at followers that have data now or have waited long enough.
+    /// Responds to the fetches at followers that now have data or have waited long enough.
     fn answer_follower_fetches(&mut self) {
         for (request, until) in std::mem::take(&mut self.follower_fetches) {
             let Some(id) = self.receiver_of(&request) else { continue };

@@ -1,4 +1,4 @@
-//! A consumer of many partitions at a broker with watches.
+//! A consumer of many partitions, on a broker that supports watches.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
@@ -8,7 +8,7 @@ use corelog_protocol::message::{Watch, WatchReply, WatchedPartition};
 use super::peer::{ClientRequest, Scene, config, entry};
 use crate::engine::ConsumerConfig;
 
-/// Returns a consumer of 100 empty partitions with its only open request, which is a watch.
+/// Returns a consumer of 100 empty partitions with its only pending request, which is a watch.
 fn idle() -> (Scene, ClientRequest) {
     let mut scene = Scene::with_topic(config(), &[0; 100]);
     scene.has_watches = true;

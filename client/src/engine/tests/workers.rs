@@ -8,7 +8,7 @@ use corelog_protocol::message::{
 use super::peer::{Scene, config, topic};
 use crate::queue::{QueueConfig, QueueRecord, QueueSettings, QueueStatus};
 
-/// Returns whether the application gets a job with a lease of 2 s, whose reply the client reads after this pause.
+/// Returns whether the application gets a job with a 2 s lease, if the client only reads the reply after this pause.
 fn gets_job_after(pause_ms: u64) -> bool {
     let mut scene = Scene::with_topic(config(), &[0]);
     let id = scene.engine.add_worker(QueueConfig::new("t")).unwrap();

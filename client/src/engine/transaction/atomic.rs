@@ -12,11 +12,11 @@ use super::requests::{Requests, Route};
 use super::{Driver, HeldJob, Identity, Outcome};
 use crate::{Error, ErrorCode, Record, Refusal};
 
-/// Brokers forget idle producers first, so a producer id is not used again after this time.
+/// Brokers forget idle producers first, so a producer id is not reused after being idle this long.
 const IDLE_MAX: Nanos = Nanos::from_secs(60);
-/// A lane recognizes a retry for at least a day. Half of that is left for a jump of the broker's clock.
+/// A lane deduplicates retries for at least a day. Half of that is kept as a margin for jumps of the broker's clock.
 const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
-/// A producer id is retired once it has a sequence in so many partitions.
+/// A producer id is retired once it has a sequence in this many partitions.
 const PARTITIONS_MAX: usize = 4_096;
 
 const NOT_ONE_LANE: &str = "the parts of the atomic write lie in different lanes: use a \
@@ -25,13 +25,13 @@ const TOO_LARGE: Error = Error::InvalidArgument(
     "an atomic write must fit one frame of the broker, and accept at most 1,000 jobs: use a transactional id",
 );
 
-/// Records and acceptances of jobs that one lane commits together.
+/// Records and job acceptances that one lane commits together.
 #[derive(Debug)]
 #[must_use = "nothing is sent before the commit"]
 pub struct AtomicWrite<D: Driver> {
     driver: D,
     parts: Parts<D>,
-    /// The first error of a part.
+    /// The first error from any part.
     failure: Option<Error>,
 }
 
@@ -46,11 +46,12 @@ pub(super) struct AtomicCommit<D: Driver> {
     retry_until: Wall,
 }
 
-/// The producer ids of a client that have no write in flight, the last used one last.
+/// A client's producer ids that have no write in flight, with the most recently used last.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct AtomicIds(Vec<AtomicId>);
 
-/// A producer id whose writes have all committed. It is dropped after any other outcome, because a lane remembers only the latest.
+/// A producer id whose writes have all committed. It is dropped after any other outcome, because a lane remembers only
+/// the latest outcome.
 #[derive(Debug)]
 struct AtomicId {
     framer: Framer,
@@ -82,7 +83,7 @@ impl<D: Driver> AtomicWrite<D> {
         self
     }
 
-    /// Sends the write, and repeats it for at most the client's delivery timeout.
+    /// Sends the write, and retries it for at most the client's delivery timeout.
     pub async fn commit(self) -> Outcome<D> {
         match self.prepare().await {
             Ok(Some(commit)) => commit.run(false).await,
@@ -91,7 +92,7 @@ impl<D: Driver> AtomicWrite<D> {
         }
     }
 
-    /// Builds the request. None: the write is empty.
+    /// Builds the request. Returns None if the write is empty.
     async fn prepare(self) -> Result<Option<AtomicCommit<D>>, Error> {
         let Self { driver, mut parts, failure } = self;
         failure.map_or(Ok(()), Err)?;
@@ -131,7 +132,8 @@ impl<D: Driver> AtomicCommit<D> {
         &self.driver
     }
 
-    /// Dropped jobs are released. That is safe with an unknown outcome too: the release or the write finds the lease ended.
+    /// Dropped jobs are released. This is safe even if the outcome is unknown, because whichever of the release and the
+    /// write comes second finds that the lease has ended.
     pub async fn run(self, sent_before: bool) -> Outcome<D> {
         let requests = Requests::new(&self.driver).retry_until(self.retry_until);
         let answer = requests.change(&self.route, &self.write, sent_before).await;

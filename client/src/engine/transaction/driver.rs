@@ -1,4 +1,4 @@
-//! All that transactions need from the world around them.
+//! Everything that transactions need from their environment.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::Error;
 use crate::engine::{AdminReply, AdminRequest, Effects, Engine, Now, Receipt};
 
-/// A handle of one running [`Engine`]. Its clones share that engine.
+/// A handle to a running [`Engine`]. Its clones share that engine.
 pub trait Driver: Clone + Debug {
     /// The engine's token for a record.
     type Token;
@@ -16,11 +16,11 @@ pub trait Driver: Clone + Debug {
     /// Reads both clocks.
     fn now(&self) -> Now;
 
-    /// Returns 64 random bits. Producer ids are made of them, so two clients must not draw the same.
+    /// Returns 64 random bits. Producer ids are built from them, so two clients must not get the same values.
     fn random(&self) -> u64;
 
-    /// Passes a request to [`Engine::request`], and returns its answer. The request is sent even if the future is dropped
-    /// before its first poll.
+    /// Passes a request to [`Engine::request`], and returns its reply. The request is sent even if the future is
+    /// dropped before its first poll.
     fn request(
         &self,
         request: AdminRequest,
@@ -33,11 +33,11 @@ pub trait Driver: Clone + Debug {
         call: impl FnOnce(&mut Engine<Self::Token>, Now, &mut Effects<Self::Token>) -> R,
     ) -> R;
 
-    /// Whether both handles have the same engine.
+    /// Whether both handles refer to the same engine.
     fn is_same(&self, other: &Self) -> bool;
 
-    /// A planted bug, which proves the simulator's checker: a retry forgets that an earlier attempt may have taken effect.
-    /// Only the simulator overrides this method, so an application's client cannot have the bug.
+    /// A planted bug, which tests the simulator's checker: a retry forgets that an earlier attempt may have taken
+    /// effect. Only the simulator overrides this method, so an application's client cannot have the bug.
     #[doc(hidden)]
     fn is_retry_bug_planted(&self) -> bool {
         false
@@ -52,6 +52,6 @@ pub trait HeldJob: Debug {
     /// Partition, offset and lease.
     fn receipt(&self) -> Receipt;
 
-    /// Ends the job without an answer: its transaction decides about it.
+    /// Discards the job without an ack, because its transaction decides its outcome.
     fn forget(self);
 }

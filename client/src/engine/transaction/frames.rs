@@ -1,4 +1,4 @@
-//! Cuts the parts of one lane into write requests that fit the brokers' frame limit.
+//! Splits one lane's parts into write requests that fit the brokers' frame limit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,11 +14,11 @@ use super::parts::{LaneParts, OwnedRecord};
 use crate::engine::Engine;
 use crate::{Compression, Error};
 
-/// Upper bound of a write without parts: the frame's header, its table, and the names of group and member.
+/// Upper bound on the size of a write without parts: the frame header, its table, and the group and member names.
 const WRITE_BYTES: usize = 1_024;
-/// Upper bound of one part in a write, without its batch or its queue's name.
+/// Upper bound on the size of one part in a write, excluding its batch or queue name.
 const PART_BYTES: usize = 80;
-/// Lower bound of the limits for frames and batches, whatever a broker announces or the application sets.
+/// Lower bound on the frame and batch size limits, regardless of what a broker announces or the application sets.
 const LIMIT_BYTES_MIN: usize = 4 << 10;
 
 /// Builds the writes of one producer epoch.
@@ -31,9 +31,9 @@ pub(super) struct Framer {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Room for the parts of one write.
+    /// Space available for the parts of one write.
     parts_bytes: usize,
-    /// Size of a batch before compression. A single larger record travels alone.
+    /// Batch size before compression. A larger record is sent in its own batch.
     batch_bytes: usize,
     compression: Compression,
 }
@@ -61,12 +61,13 @@ impl Framer {
         Self { identity, sequences: BTreeMap::new() }
     }
 
-    /// Number of partitions that have got a batch.
+    /// Number of partitions for which a batch has been built.
     pub fn partition_count(&self) -> usize {
         self.sequences.len()
     }
 
-    /// Returns the writes, which must be sent one after the other. The caller adds group and member to those with offsets.
+    /// Returns the writes, which must be sent one after the other. The caller adds the group and member to those with
+    /// offsets.
     pub fn cut(
         &mut self,
         mut parts: LaneParts,
@@ -95,7 +96,7 @@ impl Framer {
             {
                 write.offsets.push(offset);
             }
-            // A write has at most one batch of each partition.
+            // A write has at most one batch per partition.
             for waiting in batches.iter_mut().take(TRANSACTION_PAGE_MAX) {
                 let fits = |batch: &mut TransactionBatch| {
                     reserve(batch.bytes.as_ref().map_or(0, Vec::len))
@@ -136,7 +137,7 @@ impl Framer {
     }
 }
 
-/// Returns a builder with this record. A record above `bytes_max` gets a builder that takes no other.
+/// Returns a builder that contains this record. If the record exceeds `bytes_max`, the builder accepts no others.
 fn begin_batch(record: &OwnedRecord, bytes_max: usize) -> Result<BatchBuilder, Error> {
     let mut builder = BatchBuilder::new(bytes_max, RECORDS_PER_BATCH_MAX);
     let pushed = match record.push_to(&mut builder) {

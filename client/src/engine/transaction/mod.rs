@@ -1,12 +1,14 @@
-//! Transactions, as futures over the engine's admin requests. Applications use them through [`crate::transaction`],
-//! which describes their promises.
+//! Transactions, implemented as futures on top of the engine's admin requests. Applications use them through
+//! [`crate::transaction`], which describes their guarantees.
 //!
-//! The futures read no clock and need no runtime. They take requests, time and random numbers from a [`Driver`].
-//! The client's thread is one driver and the simulator another, so both run the same retries and draw the same conclusions.
+//! The futures read no clock and need no runtime. They get requests, time and random numbers from a [`Driver`]. The
+//! client's thread is one driver and the simulator is another, so both run the same retries and reach the same
+//! conclusions.
 //!
-//! `producer` has the transactional id and its epochs, `open` one transaction, and `atomic` the write within one lane.
-//! `parts` collects their contents, `frames` cuts those into requests, and `requests` repeats a request until it is answered.
-//! `offsets` connects a transaction to a group's member, and `outcome` says what the application may conclude.
+//! `producer` has the transactional id and its epochs, `open` a single transaction, and `atomic` the single-lane atomic
+//! write. `parts` collects their contents, `frames` splits those into requests, and `requests` retries a request until
+//! it gets a reply. `offsets` connects a transaction to a group member, and `outcome` defines what the application may
+//! conclude.
 
 mod atomic;
 mod driver;

@@ -1,4 +1,4 @@
-//! The offsets of a group in a transaction. `engine/group/claims.rs` has the member's rules.
+//! Group offsets in a transaction. `engine/group/claims.rs` has the rules on the member's side.
 
 use corelog_protocol::message::{GROUPS_TOPIC, TransactionWrite, group_home};
 
@@ -18,7 +18,7 @@ pub(super) struct GroupOffsets<D: Driver> {
     is_committing: bool,
 }
 
-/// The member of a group. It may belong to another client than the transaction.
+/// A group member. It may belong to a different client than the transaction.
 #[derive(Debug)]
 pub(super) struct Membership<D> {
     pub driver: D,
@@ -31,7 +31,7 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(Self { membership, claim, is_committing: false })
     }
 
-    /// Moves the claim to the member's present positions.
+    /// Moves the claim to the member's current positions.
     pub fn renew(&mut self, membership: &Membership<D>) -> Result<(), Error> {
         if !self.membership.is_same(membership) {
             return Err(Error::InvalidArgument(
@@ -42,7 +42,7 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(())
     }
 
-    /// Adds the offsets to the lane of the group's home.
+    /// Adds the offsets to the lane of the group's coordinator partition.
     pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests<D>) -> Result<(), Error> {
         let home = group_home(self.claim.group());
         let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?[home as usize];
@@ -57,7 +57,7 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(())
     }
 
-    /// Puts the group, and the member's present id and epoch, into a write.
+    /// Puts the group, and the member's current id and epoch, into a write.
     pub fn sign(&self, write: &mut TransactionWrite) -> Result<(), Error> {
         let checked = self.membership.act(|member| member.check_claim(&self.claim));
         (write.member, write.member_epoch) = checked.ok_or(LEFT)??;
@@ -65,7 +65,7 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(())
     }
 
-    /// Checks the claim for the last time. From now on only [`Self::end`] frees the member.
+    /// Checks the claim one last time. From now on, only [`Self::end`] releases the member.
     pub fn begin_commit(&mut self) -> Result<(), Error> {
         self.membership.act(|member| member.begin_commit(&self.claim)).ok_or(LEFT)??;
         self.is_committing = true;
@@ -90,7 +90,7 @@ impl<D: Driver> Membership<D> {
         self.driver.is_same(&other.driver) && self.id == other.id
     }
 
-    /// None: the member has left its group.
+    /// Returns None if the member has left its group.
     fn act<R>(&self, act: impl FnOnce(&mut Member<'_, D::Token>) -> R) -> Option<R> {
         self.driver.with_engine(|engine, now, effects| engine.member(now, self.id, effects, act))
     }

@@ -22,12 +22,12 @@ const CANCELED: Error = Error::InvalidArgument("a flush of the transaction was c
 pub struct Transaction<'a, D: Driver> {
     producer: &'a mut TransactionalProducer<D>,
     parts: Parts<D>,
-    /// Bound of the unsent records: the client's memory budget.
+    /// Limit on unsent records, equal to the client's memory budget.
     bytes_max: usize,
     offsets: Option<GroupOffsets<D>>,
     /// None until the first write.
     epoch: Option<(Identity, Framer)>,
-    /// The first error of a part. The transaction can then only abort.
+    /// The first error from any part. After an error, the transaction can only abort.
     failure: Option<Error>,
 }
 
@@ -62,7 +62,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
         self.parts.add_job(job);
     }
 
-    /// Commits all records that a group's member has returned so far, if the transaction commits. `driver` has the member.
+    /// Commits all records that a group member has returned so far, if the transaction commits. `driver` is the
+    /// member's driver.
     pub fn commit_offsets(&mut self, driver: &D, member: ConsumerId) {
         let consumer = Membership { driver: driver.clone(), id: member };
         let claimed = match &mut self.offsets {
@@ -80,7 +81,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
         self.store(false).await
     }
 
-    /// Stores all parts, and commits them. Each of the two steps is repeated for at most the client's delivery timeout.
+    /// Stores all parts, and commits them. Each of the two steps is retried for at most the client's delivery timeout.
     pub async fn commit(mut self) -> Outcome<D> {
         let outcome = match self.prepare().await {
             Ok(Some(commit)) => commit.run(false).await,
@@ -88,7 +89,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
             Err(cause) => Outcome::Aborted(cause),
         };
         if let Outcome::Aborted(_) = outcome {
-            // The transaction cannot commit any more, even if this fails. The answer tells a timeout from a successor.
+            // The transaction can no longer commit, even if this fails. The reply distinguishes a timeout from being
+            // fenced by a successor.
             _ = self.producer.abort().await;
             if self.producer.is_fenced() {
                 return Outcome::Fenced;
@@ -97,7 +99,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
         outcome
     }
 
-    /// Aborts the transaction, and waits up to 5 s until the coordinator has stored that.
+    /// Aborts the transaction, and waits up to 5 s until the coordinator has stored the abort.
     ///
     /// # Errors
     /// As for [`crate::transaction::Transaction::abort`].
@@ -105,7 +107,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
         self.producer.abort().await
     }
 
-    /// Stores all parts. None: the transaction is empty, so there is nothing to commit.
+    /// Stores all parts. Returns None if the transaction is empty, so there is nothing to commit.
     async fn prepare(&mut self) -> Result<Option<CoordinatedCommit<D>>, Error> {
         self.store(true).await?;
         self.offsets.as_mut().map(GroupOffsets::begin_commit).transpose()?;
@@ -123,7 +125,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        // Stays if this future is dropped, since the parts that it has taken are then gone.
+        // This error remains if the future is dropped, because the parts that it has taken are then lost.
         self.failure = Some(CANCELED);
         let result = self.write_parts(with_offsets).await;
         self.failure = result.clone().err();
@@ -160,7 +162,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
     }
 }
 
-/// Sends the writes of one lane, each after the answer to the previous one.
+/// Sends one lane's writes, each after the reply to the previous one.
 async fn write_lane<D: Driver>(
     requests: &Requests<D>,
     route: Route,
@@ -175,7 +177,8 @@ async fn write_lane<D: Driver>(
                 offsets.sign(write)?;
             }
             let Err(failure) = requests.change(&route, &message, sent_before).await else { break };
-            // A heartbeat has raised the member's epoch meanwhile. That alone has cost the member no partition.
+            // A heartbeat has bumped the member's epoch in the meantime. That alone does not mean that the member has
+            // lost a partition.
             let is_stale = failure.error.code() == Some(ErrorCode::StaleMemberEpoch);
             if !is_stale || !requests.pause(attempts).await {
                 return Err(failure.error);

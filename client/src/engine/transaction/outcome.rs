@@ -5,7 +5,8 @@ use super::atomic::AtomicCommit;
 use super::open::CoordinatedCommit;
 use crate::Error;
 
-/// The result of a commit. [`TransactionError`](crate::transaction::TransactionError) says how an application goes on.
+/// The result of a commit. [`TransactionError`](crate::transaction::TransactionError) explains how an application
+/// should proceed.
 #[derive(Debug)]
 #[must_use = "the commit may have failed"]
 pub enum Outcome<D: Driver> {
@@ -13,15 +14,15 @@ pub enum Outcome<D: Driver> {
     Committed,
     /// No part takes effect.
     Aborted(Error),
-    /// No part takes effect, and a successor has the transactional id.
+    /// No part takes effect, and a successor has taken over the transactional id.
     Fenced,
-    /// The commit may take effect, and asking again may tell.
+    /// The commit may take effect, and retrying may reveal the outcome.
     Unknown(PendingCommit<D>),
-    /// The commit may have taken effect, and asking again cannot tell.
+    /// The commit may have taken effect, and retrying cannot reveal the outcome.
     Indeterminate(Error),
 }
 
-/// A commit without an answer.
+/// A commit that has not received a reply.
 #[derive(Debug)]
 pub struct PendingCommit<D: Driver> {
     commit: Box<Commit<D>>,
@@ -42,7 +43,7 @@ impl<D: Driver> Outcome<D> {
 }
 
 impl<D: Driver> PendingCommit<D> {
-    /// Repeats the commit, for at most the client's delivery timeout.
+    /// Retries the commit, for at most the client's delivery timeout.
     pub async fn resolve(self) -> Outcome<D> {
         match *self.commit {
             Commit::Coordinated(commit) => commit.run(true).await,

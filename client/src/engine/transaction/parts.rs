@@ -15,9 +15,9 @@ use crate::{Error, Header, Record, partition_of_key};
 #[derive(Debug)]
 pub(super) struct Parts<D: Driver> {
     records: BTreeMap<String, Vec<OwnedRecord>>,
-    /// Memory of the records.
+    /// Memory used by the records.
     bytes: usize,
-    /// Held until the transaction ends, which keeps their leases. Dropping them releases them.
+    /// Held until the transaction ends, which keeps their leases alive. Dropping them releases them.
     jobs: Vec<D::Job>,
     /// Number of jobs whose acceptance has been taken for sending.
     jobs_taken: usize,
@@ -32,7 +32,7 @@ pub(super) struct OwnedRecord {
     headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// The parts that lie in one lane.
+/// The parts that belong to one lane.
 #[derive(Debug)]
 pub(super) struct LaneParts {
     pub route: Route,
@@ -41,11 +41,11 @@ pub(super) struct LaneParts {
     pub offsets: Vec<TransactionOffset>,
 }
 
-/// Parts by their lane.
+/// Parts, keyed by lane.
 #[derive(Debug, Default)]
 pub(super) struct Lanes(BTreeMap<LaneId, LaneParts>);
 
-/// Choice of the partition for records without key and partition.
+/// How to choose a partition for records that have neither a key nor a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Keyless {
     AnyLane,
@@ -93,7 +93,7 @@ impl<D: Driver> Parts<D> {
         self.jobs.push(job);
     }
 
-    /// Takes the jobs, for the end of the transaction.
+    /// Takes the jobs when the transaction ends.
     pub fn take_jobs(&mut self) -> Vec<D::Job> {
         self.jobs_taken = 0;
         std::mem::take(&mut self.jobs)
@@ -119,7 +119,7 @@ impl<D: Driver> Parts<D> {
         for (topic, records) in std::mem::take(&mut self.records) {
             let highest = records.iter().filter_map(|record| record.partition).max();
             let layout = requests.layout(&topic, highest.unwrap_or(0)).await?;
-            // The records with a fixed partition choose the lanes first. Keyless records follow below.
+            // Records with a fixed partition determine the lanes first. Keyless records are handled below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
                 let (_, lane) = layout[number as usize];
                 lanes.parts_in(lane, &topic, number);
@@ -170,7 +170,7 @@ impl OwnedRecord {
 }
 
 impl Lanes {
-    /// Returns the parts of a lane. For a new lane, this partition becomes the route of its requests.
+    /// Returns a lane's parts. For a new lane, requests are routed through this partition.
     pub fn parts_in(&mut self, lane: LaneId, topic: &str, partition: u32) -> &mut LaneParts {
         self.0.entry(lane).or_insert_with(|| LaneParts {
             route: Route { topic: topic.into(), partition },
@@ -180,7 +180,7 @@ impl Lanes {
         })
     }
 
-    /// Chooses a partition at random, in a layout that is not empty.
+    /// Chooses a partition at random. The layout must not be empty.
     fn choose_partition(
         &self,
         layout: &[(PartitionId, LaneId)],

@@ -1,4 +1,5 @@
-//! The holder of a transactional id. Every transaction has its own epoch, which the end of the previous one returns.
+//! The holder of a transactional id. Every transaction has its own epoch, which is returned when the previous
+//! transaction ends.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -36,14 +37,14 @@ pub struct TransactionalProducer<D> {
 enum State<D> {
     /// Nothing has been written in this epoch.
     Ready(Identity),
-    /// A write of this epoch may have arrived, and no commit can.
+    /// A write in this epoch may have arrived, but no commit can have.
     Written(Identity),
     /// The commit may have been sent.
     Committing(Arc<Decision<D>>),
     Fenced,
 }
 
-/// The way to the coordinator of one id.
+/// The route to one id's coordinator.
 #[derive(Clone, Debug)]
 struct Coordinator<D> {
     driver: D,
@@ -58,10 +59,10 @@ pub(super) struct Decision<D> {
     verdict: OnceLock<Verdict>,
 }
 
-/// The final answer to a commit.
+/// The final result of a commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// Has the identity of the next transaction.
+    /// Carries the identity for the next transaction.
     Committed(Identity),
     Aborted(Error),
     Indeterminate(Error),
@@ -75,7 +76,7 @@ impl TransactionalConfig {
     }
 
     /// Sets the time from a transaction's first write until the coordinator aborts it: 1 ms to one hour. Default: 60 s.
-    /// Consumers of its partitions wait for so long if the producer dies without a successor.
+    /// Consumers of its partitions are blocked for this long if the producer dies without a successor.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -90,7 +91,7 @@ impl TransactionalConfig {
     }
 }
 
-/// This id, with the default timeout.
+/// Uses this id with the default timeout.
 impl From<&str> for TransactionalConfig {
     fn from(id: &str) -> Self {
         Self::new(id)
@@ -141,7 +142,7 @@ impl<D: Driver> TransactionalProducer<D> {
         Ok(identity)
     }
 
-    /// Takes the producer to an epoch without writes.
+    /// Advances the producer to an epoch that has no writes.
     async fn settle(&mut self, requests: &Requests<D>) -> Result<Identity, Error> {
         loop {
             self.state = match &self.state {
@@ -159,7 +160,7 @@ impl<D: Driver> TransactionalProducer<D> {
         }
     }
 
-    /// Aborts the open transaction. If the coordinator does not answer soon, the next transaction asks again.
+    /// Aborts the open transaction. If the coordinator does not reply quickly, the next transaction retries the abort.
     pub(super) async fn abort(&mut self) -> Result<(), Error> {
         if let State::Committing(decision) = &self.state
             && let Some(verdict) = decision.verdict.get()
@@ -174,7 +175,7 @@ impl<D: Driver> TransactionalProducer<D> {
         Ok(())
     }
 
-    /// Sends one abort, and does not wait. The next transaction repeats it, which returns the next epoch.
+    /// Sends one abort without waiting for the reply. The next transaction resends it to obtain the next epoch.
     pub(super) fn abort_in_background(&self) {
         if let State::Written(identity) = self.state {
             let request = self.coordinator.route().request(self.coordinator.end(identity, false));
@@ -216,8 +217,8 @@ impl<D: Driver> Coordinator<D> {
     async fn abort(&self, requests: &Requests<D>, identity: Identity) -> Result<State<D>, Error> {
         let ended = requests.change(&self.route(), &self.end(identity, false), false).await;
         let mut next = ended.map_err(|failure| failure.error);
-        // The id has expired, or the epoch has ended with a commit whose answer was lost. Unless the id has another producer,
-        // this request returns the next epoch.
+        // The id has expired, or the epoch has ended with a commit whose reply was lost. Unless the id has another
+        // producer, this request returns the next epoch.
         let code = next.as_ref().err().and_then(Error::code);
         if matches!(
             code,
@@ -260,13 +261,14 @@ impl<D: Driver> Decision<D> {
 }
 
 impl Verdict {
-    /// Judges a failed commit, also that of an atomic write. Returns the error if a repetition may still learn the outcome.
+    /// Classifies a failed commit, including that of an atomic write. Returns the error if a retry may still reveal the
+    /// outcome.
     pub fn of_failure(Failure { error, is_in_doubt }: Failure) -> Result<Self, Error> {
         match error.code() {
             _ if !is_in_doubt => Ok(Self::Aborted(error)),
             Some(ErrorCode::TransactionAborted) => Ok(Self::Aborted(error)),
             Some(ErrorCode::DuplicateForgotten) => Ok(Self::Indeterminate(error)),
-            // A final error, such as `ProducerFenced`, says nothing about the earlier attempt, and would come again.
+            // A permanent error, such as `ProducerFenced`, says nothing about the earlier attempt, and would recur.
             _ if !error.is_temporary() => Ok(Self::Indeterminate(error)),
             _ => Err(error),
         }

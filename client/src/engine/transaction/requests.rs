@@ -1,4 +1,4 @@
-//! Sends the requests of transactions, and repeats them. A repetition takes effect at most once.
+//! Sends and retries transaction requests. A retried request takes effect at most once.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -17,23 +17,24 @@ use crate::engine::{AdminReply, AdminRequest, Monotonic, Wall};
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
-/// Maximum time for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to the leader known by then.
+/// Timeout for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to whichever leader is known by
+/// then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// An attempt gets this much more time for each byte of its batches, which suffices at 80 kbit/s. Otherwise a slow link
-/// would carry copy after copy of a large write, and none in time.
+/// Extra time that an attempt gets for each byte of its batches, which is enough at 80 kbit/s. Otherwise, a large write
+/// over a slow link would be resent again and again, and never arrive in time.
 const ATTEMPT_NANOS_PER_BYTE: u64 = 100_000;
-/// Pauses between the attempts.
+/// Backoff between attempts.
 const BACKOFF: Backoff =
     Backoff { first: Nanos::from_millis(10), longest: Nanos::from_millis(500) };
 
-/// A partition whose leader gets a request.
+/// The partition whose leader a request is sent to.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub topic: String,
     pub partition: u32,
 }
 
-/// The last error of a request that was given up.
+/// The last error of an abandoned request.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub error: Error,
@@ -46,7 +47,8 @@ pub(super) struct Failure {
 pub(crate) struct Requests<D> {
     driver: D,
     deadline: Monotonic,
-    /// No request that is in doubt is repeated after this time. Only the wall clock goes on while the host is suspended.
+    /// A request that is in doubt is not retried after this time. Uses the wall clock, which is the only one that
+    /// advances while the host is suspended.
     retry_until: Option<Wall>,
 }
 
@@ -62,7 +64,7 @@ impl Route {
 }
 
 impl<D: Driver> Requests<D> {
-    /// Requests that end within the client's delivery timeout.
+    /// Creates a sender whose requests finish within the client's delivery timeout.
     pub fn new(driver: &D) -> Self {
         Self::within(driver, delivery_timeout(driver))
     }
@@ -85,7 +87,7 @@ impl<D: Driver> Requests<D> {
         Duration::from_nanos(self.deadline.since(self.driver.now().monotonic))
     }
 
-    /// Sends one attempt now. It goes on if its future is dropped.
+    /// Sends one attempt now. The attempt continues even if its future is dropped.
     pub fn attempt(
         &self,
         request: AdminRequest,
@@ -101,14 +103,16 @@ impl<D: Driver> Requests<D> {
         self.driver.request(request, self.time_left().min(time_max))
     }
 
-    /// Waits before another attempt. Returns false if the deadline or the end of the client allows none.
+    /// Backs off before another attempt. Returns false if the deadline or the client's shutdown rules out another
+    /// attempt.
     pub async fn pause(&self, attempts: u32) -> bool {
         let pause = BACKOFF.pause(attempts).as_duration();
         2 * pause < self.time_left()
             && self.driver.request(AdminRequest::Sleep, pause).await.is_ok()
     }
 
-    /// Repeats a request while its error is temporary or indefinite. `build` is told whether an attempt is in doubt.
+    /// Retries a request while its error is temporary or indefinite. `build` receives whether an earlier attempt is in
+    /// doubt.
     async fn repeat(
         &self,
         mut is_in_doubt: bool,
@@ -131,7 +135,7 @@ impl<D: Driver> Requests<D> {
                 Err(error) => error,
             };
 
-            // A definite error speaks only of its own attempt, so the doubt about an earlier one stays.
+            // A definite error applies only to its own attempt, so an earlier attempt remains in doubt.
             is_in_doubt |= !error.is_definite();
             if self.driver.is_retry_bug_planted() {
                 is_in_doubt = !error.is_definite();
@@ -170,7 +174,7 @@ impl<D: Driver> Requests<D> {
         }
     }
 
-    /// Returns id and lane of all partitions of a topic. The list includes this partition.
+    /// Returns the id and lane of every partition of a topic. The list includes this partition.
     pub async fn layout(
         &self,
         topic: &str,

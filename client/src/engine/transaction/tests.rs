@@ -1,4 +1,4 @@
-//! Retries and outcomes, with a driver whose answers are written down in advance.
+//! Retries and outcomes, using a driver with scripted responses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ struct Script {
 enum NoJob {}
 
 impl Script {
-    /// The delivery timeout has room for two attempts.
+    /// The delivery timeout allows for two attempts.
     fn failing_with<const N: usize>(errors: [Error; N]) -> Self {
         let mut config = Config::new(vec![([127, 0, 0, 1], 1).into()]);
         config.producer.delivery_nanos_max = 30_000_000;

@@ -1,4 +1,4 @@
-//! The answers of a worker, from the application's call to their outcome.
+//! A worker's acks, from the application's call to their outcome.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,38 +11,39 @@ use super::{Ack, Receipt, millis};
 use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
 use crate::{Error, Offset};
 
-/// The answers in one request have about this size at most, which every broker takes.
+/// Approximate maximum size of the acks in one request, which every broker accepts.
 const REQUEST_BYTES_MAX: usize = 12 << 10;
 const ACK_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Acks {
-    /// Answers by partition. No list is empty.
+    /// Acks by partition. No list is empty.
     unsent: BTreeMap<u32, VecDeque<PendingAck>>,
-    /// The calls that have not ended: the number of their open answers, and their first error.
+    /// The calls that have not completed, each with its number of outstanding acks and its first error.
     calls: BTreeMap<RequestId, (usize, Option<Error>)>,
-    /// Unsent answers wait until then for a fetch that can carry them.
+    /// Unsent acks wait until this time for a fetch that can carry them.
     pub linger_until: Monotonic,
 }
 
-/// The answer to one record.
+/// The ack for one record.
 #[derive(Debug)]
 pub(super) struct PendingAck {
     pub ack: QueueAck,
     pub call: RequestId,
-    /// A renewal is not repeated after this time. Other answers are, as long as the worker runs.
+    /// A renewal is not retried after this time. Other acks are retried for as long as the worker runs.
     pub deadline: Monotonic,
     /// The error of an attempt that may have taken effect.
     pub unknown: Option<Error>,
 }
 
 impl PendingAck {
-    /// Whether a refusal shows that an earlier attempt of this answer has succeeded.
+    /// Whether a refusal shows that an earlier attempt of this ack has succeeded.
     pub fn has_succeeded_before(&self, cause: LeaseEnd) -> bool {
         cause == LeaseEnd::Answered && self.unknown.is_some() && self.ack.action.is_final()
     }
 
-    /// The error for the application. After an unknown outcome, only the known end of the lease proves a failure.
+    /// The error to report to the application. After an unknown outcome, the ack has definitely failed only if the
+    /// lease is known to have ended.
     fn error(&self, error: Error) -> Error {
         match error {
             Error::LeaseEnded { cause, .. } if cause != LeaseEnd::Unknown => error,
@@ -81,7 +82,7 @@ impl Acks {
         self.unsent.entry(partition).or_default().push_back(pending);
     }
 
-    /// The first partition from this one on that has unsent answers.
+    /// The first partition at or after this one that has unsent acks.
     pub fn first_unsent_partition(&self, from: u32) -> Option<u32> {
         self.unsent.range(from..).next().map(|(partition, _)| *partition)
     }
@@ -94,7 +95,7 @@ impl Acks {
         self.unsent.contains_key(&partition)
     }
 
-    /// Takes the answers for one request: merged into ranges, and one by one.
+    /// Takes the acks for one request, and returns them both merged into ranges and individually.
     pub fn take(&mut self, partition: u32) -> (Vec<QueueAck>, Vec<PendingAck>) {
         let (mut ranges, mut taken, mut bytes) = (Vec::<QueueAck>::new(), Vec::new(), 0);
         let Entry::Occupied(mut unsent) = self.unsent.entry(partition) else {
@@ -119,7 +120,7 @@ impl Acks {
         (ranges, taken)
     }
 
-    /// Ends one answer, and its call if it was the last one.
+    /// Completes one ack, and also its call if it was the last one.
     pub fn finish<T>(
         &mut self,
         pending: PendingAck,

@@ -1,7 +1,7 @@
-//! Numbers the fetches of a worker from one partition, so that the worker can name those whose replies were lost.
+//! Numbers a worker's fetches from one partition, so that the worker can report those whose replies were lost.
 //!
-//! A leader may have committed a lease whose reply never arrived. The worker then reports the fetch, and the jobs go back to
-//! their queue at once, without a count against them.
+//! A leader may have committed a lease whose reply never arrived. The worker then reports the fetch, and the jobs
+//! return to their queue immediately, without counting as a failed delivery.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ pub(super) struct FetchNumbers {
     next: u64,
     /// One more than the number of the latest fetch that got its reply.
     answered_end: u64,
-    /// Every later request repeats these. A lost fetch may reach the leader after its first report.
+    /// Every later request reports these again, because a lost fetch may reach the leader after it was first reported.
     lost: Range<u64>,
 }
 
@@ -22,12 +22,12 @@ impl FetchNumbers {
         self.next - 1
     }
 
-    /// The fetch in flight has got its reply.
+    /// Called when the fetch in flight has received its reply.
     pub fn on_answered(&mut self) {
         self.answered_end = self.next;
     }
 
-    /// The fetch in flight has failed, and a leader may have served it.
+    /// Called when the fetch in flight has failed, but a leader may have served it.
     pub fn on_lost(&mut self) {
         self.lost = self.answered_end..self.next;
     }

@@ -1,6 +1,6 @@
-//! The jobs that the application holds. The worker renews their leases until they are answered or detached.
+//! The jobs that the application holds. The worker renews their leases until they are acked or detached.
 //!
-//! All times are lower bounds by the client's clock: a lease is counted from the moment at which its request was made.
+//! All times are lower bounds by the client's clock, because a lease is measured from the moment its request was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,8 @@ use super::Receipt;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Monotonic, RequestId};
 
-/// Longest time between two renewals. They also tell a broker that the worker has reconnected, well within its grace.
+/// Maximum interval between renewals. Renewals also tell a broker that the worker has reconnected, well within its
+/// grace period.
 const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -16,19 +17,20 @@ pub(super) struct Held {
     jobs: BTreeMap<Receipt, HeldJob>,
     /// The isolated job, if one is held. Brokers give a worker one such job at a time.
     isolated: Option<Receipt>,
-    /// The next round of renewals. `None` if there was no job at the last one.
+    /// Time of the next batch of renewals, or `None` if there was no job at the last one.
     renew_at: Option<Monotonic>,
     /// The calls that wait for the loss of a lease.
     watchers: BTreeMap<RequestId, Receipt>,
-    /// No watched lease ends earlier.
+    /// No watched lease ends before this time.
     watch_at: Option<Monotonic>,
-    /// Jobs whose detachment is not reported to the broker yet. An answer often follows at once, and saves that request.
+    /// Jobs whose detachment has not been reported to the broker yet. An ack often follows immediately, which makes
+    /// that request unnecessary.
     detached: BTreeSet<Receipt>,
     /// When `detached` is reported.
     detach_at: Monotonic,
 }
 
-/// A lease, as its reply has described it.
+/// A lease, as described by the reply that granted it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub length_ms: u32,
@@ -40,14 +42,14 @@ pub(super) struct Terms {
 #[derive(Debug)]
 struct HeldJob {
     terms: Terms,
-    /// When the job reaches `processing_max`, and renewals stop. `None` afterwards: the lease runs out.
+    /// When the job reaches `processing_max` and renewals stop. `None` after that, while the lease runs out.
     renewed_until: Option<Monotonic>,
 }
 
-/// The result of a round of renewals.
+/// The result of one batch of renewals.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    /// By the length of their lease in ms.
+    /// Keyed by lease length in ms.
     pub renewals: BTreeMap<u32, Vec<Receipt>>,
     /// The jobs that have just reached `processing_max`.
     pub overdue: Vec<Receipt>,
@@ -74,7 +76,7 @@ impl Held {
         self.jobs.insert(receipt, HeldJob { terms, renewed_until: Some(renewed_until) });
     }
 
-    /// The job is answered, or its lease is lost.
+    /// Called when the job is acked or its lease is lost.
     pub fn remove(&mut self, receipt: Receipt) {
         self.jobs.remove(&receipt);
         self.detached.remove(&receipt);
@@ -84,7 +86,7 @@ impl Held {
         }
     }
 
-    /// Stops the renewals of a job. The broker is told at `at`, unless the job is answered first.
+    /// Stops renewing a job. The broker is notified at `at`, unless the job is acked first.
     pub fn detach(&mut self, receipt: Receipt, at: Monotonic) {
         self.remove(receipt);
         if self.detached.is_empty() {
@@ -101,14 +103,14 @@ impl Held {
         }
     }
 
-    /// A broker has confirmed that the lease lasts until then.
+    /// Called when a broker has confirmed that the lease lasts until `ends_at`.
     pub fn on_renewed(&mut self, receipt: Receipt, ends_at: Monotonic) {
         if let Some(HeldJob { terms, .. }) = self.jobs.get_mut(&receipt) {
             terms.ends_at = terms.ends_at.max(ends_at);
         }
     }
 
-    /// Returns the renewals that are due. A renewal that fails is not repeated: the next round has another one.
+    /// Returns the renewals that are due. A failed renewal is not retried, because the next batch includes another one.
     pub fn take_round(&mut self, now: Monotonic) -> Option<Round> {
         self.renew_at.take_if(|at| *at <= now)?;
         let mut round = Round::default();
@@ -117,11 +119,11 @@ impl Held {
             if until <= now {
                 job.renewed_until = None;
                 round.overdue.push(receipt);
-                // A handler that hangs must not keep its runner from all other jobs.
+                // A hung handler must not block its runner from taking other jobs.
                 self.isolated.take_if(|isolated| *isolated == receipt);
                 continue;
             }
-            // Jobs that need a renewal soon join this round. So rounds are at least half a period apart.
+            // Jobs that need a renewal soon are included now, so batches of renewals are at least half a period apart.
             let (period, stale_at) = (job.terms.renewal_nanos(), job.terms.stale_at());
             let mut next = now.after(period);
             if stale_at <= now.after(period / 2) || job.is_renewed_by_hand(now) {
@@ -134,7 +136,7 @@ impl Held {
         Some(round)
     }
 
-    /// The time until which the lease certainly lasts. `None`: it has ended.
+    /// The time until which the lease is guaranteed to last, or `None` if it has ended.
     pub fn ends_at(&self, receipt: Receipt) -> Option<Monotonic> {
         self.jobs.get(&receipt).map(|job| job.terms.ends_at)
     }
@@ -176,8 +178,8 @@ impl Held {
 }
 
 impl HeldJob {
-    /// Whether the application has renewed the lease beyond its length. Rounds still include the job, since they
-    /// tell the broker of a new connection.
+    /// Whether the application has renewed the lease beyond its normal length. The job is still included in periodic
+    /// renewals, because they tell the broker about a new connection.
     fn is_renewed_by_hand(&self, now: Monotonic) -> bool {
         self.terms.ends_at > now.after(u64::from(self.terms.length_ms) * MILLIS)
     }

@@ -1,10 +1,10 @@
-//! Workers of queues.
+//! Queue workers.
 //!
-//! A worker *watches* every partition, which leases nothing, and fetches from one that has records. It does both only while
-//! the application waits, so no record sits at a busy worker while another worker is idle.
+//! A worker watches every partition, which leases nothing, and fetches from one that has records. It does both only
+//! while the application is waiting, so no record sits at a busy worker while another worker is idle.
 //!
-//! `state` has the application's side, `requests` the brokers' side, `acks` the answers that are not sent yet, and
-//! `held` the jobs whose leases the worker keeps.
+//! `state` has the application-facing side, `requests` the broker-facing side, `acks` the acks that have not been sent
+//! yet, and `held` the jobs whose leases the worker renews.
 
 mod acks;
 mod fetch_numbers;
@@ -24,7 +24,7 @@ pub(super) use state::WorkerState;
 use super::ConsumerId;
 use crate::{Error, Offset};
 
-/// Names a queue, and has the settings with which it is created.
+/// Identifies a queue, and holds the settings with which it is created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct QueueConfig {
@@ -32,38 +32,39 @@ pub struct QueueConfig {
     pub topic: String,
     /// Name of the queue within its topic. Each queue gets every record.
     pub queue: String,
-    /// The settings of a new queue. An existing queue keeps its own: `Admin::alter_queue` changes them. If one that differs
-    /// from its default is not the queue's, the worker's first wait fails with [`Error::QueueSettingsDiffer`].
+    /// The settings for a new queue. An existing queue keeps its own, which `Admin::alter_queue` can change. If a
+    /// non-default setting here differs from the queue's, the worker's first wait fails with
+    /// [`Error::QueueSettingsDiffer`].
     pub settings: QueueSettings,
-    /// The worker keeps the lease of a job for so long. The lease then runs out, which frees the job of a handler that
+    /// How long the worker keeps renewing a job's lease. The lease then expires, which frees the job if its handler
     /// hangs. Default: one hour.
     pub processing_max: Duration,
 }
 
-/// A worker's answer to a record.
+/// A worker's acknowledgment of a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Ack {
     /// The record is processed.
     Accept,
-    /// Delivers the record again after this delay, of at most 49 days. None: after the queue's backoff.
+    /// Redelivers the record after this delay, which is at most 49 days. None means the queue's backoff.
     Release(Option<Duration>),
     /// Like a release with the queue's backoff. If this was the last delivery, the dead letter gets the first 200 bytes of this reason.
     Fail(String),
     /// Makes the record a dead letter, with the first 200 bytes of this reason.
     Reject(String),
-    /// Keeps the lease for this long from now, at most 12 hours. None: for the queue's lease time.
+    /// Keeps the lease for this long from now, at most 12 hours. None means the queue's lease time.
     Renew(Option<Duration>),
     /// Gives the record back untouched. This delivery does not count.
     Return,
-    /// Lets the lease outlive this worker. It then ends only by an answer, or at its deadline.
+    /// Lets the lease outlive this worker. It then ends only with an ack, or at its deadline.
     Detach,
 }
 
-/// Identifies one delivery. Any worker of the queue can answer with it. As text: `partition:offset:lease`.
+/// Identifies one delivery. Any worker of the queue can use it to ack. Its text form is `partition:offset:lease`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Receipt {
-    /// Number of the partition in its topic.
+    /// Partition number within the topic.
     pub partition: u32,
     /// Position of the record.
     pub offset: Offset,
@@ -71,10 +72,10 @@ pub struct Receipt {
     pub lease: u64,
 }
 
-/// A record, and the receipt for its answer.
+/// A record, and the receipt for acking it.
 pub type Leased = (Receipt, QueueRecord);
 
-/// An error of a worker. The worker stays usable, and keeps trying.
+/// A worker error. The worker stays usable, and keeps retrying.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct QueueError {
@@ -91,7 +92,7 @@ pub struct QueueError {
 pub(super) type Workers = BTreeMap<ConsumerId, WorkerState>;
 
 impl QueueConfig {
-    /// The queue `default` of a topic, with dead letters in `<topic>.dead`.
+    /// The `default` queue of a topic, with dead letters in `<topic>.dead`.
     #[must_use]
     pub fn new(topic: &str) -> Self {
         Self::named(topic, "default")
@@ -122,29 +123,29 @@ impl QueueConfig {
         self
     }
 
-    /// Sets the time for which a worker may be silent before it loses its jobs, from 100 ms to 12 hours. Default: 30 s.
+    /// Sets how long a worker may be silent before it loses its jobs, from 100 ms to 12 hours. Default: 30 s.
     #[must_use]
     pub fn lease(mut self, length: Duration) -> Self {
         self.settings.lease_ms = millis(length);
         self
     }
 
-    /// Sets the number of failed deliveries after which a job becomes a dead letter. Default: 5. 0: no limit.
+    /// Sets the number of failed deliveries after which a job becomes a dead letter. Default: 5. 0 means no limit.
     #[must_use]
     pub fn deliveries_max(mut self, count: u32) -> Self {
         self.settings.deliveries_max = count;
         self
     }
 
-    /// Sets the delay after a job's first release, and the bound up to which it doubles. Default: 1 s to 1 minute.
-    /// Each is 49 days at most.
+    /// Sets the delay after a job's first release, and the maximum up to which it doubles. Default: 1 s to 1 minute.
+    /// Each is at most 49 days.
     #[must_use]
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         (self.settings.backoff_ms, self.settings.backoff_ms_max) = (millis(first), millis(max));
         self
     }
 
-    /// Delivers the jobs of a key one after the other.
+    /// Delivers jobs with the same key one at a time.
     #[must_use]
     pub fn order_by_key(mut self) -> Self {
         self.settings.order_by_key = true;
@@ -156,7 +157,7 @@ impl QueueConfig {
         self.settings != Self::new(&self.topic).settings
     }
 
-    /// Checks that an existing queue has the chosen settings.
+    /// Checks that an existing queue has the non-default settings requested here.
     fn check_chosen_settings(&self, actual: &QueueSettings) -> Result<(), Error> {
         let default = Self::new(&self.topic).settings;
         let [chosen, default, actual] = [&self.settings, &default, actual].map(settings_by_name);
@@ -183,7 +184,7 @@ impl QueueConfig {
         }
     }
 
-    /// Checks the queue's name and settings, as far as that needs no broker.
+    /// Checks the queue's name and settings, as far as possible without a broker.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`].
@@ -202,7 +203,7 @@ impl QueueConfig {
     }
 }
 
-/// The queue `default` of the topic with this name.
+/// The `default` queue of the topic with this name.
 impl From<&str> for QueueConfig {
     fn from(topic: &str) -> Self {
         Self::new(topic)

@@ -1,4 +1,4 @@
-//! The requests of a worker. They travel as admin requests about a partition, which find its leader.
+//! A worker's requests. They are sent as admin requests for a partition, which routes them to its leader.
 
 use std::collections::BTreeSet;
 
@@ -18,17 +18,18 @@ use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
-/// A leader answers within 3.4 s, even if it cannot commit.
+/// A leader replies within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
 const WATCH_MS_MAX: u64 = 2_000;
-/// In a queue with more partitions, each watch that finds nothing doubles the wait of the next, up to a minute.
+/// In a queue with more partitions than this, each watch that finds nothing doubles the wait of the next, up to a
+/// minute.
 const SHORT_WATCHES_MAX: usize = 8;
 const LONG_WATCH_MS_MAX: u32 = 60_000;
-/// Pause of a partition after a failed request.
+/// Backoff for a partition after a failed request.
 const PAUSE_NANOS: u64 = 100 * MILLIS;
-/// A worker stays so long with one partition, where its answers and its next fetch share a flush.
+/// How long a worker stays with one partition, where its acks and its next fetch share an fsync.
 const TURN_NANOS: u64 = 50 * MILLIS;
-/// Longest time between two looks for new partitions.
+/// Maximum interval between checks for new partitions.
 const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 
 /// A partition, as a worker sees it.
@@ -36,7 +37,7 @@ const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
-    /// Pauses only fetches. Renewals must not wait for it.
+    /// This backoff applies only to fetches. Renewals must not wait for it.
     fetch_not_before: Monotonic,
     failing_since: Option<Monotonic>,
     fetches: FetchNumbers,
@@ -68,7 +69,7 @@ enum SourceState {
 pub(super) struct InFlight {
     partition: u32,
     pub sent: Sent,
-    /// No broker can have got the request earlier.
+    /// No broker can have received the request before this time.
     made_at: Monotonic,
     /// Set if the request is the first to report lost fetches. See `WorkerState::unreported`.
     pub report_deadline: Option<Monotonic>,
@@ -76,12 +77,12 @@ pub(super) struct InFlight {
 
 #[derive(Debug)]
 pub(super) enum Sent {
-    /// Asks partition 0 for the settings, to compare them with the chosen ones.
+    /// Asks partition 0 for the settings, to compare them with the requested ones.
     Check,
     Watch,
     Fetch(Vec<PendingAck>),
     Acks(Vec<PendingAck>),
-    /// Asks partition 0 for the settings, with which a partition that lacks the queue creates it.
+    /// Asks partition 0 for the settings, in order to create the queue in a partition that lacks it.
     Settings,
     Create,
 }
@@ -129,7 +130,7 @@ impl<T> Worker<'_, T> {
         self.cx.retries.extend(wake_at.map(timer));
     }
 
-    /// Sends the answers for a partition, unless they linger. Returns the time at which they are due.
+    /// Sends a partition's acks, unless they are still lingering. Returns the time at which they are due.
     fn send_acks(&mut self, partition: u32) -> Option<Monotonic> {
         let at = self.acks_due_at(partition);
         while at <= self.cx.now && self.state.acks.has_unsent(partition) {
@@ -151,7 +152,7 @@ impl<T> Worker<'_, T> {
         next
     }
 
-    /// Asks for the queue's settings, unless it has just done so. Returns the end of a pause.
+    /// Asks for the queue's settings, unless it has just done so. Returns the end of the backoff, if there is one.
     fn check_settings(&mut self) -> Option<Monotonic> {
         let not_before = self.state.sources.first()?.not_before;
         if self.state.settings_check == SettingsCheck::Due && not_before <= self.cx.now {
@@ -166,7 +167,8 @@ impl<T> Worker<'_, T> {
         QueueRequest::Describe(QueueDescribe { queue, ..QueueDescribe::default() })
     }
 
-    /// When a request about answers may leave. It lingers only while the application is busy, and may soon fetch anyway.
+    /// When a request with acks may be sent. It lingers only while the application is busy, and so may soon fetch
+    /// anyway.
     fn acks_due_at(&self, partition: u32) -> Monotonic {
         let linger_until = self.state.acks.linger_until;
         let at = if self.state.demand == Demand::None { linger_until } else { self.cx.now };
@@ -198,7 +200,7 @@ impl<T> Worker<'_, T> {
         let first = last + u32::from(until <= now);
         let partition = (first..first + partitions).map(|it| it % partitions).find(|&it| {
             let source = &state.sources[it as usize];
-            // An answer may free a key or a lease, and needs a request anyway.
+            // An ack may free a key or a lease, and needs a request anyway.
             let is_worth_a_try = source.state == SourceState::Unknown && state.acks.has_unsent(it);
             source.ready_at() <= now && (source.state == SourceState::HasRecords || is_worth_a_try)
         })?;
@@ -211,16 +213,17 @@ impl<T> Worker<'_, T> {
         Some(overdue_at)
     }
 
-    /// Watches the partitions whose state is unknown. Returns the end of the next pause.
+    /// Watches the partitions whose state is unknown. Returns the time at which the next backoff ends.
     fn watch(&mut self) -> Option<Monotonic> {
-        // A broker that owes an answer for longer is suspected.
+        // A broker whose reply is outstanding for longer than this is suspected.
         let short_ms =
             (self.cx.config.suspect_nanos / MILLIS * 4 / 5).clamp(10, WATCH_MS_MAX) as u32;
         let is_wide = self.state.sources.len() > SHORT_WATCHES_MAX;
         let mut leaders = BTreeSet::new();
 
         for partition in 0..self.state.sources.len() {
-            // The first watch at each leader stays short, so the worker notices a silent broker just as soon.
+            // The first watch at each leader stays short, so that the worker notices an unresponsive broker just as
+            // quickly.
             let place = self.cx.topics.partition(self.state.topic, partition as u32);
             let may_wait_long = is_wide && !leaders.insert(place.map(|place| place.connection));
             let source = &mut self.state.sources[partition];
@@ -339,7 +342,8 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    /// Plans a report if a failed request may have got a lease, or was to report such a request.
+    /// Schedules a report if a failed request may have been granted a lease, or was itself meant to report such a
+    /// request.
     fn note_lost_fetch(
         &mut self,
         partition: u32,
@@ -382,7 +386,8 @@ impl<T> Worker<'_, T> {
         let now = self.cx.now;
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.fetches.on_answered();
-            // The leader keeps its records for other workers: they are isolated, or this worker has failed too often.
+            // The leader is holding its records back for other workers, because they are isolated or this worker has
+            // failed too often.
             if reply.records.is_empty() && reply.more {
                 source.fetch_not_before = now.after(PAUSE_NANOS);
             }
@@ -422,7 +427,7 @@ impl<T> Worker<'_, T> {
             }
             let QueueConfig { topic, queue, .. } = &self.state.config;
             let cause = refusal.filter(|cause| !pending.has_succeeded_before(*cause));
-            // The application need not wait for its answers, and would otherwise not learn that a job runs twice.
+            // The application may not wait for its acks, and would otherwise never learn that a job is running twice.
             if let Some(cause @ (LeaseEnd::Expired | LeaseEnd::WorkerGone)) = cause
                 && pending.ack.action == AckAction::Accept
             {

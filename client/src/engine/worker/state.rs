@@ -1,4 +1,4 @@
-//! The state of a worker, and the calls of its application.
+//! A worker's state, and the calls that the application makes on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::engine::cluster::context::Context;
 use crate::engine::step::time::{MILLIS, nanos};
 use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
 
-/// Answers wait at most so long for the application's next fetch, to share its round trip and its flush. A much shorter
-/// time would cost two system calls for the timer for every record.
+/// Maximum time that acks wait for the application's next fetch, to share its round trip and its fsync. A much shorter
+/// time would cost two timer system calls for every record.
 const LINGER_NANOS_MAX: u64 = 25 * MILLIS;
 
-/// The worker of a queue during one call of [`Engine::worker`](crate::engine::Engine::worker).
+/// A queue worker during one call of [`Engine::worker`](crate::engine::Engine::worker).
 #[derive(Debug)]
 pub struct Worker<'a, T> {
     pub(crate) id: ConsumerId,
@@ -31,33 +31,34 @@ pub struct Worker<'a, T> {
 pub(crate) struct WorkerState {
     pub(super) config: QueueConfig,
     pub(super) topic: usize,
-    /// The name of this worker at the brokers, never 0.
+    /// The id by which brokers know this worker. Never 0.
     pub(super) worker_id: u64,
     pub(super) settings_check: SettingsCheck,
     pub(super) demand: Demand,
-    /// Indexed by the number of the partition.
+    /// Indexed by partition number.
     pub(super) sources: Vec<Source>,
     pub(super) in_flight: BTreeMap<RequestId, InFlight>,
-    /// Records that the application has not taken, by the time at which they are returned.
+    /// Records that the application has not taken, ordered by the time at which they are given back.
     pub(super) fetched: VecDeque<Fetched>,
     pub(super) held: Held,
-    /// The partitions whose lost fetches are not reported yet. A worker that ends stops trying at the given time.
+    /// The partitions whose lost fetches have not been reported yet. A worker that is shutting down stops trying at the
+    /// given time.
     pub(super) unreported: BTreeMap<u32, Monotonic>,
     pub(super) error: Option<QueueError>,
     pub(super) acks: Acks,
     /// Length of the latest lease in ms.
     pub(super) lease_ms: u32,
-    /// Calls of `drain` that have not ended.
+    /// Calls to `drain` that have not completed.
     pub(super) drains: Vec<RequestId>,
-    /// A drain gives up the open answers at this time. None: each answer has the time of a request.
+    /// A drain abandons the outstanding acks at this time. If None, each ack gets the request timeout.
     pub(super) drain_deadline: Option<Monotonic>,
-    /// Why the first answer was given up during a drain. The drain fails with it.
+    /// Why the first ack was abandoned during a drain. The drain fails with this error.
     pub(super) abandoned: Option<Error>,
     /// The partition that is fetched first, and until when.
     pub(super) turn: (u32, Monotonic),
-    /// A queue that the worker has seen is not created again: it was deleted on purpose.
+    /// A queue that the worker has already seen is not recreated, because it must have been deleted deliberately.
     pub(super) has_seen_queue: bool,
-    /// Next look for new partitions.
+    /// Time of the next check for new partitions.
     pub(super) describe_at: Monotonic,
     pub(super) wake_at: Option<Monotonic>,
 }
@@ -69,7 +70,7 @@ pub(super) struct Fetched {
     pub leased: Leased,
 }
 
-/// A worker with chosen settings compares them with the queue's before its first fetch.
+/// A worker with non-default settings compares them with the queue's before its first fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SettingsCheck {
     Due,
@@ -81,9 +82,9 @@ pub(super) enum SettingsCheck {
 pub(super) enum Demand {
     /// The application is busy.
     None,
-    /// The application waits for up to so many records.
+    /// The application is waiting for up to this many records.
     Records(u32),
-    /// The application only answers the records that it has.
+    /// The application only acks the records that it already has.
     Draining,
     /// The worker ends when it is drained.
     Ending,
@@ -119,7 +120,7 @@ impl WorkerState {
         }
     }
 
-    /// Time that answers wait for the next fetch: a small part of their lease.
+    /// How long acks wait for the next fetch: a small fraction of their lease.
     pub(super) fn linger_nanos(&self) -> u64 {
         (u64::from(self.lease_ms) * MILLIS / 8).min(LINGER_NANOS_MAX)
     }
@@ -132,7 +133,7 @@ impl WorkerState {
             })
     }
 
-    /// Whether the application asks for no more records.
+    /// Whether the application has stopped asking for records.
     pub(super) fn is_stopping(&self) -> bool {
         matches!(self.demand, Demand::Draining | Demand::Ending)
     }
@@ -145,7 +146,7 @@ impl WorkerState {
         self.drain_deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// The engine is closed, or a drain is overdue. Open answers may have been sent.
+    /// Called when the engine is closed or a drain has timed out. Outstanding acks may have been sent.
     pub(crate) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
         let calls = self.acks.open_calls().chain(self.drains).chain(self.held.watchers());
         effects.extend(
@@ -156,7 +157,7 @@ impl WorkerState {
 }
 
 impl<T> Worker<'_, T> {
-    /// Takes up to `count` records, at least one and at most 1,000. None: they are requested, and
+    /// Takes up to `count` records, at least one and at most 1,000. If it returns None, records have been requested and
     /// [`Effect::Readable`] follows.
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         if self.state.is_stopping() {
@@ -179,17 +180,17 @@ impl<T> Worker<'_, T> {
         outcome
     }
 
-    /// The application no longer waits for the records of [`take`](Self::take).
+    /// Called when the application is no longer waiting for records from [`take`](Self::take).
     pub fn cancel(&mut self) {
         if !self.state.is_stopping() {
             self.state.demand = Demand::None;
         }
     }
 
-    /// Answers records. [`Effect::Answered`] follows when all answers are durable or have failed.
+    /// Acks records. [`Effect::Answered`] follows when all acks are durable or have failed.
     ///
-    /// An answer that ends a lease is repeated until its outcome is known, through outages of any length. Only a worker
-    /// that drains gives it up, after the time limit of requests.
+    /// An ack that ends a lease is retried until its outcome is known, through outages of any length. Only a draining
+    /// worker abandons it, after the request timeout.
     pub fn ack(&mut self, receipts: &[Receipt], ack: &Ack) -> RequestId {
         if !matches!(ack, Ack::Renew(_)) {
             receipts.iter().for_each(|receipt| self.state.held.remove(*receipt));
@@ -211,25 +212,25 @@ impl<T> Worker<'_, T> {
         request
     }
 
-    /// Like [`Ack::Detach`], but costs no request if an answer to the record follows at once.
+    /// Like [`Ack::Detach`], but costs no request if an ack for the record follows immediately.
     pub fn detach(&mut self, receipt: Receipt) {
         let at = self.cx.now.after(self.state.linger_nanos());
         self.state.held.detach(receipt, at);
     }
 
-    /// Stops the renewals of a record that a transaction has accepted. Sends nothing.
+    /// Stops renewing the lease of a record that a transaction has accepted. Sends nothing.
     pub fn forget(&mut self, receipt: Receipt) {
         self.state.held.remove(receipt);
     }
 
-    /// The time for which the lease of a taken record lasts without another renewal. Zero: it may have ended.
+    /// How long the lease of a taken record lasts without another renewal. Zero means that it may have ended.
     #[must_use]
     pub fn time_left(&self, receipt: Receipt) -> Duration {
         let ends_at = self.state.held.ends_at(receipt);
         Duration::from_nanos(ends_at.map_or(0, |ends_at| ends_at.since(self.cx.now)))
     }
 
-    /// Whether a broker has refused a renewal of a taken record, or the record is answered.
+    /// Whether a broker has refused a renewal of a taken record, or the record has been acked.
     #[must_use]
     pub fn has_lease_ended(&self, receipt: Receipt) -> bool {
         self.state.held.ends_at(receipt).is_none()
@@ -248,19 +249,20 @@ impl<T> Worker<'_, T> {
         request
     }
 
-    /// Ends a call of [`watch_lease`](Self::watch_lease) at once, unless it has ended.
+    /// Completes a call to [`watch_lease`](Self::watch_lease) immediately, unless it has already completed.
     pub fn unwatch_lease(&mut self, request: RequestId) {
         if self.state.held.unwatch(request) {
             self.effects.push(Effect::Answered { request, answer: Ok(AdminReply::Done) });
         }
     }
 
-    /// Sends the answers that linger.
+    /// Sends the lingering acks.
     pub fn flush(&mut self) {
         self.state.acks.linger_until = self.cx.now;
     }
 
-    /// Returns the records that the application has not taken. [`Effect::Answered`] follows when no answer is open.
+    /// Gives back the records that the application has not taken. [`Effect::Answered`] follows when no ack is
+    /// outstanding.
     pub fn drain(&mut self) -> RequestId {
         let request = self.cx.requests.next_id();
         if self.state.demand != Demand::Ending {
@@ -270,7 +272,7 @@ impl<T> Worker<'_, T> {
         request
     }
 
-    /// Like [`drain`](Self::drain). If answers are still open after this time, they fail and the worker ends.
+    /// Like [`drain`](Self::drain). If acks are still outstanding after this time, they fail and the worker ends.
     pub fn drain_within(&mut self, timeout: Duration) -> RequestId {
         self.state.drain_deadline =
             self.state.drain_deadline.max(Some(self.cx.now.after(nanos(timeout))));
@@ -292,7 +294,7 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    /// Renews and detaches the leases that are due for it, and tells the watchers of those that have ended.
+    /// Renews or detaches the leases that are due, and notifies the watchers of those that have ended.
     pub(super) fn keep_leases(&mut self) {
         let now = self.cx.now;
         let detached_by = if self.state.is_stopping() { Monotonic::NEVER } else { now };

@@ -1,4 +1,4 @@
-//! Admin requests about transactions.
+//! Admin requests for transactions.
 
 use corelog_protocol::ids::ProducerId;
 use corelog_protocol::message::{
@@ -14,11 +14,11 @@ use crate::thread::AsyncAdmin;
 use crate::{Error, ErrorCode, Refusal};
 
 impl AsyncAdmin {
-    /// Lists the transactional ids that this client may describe, sorted. `unfinished_only`: only those whose transaction
-    /// is open, committing or aborting.
+    /// Lists the transactional ids that this client may describe, sorted. With `unfinished_only`, lists only those
+    /// whose transaction is open, committing or aborting.
     ///
     /// # Errors
-    /// The reason for which one of the coordinators could not be asked.
+    /// Fails if one of the coordinators cannot be reached.
     pub async fn list_transactions(
         &self,
         unfinished_only: bool,
@@ -46,7 +46,7 @@ impl AsyncAdmin {
     /// Returns the state of a transactional id.
     ///
     /// # Errors
-    /// A refusal with `UnknownTransactionalId`, or the reason for which the coordinator could not be asked.
+    /// Fails if the coordinator refuses with `UnknownTransactionalId`, or cannot be reached.
     pub async fn describe_transaction(&self, id: &str) -> Result<TransactionStatus, Error> {
         check_id(id)?;
         let list = TransactionList {
@@ -73,10 +73,10 @@ impl AsyncAdmin {
         }
     }
 
-    /// Returns up to 1,024 producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    /// Returns up to 1,024 producers of a partition. Those with an unfinished transaction come first, oldest first.
     ///
     /// # Errors
-    /// A refusal by the broker, or the reason for which the partition's leader could not be asked.
+    /// Fails if the partition's leader refuses the request, or cannot be reached.
     pub async fn partition_producers(
         &self,
         topic: &str,
@@ -86,7 +86,8 @@ impl AsyncAdmin {
     }
 
     /// Ends the transaction that a producer has open in a partition, and waits until the partition has its marker.
-    /// Returns whether one was open. The transaction is aborted in all lanes, unless its commit is decided already.
+    /// Returns whether one was open. The transaction is aborted in all lanes, unless its commit has already been
+    /// decided.
     ///
     /// # Errors
     /// [`Error::DeadlineExceeded`] if the transaction is still open after the timeout. Otherwise as for
@@ -111,7 +112,7 @@ impl AsyncAdmin {
             if !requests.pause(attempts).await {
                 return Err(Error::DeadlineExceeded { sent: true });
             }
-            // Looks before it asks again, so that the producer's next transaction is left alone.
+            // Check before retrying, so that the producer's next transaction is not aborted too.
             if first_offset(self.partition_producers(topic, partition).await?) != Some(first) {
                 return Ok(true);
             }

@@ -8,10 +8,10 @@ use crate::Record;
 use crate::engine::transaction as logic;
 use crate::thread::{AsyncClient, Client, Inner, Job};
 
-/// Records and acceptances of jobs that one lane commits together, with one flush. It needs no transactional id.
+/// Records and job acceptances that one lane commits together, with a single fsync. It needs no transactional id.
 ///
-/// All parts must lie in one lane: create the topics [`beside`](crate::transaction::beside) each other. A record without
-/// key and partition goes to the lane of the other parts. Dropping the write releases its jobs.
+/// All parts must be in the same lane: create the topics [`beside`](crate::transaction::beside) each other. A record
+/// with neither a key nor a partition goes to the lane of the other parts. Dropping the write releases its jobs.
 ///
 /// ```no_run
 /// # use corelog::{Builder, Record};
@@ -54,16 +54,18 @@ impl AtomicWrite {
         Self { logic: self.logic.accept(AcceptedJob::new(job)) }
     }
 
-    /// Sends the write, and repeats it for at most the client's delivery timeout. A canceled call leaves the outcome unknown.
+    /// Sends the write, and retries for up to the client's delivery timeout. A canceled call leaves the outcome
+    /// unknown.
     ///
     /// # Errors
     /// Each variant of [`TransactionError`] says whether the write took effect. The cause of an abort may be a refusal
-    /// with `NotOneLane` or `LeaseEnded`, or [`InvalidArgument`](crate::Error::InvalidArgument) if the parts exceed one frame.
+    /// with `NotOneLane` or `LeaseEnded`, or [`InvalidArgument`](crate::Error::InvalidArgument) if the parts exceed one
+    /// frame.
     pub async fn commit(self) -> Result<(), TransactionError> {
         result_of(self.logic.commit().await)
     }
 
-    /// Blocks for [`commit`](Self::commit).
+    /// Blocking form of [`commit`](Self::commit).
     ///
     /// # Errors
     /// As for [`commit`](Self::commit).

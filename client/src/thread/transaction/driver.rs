@@ -1,4 +1,4 @@
-//! Gives transactions the client's engine, the host's clocks and its random numbers.
+//! Provides transactions with the client's engine and with the host's clocks and random numbers.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,7 @@ impl Driver for Arc<Inner> {
     type Token = Token;
     type Job = AcceptedJob;
 
-    /// Does not ask the engine's clock, which would take the client's lock for each record.
+    /// Avoids the engine's clock, which would take the client's lock for each record.
     fn now(&self) -> Now {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now {

@@ -1,7 +1,7 @@
-//! Transactions as applications see them: with blocking forms, and without a type parameter for the driver.
+//! The application-facing transaction API, with blocking forms and without a type parameter for the driver.
 //!
-//! These types decide nothing. Retries and outcomes are in `engine/transaction/`, where the simulator runs them too.
-//! `driver` connects that logic to the client's thread, and `admin` has the requests of operators.
+//! These types contain no logic. Retries and outcomes are handled in `engine/transaction/`, so the simulator runs them
+//! too. `driver` connects that logic to the client's thread, and `admin` has the operator requests.
 
 mod admin;
 mod atomic;

@@ -1,4 +1,4 @@
-//! One transaction of a transactional id.
+//! A single transaction under a transactional id.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use crate::{Error, Record};
 
 /// An open transaction. Dropping it aborts it. [`TransactionalProducer`](super::TransactionalProducer) has an example.
 ///
-/// Its parts stay in memory until [`flush`](Self::flush) or [`commit`](Self::commit) sends them. Records keep their order
-/// within a partition, and are always stored at the level `quorum_durable`.
+/// Its parts stay in memory until [`flush`](Self::flush) or [`commit`](Self::commit) sends them. Records keep their
+/// order within a partition, and are always stored at the `quorum_durable` level.
 #[derive(Debug)]
 #[must_use = "dropping a transaction aborts it"]
 pub struct Transaction<'a> {
@@ -23,7 +23,7 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// [`Error::Full`] if the unsent records have reached the client's memory budget: flush, and send the record again.
-    /// [`Error::InvalidRecord`]. In both cases the transaction stays as it was.
+    /// [`Error::InvalidRecord`]. In both cases the transaction is unchanged.
     pub fn send(&mut self, record: &Record<'_>) -> Result<&mut Self, Error> {
         self.logic.send(record)?;
         Ok(self)
@@ -35,29 +35,30 @@ impl Transaction<'_> {
         self
     }
 
-    /// Commits all records that a group's consumer has returned so far, done or not, if the transaction commits. A later call replaces
-    /// this one. After any abort, call [`Membership::rewind_to_committed`] before the next transaction.
+    /// If the transaction commits, this commits all records that a group consumer has returned so far, whether or not
+    /// they are done. A later call replaces this one. After any abort, call [`Membership::rewind_to_committed`] before
+    /// the next transaction.
     ///
     /// The commit fails with [`TransactionError::Aborted`] in these cases:
-    /// - The consumer does not have [`Commits::Manual`](crate::group::Commits::Manual).
-    /// - It has lost or released a partition with records that it has returned and not committed.
-    /// - It has not been rewound since a transaction with its offsets has failed.
-    /// - The transaction has the offsets of another consumer.
+    /// - The consumer does not use [`Commits::Manual`](crate::group::Commits::Manual).
+    /// - The consumer has lost or released a partition with records that it returned but did not commit.
+    /// - The consumer has not been rewound since a transaction with its offsets failed.
+    /// - The transaction already contains another consumer's offsets.
     pub fn commit_offsets(&mut self, consumer: &Membership) -> &mut Self {
         self.logic.commit_offsets(&consumer.inner, consumer.id);
         self
     }
 
-    /// Stores the records and acceptances so far, which frees their memory. The transaction's timeout runs from its first
-    /// write on. A commit needs no flush before it.
+    /// Stores the records and job acceptances added so far, which frees their memory. The transaction's timeout starts
+    /// with its first write. There is no need to flush before a commit.
     ///
     /// # Errors
-    /// The error of a part. The transaction can then only abort, as it can after a canceled call.
+    /// The error of the part that failed. After an error or a canceled call, the transaction can only abort.
     pub async fn flush(&mut self) -> Result<(), Error> {
         self.logic.flush().await
     }
 
-    /// Blocks for [`flush`](Self::flush).
+    /// Blocking form of [`flush`](Self::flush).
     ///
     /// # Errors
     /// As for [`flush`](Self::flush).
@@ -65,9 +66,9 @@ impl Transaction<'_> {
         Arc::clone(self.logic.driver()).block_on(self.flush())
     }
 
-    /// Stores all parts, and commits them. Each of the two steps is repeated for at most the client's delivery timeout.
+    /// Stores all parts, and commits them. Each of the two steps is retried for up to the client's delivery timeout.
     ///
-    /// A canceled call leaves the outcome unknown. The producer's next transaction first waits for it.
+    /// A canceled call leaves the outcome unknown. The producer's next transaction first waits for that outcome.
     ///
     /// # Errors
     /// Each variant of [`TransactionError`] says whether the transaction took effect.
@@ -75,7 +76,7 @@ impl Transaction<'_> {
         result_of(self.logic.commit().await)
     }
 
-    /// Blocks for [`commit`](Self::commit).
+    /// Blocking form of [`commit`](Self::commit).
     ///
     /// # Errors
     /// As for [`commit`](Self::commit).
@@ -83,16 +84,16 @@ impl Transaction<'_> {
         block_on_commit(&Arc::clone(self.logic.driver()), self.commit())
     }
 
-    /// Aborts the transaction, and waits up to 5 s until the coordinator has stored that.
+    /// Aborts the transaction, and waits up to 5 s for the coordinator to store the abort.
     ///
     /// # Errors
-    /// The reason for which the coordinator has not answered. Nothing of the transaction takes effect all the same, but
-    /// consumers wait for it until the producer's next transaction, or until its timeout.
+    /// Fails if the coordinator does not respond. The transaction still has no effect, but consumers wait for it until
+    /// the producer's next transaction, or until it times out.
     pub async fn abort(self) -> Result<(), Error> {
         self.logic.abort().await
     }
 
-    /// Blocks for [`abort`](Self::abort).
+    /// Blocking form of [`abort`](Self::abort).
     ///
     /// # Errors
     /// As for [`abort`](Self::abort).

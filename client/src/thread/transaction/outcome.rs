@@ -6,26 +6,27 @@ use crate::Error;
 use crate::engine::transaction::{self as logic, Outcome};
 use crate::thread::Inner;
 
-/// The reason for which a commit has not succeeded. Each variant says whether the transaction took effect.
+/// Why a commit did not succeed. Each variant says whether the transaction took effect.
 #[derive(Debug, thiserror::Error)]
 pub enum TransactionError {
-    /// Nothing of the transaction takes effect, whatever [`Error::is_definite`] says of the cause. Its jobs are released.
-    /// Rewind its consumer, and begin the next transaction.
+    /// The transaction has no effect, regardless of what [`Error::is_definite`] says about the cause. Its jobs are
+    /// released. Rewind its consumer, and begin the next transaction.
     #[error("the transaction was aborted: {0}")]
     Aborted(#[source] Error),
-    /// Nothing of the transaction takes effect, and a successor has the transactional id. Stop this producer.
+    /// The transaction has no effect, and a newer producer has taken over the transactional id. Stop this producer.
     #[error("the transaction was aborted: another producer has taken over its transactional id")]
     Fenced,
-    /// The commit may take effect. [`PendingCommit::resolve`] asks again.
+    /// The commit may or may not take effect. [`PendingCommit::resolve`] retries it to find out.
     #[error("the outcome of the commit is not known yet: {}", .0.cause())]
     Unknown(PendingCommit),
-    /// The commit may have taken effect, and asking again cannot tell. An answer was lost, and then a successor took over
-    /// the transactional id, or the broker forgot the write. Committed offsets, queues and topics show the true outcome.
+    /// The commit may have taken effect, and retrying cannot determine whether it did. A reply was lost, and then
+    /// either a newer producer took over the transactional id or the broker forgot the write. Committed offsets, queues
+    /// and topics show the actual outcome.
     #[error("the commit may have taken effect, and its outcome can no longer be asked for: {0}")]
     Indeterminate(#[source] Error),
 }
 
-/// A commit without an answer. It cannot be aborted any more, and dropping it leaves the outcome open.
+/// A commit that has not received a reply. It can no longer be aborted, and dropping it leaves the outcome unknown.
 #[derive(Debug)]
 #[must_use = "the commit may or may not take effect"]
 pub struct PendingCommit {
@@ -33,7 +34,7 @@ pub struct PendingCommit {
 }
 
 impl TransactionError {
-    /// Whether it is certain that nothing of the transaction takes effect.
+    /// Whether the transaction is guaranteed to have no effect.
     #[must_use]
     pub fn is_definite(&self) -> bool {
         matches!(self, Self::Aborted(_) | Self::Fenced)
@@ -47,8 +48,8 @@ impl PendingCommit {
         &self.logic.cause
     }
 
-    /// Repeats the commit, for at most the client's delivery timeout. The transaction takes effect at most once.
-    /// An atomic write is not repeated after 12 hours, since its lane may have forgotten it.
+    /// Retries the commit for up to the client's delivery timeout. The transaction takes effect at most once. An atomic
+    /// write is not retried after 12 hours, since its lane may have forgotten it.
     ///
     /// # Errors
     /// [`TransactionError::Aborted`], [`TransactionError::Indeterminate`], or [`TransactionError::Unknown`] again.
@@ -56,7 +57,7 @@ impl PendingCommit {
         result_of(self.logic.resolve().await)
     }
 
-    /// Blocks for [`resolve`](Self::resolve).
+    /// Blocking form of [`resolve`](Self::resolve).
     ///
     /// # Errors
     /// As for [`resolve`](Self::resolve).
@@ -80,7 +81,7 @@ pub(super) fn result_of(outcome: Outcome<Arc<Inner>>) -> Result<(), TransactionE
     }
 }
 
-/// Runs a commit on this thread. If the thread must not block, the commit is not begun.
+/// Runs a commit on this thread. If the thread must not block, the commit is not started.
 pub(super) fn block_on_commit(
     inner: &Inner,
     commit: impl Future<Output = Result<(), TransactionError>>,

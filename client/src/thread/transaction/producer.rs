@@ -45,7 +45,7 @@ pub struct TransactionalProducer {
 }
 
 impl Client {
-    /// Blocks for [`AsyncClient::transactional`].
+    /// Blocking form of [`AsyncClient::transactional`].
     ///
     /// # Errors
     /// As for [`AsyncClient::transactional`].
@@ -58,13 +58,13 @@ impl Client {
 }
 
 impl AsyncClient {
-    /// Takes over a transactional id, and fences its earlier producer. Returns when the last transaction of that producer
-    /// has ended in all lanes; an open one is aborted.
+    /// Takes over a transactional id, and fences its previous producer. Returns once that producer's last transaction
+    /// has ended in all lanes, aborting it if it is still open.
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if the id or the timeout is out of bounds.
-    /// - A refusal with `AccessDenied` without Write on the id.
-    /// - The reason for which the coordinator did not answer within the client's delivery timeout.
+    /// - A refusal with `AccessDenied` if the client lacks the Write permission on the id.
+    /// - The underlying error if the coordinator did not respond within the client's delivery timeout.
     pub async fn transactional(
         &self,
         config: impl Into<TransactionalConfig>,

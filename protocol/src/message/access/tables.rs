@@ -1,4 +1,4 @@
-//! Converts the messages about access to and from their tables.
+//! Converts the access control messages to and from their tables.
 
 use std::net::IpAddr;
 
@@ -157,7 +157,7 @@ mirrors! {
     };
 
     PasswordInfo as AccessPassword: |table| {
-        // A client hashes a new password with these iterations.
+        // A client hashes a new password with this iteration count.
         check(table.iterations() <= ITERATIONS_MAX, "access: iterations of a password")?;
         Ok(Self {
             mechanism: known(Mechanism::from_wire(table.mechanism()))?,
@@ -312,7 +312,7 @@ impl AccessEdit {
 }
 
 impl AccessDescribeReply {
-    /// Number of users, memberships, rules, quotas and their uses in the reply.
+    /// Number of users, memberships, ACL rules, quotas and quota usages in the reply.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.users.len()

@@ -16,7 +16,8 @@ use crate::{files, text};
 pub struct Change {
     pub setting: Setting,
     pub before: String,
-    /// `None`: not written, but the kernel may reset it with the next change. It is restored after that one.
+    /// `None` if the setting is not written but the kernel may reset it as a side effect of the next change. It is
+    /// restored after that change is undone.
     pub after: Option<String>,
 }
 
@@ -83,7 +84,7 @@ impl Changes {
         }
     }
 
-    /// Only the cores of shards and interrupts are on the path of a record. Other cores keep saving power.
+    /// Only the shard and interrupt cores are on a record's path, so the other cores keep their power saving.
     fn add_cores(&mut self, host: &Host, layout: &Layout) {
         let is_used = |id| {
             layout.cores.is_empty()
@@ -107,7 +108,7 @@ impl Changes {
         }
     }
 
-    /// Adds a change unless the value is already set. `reset`: files that the kernel may change with it.
+    /// Adds a change unless the value is already set. `reset` lists files that the kernel may change as a side effect.
     fn add(&mut self, path: &str, value: &str, reset: &[String]) {
         let setting = Setting::File(path.to_owned());
         let choices = files::read(&self.root.join(path)).unwrap_or_default();
@@ -132,7 +133,7 @@ impl Changes {
         }
     }
 
-    /// Raises the limits of a process to those of the layout. Higher ones stay.
+    /// Raises a process's limits to the layout's values. Higher limits are left unchanged.
     pub fn add_limits(&mut self, layout: &Layout, pid: i32) -> Result<()> {
         let folder = PathBuf::from(format!("/proc/{pid}"));
         let started = start_time(pid).map_err(Error::file("read", &folder))?;

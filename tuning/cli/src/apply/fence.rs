@@ -1,15 +1,15 @@
-//! The *fence* keeps other work off the shards' cores:
-//! programs by systemd's slices, and the kernel's workers by their mask.
+//! Fences off the shards' cores from other work, using systemd slices for programs and a CPU mask for the kernel's
+//! workers.
 
 use crate::error::{Error, Result};
 use crate::host::{Host, ids, parse_cores};
 use crate::layout::Layout;
 use crate::text;
 
-/// A service cannot use more cores than its slice, so the broker leaves `system.slice`.
+/// A service cannot use more cores than its slice allows, so the broker moves out of `system.slice`.
 pub const BROKER_SLICE: &str = "corelog.slice";
 
-/// The units that contain all other programs, each with the section of its settings.
+/// The units that contain all other programs, each with the name of the section that holds its settings.
 const UNITS: [(&str, &str); 4] = [
     ("init.scope", "Scope"),
     ("system.slice", "Slice"),
@@ -32,13 +32,13 @@ pub fn drop_ins(other_cores: &[usize]) -> [(String, String); 4] {
     })
 }
 
-/// Fails if installed drop-ins keep this process off the shards' cores.
-/// The tuner would then plan and measure only on the remaining cores.
+/// Fails if installed drop-ins keep this process off the shards' cores, because the tuner would then plan and measure
+/// only on the remaining cores.
 pub fn require_no_fence(host: &Host) -> Result<()> {
     let list = host.tree.field(&format!("etc/{}", drop_in_path("user.slice")), "AllowedCPUs=");
     let allowed = list.and_then(|list| parse_cores(&list)).unwrap_or_default();
 
-    // The list may also name cores that the host has lost since.
+    // The list may also include cores that the host no longer has.
     let usable = ids(&host.usable_cores());
     let hides_cores = usable.len() < host.topology.cores.len();
     if hides_cores && !allowed.is_empty() && usable.iter().all(|id| allowed.contains(id)) {
@@ -47,7 +47,8 @@ pub fn require_no_fence(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Formats cores as a hexadecimal mask. It has the digits and commas of `present`, as it will when it is read back.
+/// Formats cores as a hexadecimal mask with the same number of digits and commas as `present`, so that it matches when
+/// it is read back.
 pub fn mask(cores: &[usize], present: &str) -> String {
     let mut position = present.chars().filter(|letter| *letter != ',').count();
     let mut mask = String::new();

@@ -1,5 +1,5 @@
-//! Makes changes so that they can be undone. The old values are saved before the first write, so `revert` also works
-//! after `apply` was killed. The journal is in `/run`, because a reboot resets the values too.
+//! Applies changes so that they can be undone. The old values are saved before the first write, so `revert` works even
+//! if `apply` was killed. The journal is in `/run`, because a reboot resets the values too.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -17,14 +17,14 @@ pub struct Journal {
     root: PathBuf,
     path: PathBuf,
     saved: Saved,
-    /// Keeps a second process out.
+    /// Locks out a second process.
     _lock: File,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
     boot_id: String,
-    /// Oldest first. Undone in reverse, so a setting that was changed twice ends at its first value.
+    /// Oldest first. Undone in reverse, so a setting that was changed twice ends up at its original value.
     changes: Vec<Change>,
 }
 
@@ -46,7 +46,7 @@ impl Journal {
         let path = folder.join("journal.toml");
         let boot_id = files::read(&root.join("proc/sys/kernel/random/boot_id")).unwrap_or_default();
         let saved = path.exists().then(|| files::read_toml::<Saved>(&path)).transpose()?;
-        // Where /run survives a reboot, its interrupt numbers and process ids mean something else now.
+        // If /run survived a reboot, the saved interrupt numbers and process ids now refer to something else.
         let changes =
             saved.filter(|it| it.boot_id == boot_id).map(|it| it.changes).unwrap_or_default();
         Ok(Self { root: root.to_owned(), path, saved: Saved { boot_id, changes }, _lock: lock })
@@ -62,7 +62,7 @@ impl Journal {
         }
     }
 
-    /// Makes all changes, or takes them back and fails. Returns the interrupts that the kernel refused to move.
+    /// Applies all changes, or rolls them back and fails. Returns the interrupts that the kernel refused to move.
     pub fn apply<'a>(&mut self, changes: &'a [Change]) -> Result<Vec<&'a Change>> {
         let earlier = self.saved.changes.len();
         self.saved.changes.extend_from_slice(changes);
@@ -71,7 +71,7 @@ impl Journal {
         for change in changes {
             let Some(value) = &change.after else { continue };
             let Err(error) = change.setting.write(&self.root, value) else { continue };
-            // Drivers other than the known ones have managed interrupts too. A core has only some 200 vectors.
+            // Unknown drivers can have managed interrupts too, and a core has only about 200 interrupt vectors.
             if change.setting.is_interrupt()
                 && matches!(
                     Errno::from_io_error(&error),
@@ -92,12 +92,12 @@ impl Journal {
         Ok(refused)
     }
 
-    /// Restores all saved values, and returns a line about each that differed.
+    /// Restores all saved values, and returns a line for each value that differed.
     pub fn revert(&mut self) -> Result<Vec<String>> {
         self.undo(0)
     }
 
-    /// Undoes all changes but the first `kept`. A change that cannot be undone is skipped, and stays saved.
+    /// Undoes all changes but the first `kept`. A change that cannot be undone is skipped, and stays in the journal.
     fn undo(&mut self, kept: usize) -> Result<Vec<String>> {
         let (mut lines, mut failed) = (Vec::new(), Vec::new());
         let undone = self.saved.changes.split_off(kept);
@@ -119,7 +119,8 @@ impl Journal {
             }
         }
         if !failed.is_empty() {
-            // The next attempt may make the kernel reset values again.
+            // Also keep the side effects in the journal, because the next attempt may make the kernel reset those
+            // values again.
             let open =
                 undone.iter().filter(|it| it.after.is_none() || failed.contains(&&it.setting));
             self.saved.changes.extend(open.cloned());

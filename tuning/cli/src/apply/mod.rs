@@ -1,4 +1,4 @@
-//! `apply` and `revert`: change the host as the table `[host]` of a layout asks, and change it back.
+//! `apply` and `revert`: configure the host according to a layout's `[host]` table, and undo that.
 
 mod changes;
 mod fence;
@@ -24,10 +24,10 @@ pub struct Arguments {
     /// Make the changes. Needs root
     #[arg(long)]
     yes: bool,
-    /// Also raise the limits of this process, such as the shell that will start the broker. Also with --root
+    /// Also raise the limits of this process, such as the shell that will start the broker. Applies even with --root
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..))]
     pid: Option<i32>,
-    /// Change nothing, and write files for systemd, sysctl and udev into this folder
+    /// Write systemd, sysctl and udev files into this folder instead of changing anything
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["yes", "pid"])]
     persist: Option<PathBuf>,
     #[command(flatten)]
@@ -46,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let root = &arguments.root.root;
 
     let (layout, host) = Layout::read_with_host(&arguments.layout, root, &[])?;
-    // A missing directory would lead to the disk of its parent, and none at all to that of the working directory.
+    // A missing directory would resolve to its parent's disk, and an empty list to the working directory's disk.
     if layout.host.scheduler.is_some() && host.tree.is_live() {
         let data = &layout.host.data;
         if data.is_empty() || !data.iter().all(|path| path.is_dir()) {
@@ -69,7 +69,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .for_each(|note| say_wrapped(&format!("Note: {note}")));
         return persist::write(folder, &host, &layout, &arguments.layout);
     }
-    // Locked before the old values are read.
+    // Take the lock before reading the old values.
     let journal = arguments.yes.then(|| Journal::open(root)).transpose()?;
     let mut changes = Changes::of(root, &host, &layout);
     if let Some(pid) = arguments.pid {

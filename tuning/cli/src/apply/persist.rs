@@ -1,4 +1,4 @@
-//! Writes the files that make a layout last across reboots. The operator reviews them and copies them to `/etc`.
+//! Writes the files that make a layout persist across reboots. The operator reviews them and copies them to `/etc`.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
     ];
     let settings = settings.into_iter().map(|(name, content)| (name.to_owned(), content));
     for (name, content) in settings.chain(fence::drop_ins(&layout.host.other_cores)) {
-        // An empty file is written too: it replaces that of an earlier layout.
+        // Write the file even if it is empty, so that it replaces the one from an earlier layout.
         let path = folder.join(name);
         files::create_folder(path.parent().unwrap_or(folder))?;
         files::write(&path, &content)?;
@@ -69,7 +69,7 @@ fn unit(program: &Path, layout: &Layout) -> String {
 }
 
 fn drop_in(layout: &Layout) -> String {
-    // A variable leaves the service's command as the operator has written it.
+    // Use an environment variable, so that the service's command line stays as the operator wrote it.
     let mut unit = String::from("[Service]\nEnvironment=CORELOG_LAYOUT=/etc/corelog/layout.toml\n");
     if !layout.host.other_cores.is_empty() {
         unit += &format!("Slice={BROKER_SLICE}\n");

@@ -1,4 +1,4 @@
-//! One value of the kernel that can be read and written at run time.
+//! A single kernel setting that can be read and written at run time.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,7 +15,8 @@ use crate::host::active_choice;
 pub enum Setting {
     /// A file below `sys` or `proc`.
     File(String),
-    /// A limit of a process, with the value `SOFT HARD`. The start time tells the process from a later one with its id.
+    /// A process resource limit, with a value of the form `SOFT HARD`. The start time distinguishes the process from a
+    /// later one that reuses its id.
     Limit { pid: i32, started: String, limit: Limit },
 }
 
@@ -75,7 +76,7 @@ impl Setting {
                         .transpose()
                 };
                 let (soft, hard) = value.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
-                // The read above has shown that the id is of a process, and so positive.
+                // The read above showed that the id belongs to a process, so it is positive.
                 prlimit(
                     Pid::from_raw(*pid),
                     limit.names().1,
@@ -107,7 +108,7 @@ impl std::fmt::Display for Setting {
     }
 }
 
-/// Follows links, and refuses a path that leaves `sys` and `proc` of the root.
+/// Follows symlinks, and rejects a path that escapes the root's `sys` and `proc`.
 fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
     let (root, full) = (root.canonicalize()?, root.join(path).canonicalize()?);
     match full.strip_prefix(root).ok().and_then(|below| below.components().next()) {
@@ -116,7 +117,7 @@ fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Returns the start of a process in ticks since the boot: the 20th field after its name.
+/// Returns a process's start time in ticks since boot, which is the 20th field after its name.
 pub fn start_time(pid: i32) -> io::Result<String> {
     let text = files::read(Path::new(&format!("/proc/{pid}/stat")))?;
     let field = text.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(19));

@@ -1,4 +1,4 @@
-//! Follows each data directory to its mount and its disks, and each disk and network card to its interrupts.
+//! Maps each data directory to its mount and its disks, and each disk and network card to its interrupts.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,13 +10,13 @@ use super::{Tree, distinct};
 /// A data directory.
 pub struct Volume {
     pub path: String,
-    /// `works`, or the error of writing there.
+    /// `works`, or the error from writing to the directory.
     pub access: Option<String>,
-    /// `works`, or the error of a direct write.
+    /// `works`, or the error from a direct write.
     pub direct_io: Option<String>,
     pub free_bytes: Option<u64>,
     pub mount: Option<MountInfo>,
-    /// The disks below all partitions, RAID and device-mapper layers.
+    /// The underlying disks, beneath any partition, RAID and device-mapper layers.
     pub disks: Vec<Device>,
 }
 
@@ -33,9 +33,9 @@ pub struct Device {
 pub struct Interrupt {
     pub number: usize,
     pub name: String,
-    /// Cores that receive it now.
+    /// Cores that currently receive the interrupt.
     pub cores: Vec<usize>,
-    /// Deliveries since the boot, on all cores.
+    /// Number of times it has fired since boot, across all cores.
     pub count: u64,
 }
 
@@ -49,7 +49,7 @@ pub fn read(tree: &Tree, mounts: &[MountInfo]) -> (Vec<Volume>, Vec<Device>) {
     let volume = |index| {
         let file = |name| format!("observed/data{index}/{name}");
         let path = tree.text(&file("path"))?;
-        // The last of equally long mount points hides the earlier ones.
+        // If several mount points are equally long, the last one hides the earlier ones.
         let above = mounts.iter().filter(|it| Path::new(&path).starts_with(mount_point(it)));
         let mount = above.max_by_key(|it| mount_point(it).len()).cloned();
         Some(Volume {
@@ -85,7 +85,7 @@ fn mount_point(mount: &MountInfo) -> String {
 }
 
 fn disk_paths(tree: &Tree, mount: &MountInfo) -> BTreeSet<String> {
-    // Btrfs has a device number of its own, so the name of the source is the fallback.
+    // Btrfs uses its own device numbers, so fall back to the name of the mount source.
     let by_name = || {
         let name = mount.mount_source.as_ref()?.strip_prefix("/dev/")?;
         tree.link(&format!("sys/class/block/{name}"))
@@ -156,7 +156,7 @@ impl Interrupt {
         Some(Self { number, name: words.next_back()?.to_owned(), cores, count })
     }
 
-    /// False for the configuration interrupt of virtio and the admin queue of NVMe.
+    /// False for virtio's configuration interrupt and NVMe's admin queue.
     fn carries_data(&self) -> bool {
         !(self.name.ends_with("-config")
             || self.name.starts_with("nvme") && self.name.ends_with("q0"))

@@ -1,6 +1,7 @@
-//! A machine as the kernel describes it: cores, cgroup, disks and network cards. This module judges nothing.
+//! A machine as the kernel describes it: cores, cgroup, disks and network cards. This module only collects facts and
+//! does not evaluate them.
 //!
-//! A *core* is a processor that the kernel numbers. The SMT siblings of one *physical core* are several cores.
+//! "Core" here means a logical CPU as numbered by the kernel, so each SMT sibling of a physical core counts as a core.
 
 mod devices;
 mod observed;
@@ -18,7 +19,7 @@ pub use tree::{Tree, active_choice};
 
 use crate::error::{Error, Result};
 
-/// Cores that an affinity mask of the broker can name.
+/// Number of cores that the broker's affinity mask can address.
 const PINNABLE_CORES: usize = 1024;
 
 /// The options that select a machine.
@@ -27,7 +28,7 @@ pub struct Source {
     /// Data directory of the broker; repeat it for several disks [default: .]
     #[arg(long, value_name = "DIRECTORY")]
     pub data: Vec<PathBuf>,
-    /// Another machine: a file from `record`, or a folder with copies of sys and proc
+    /// Use another machine: a file from `record`, or a folder with copies of sys and proc
     #[arg(
         long,
         value_name = "PATH",
@@ -55,7 +56,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Reads the machine at `path`. `data` applies only to the live one: a recording names its own directories.
+    /// Reads the machine at `path`. `data` applies only to the live machine, because a recording specifies its own
+    /// directories.
     pub fn read(path: &Path, data: &[PathBuf]) -> Result<Self> {
         let tree = Tree::open(path)?;
         if tree.is_live() {
@@ -77,14 +79,14 @@ impl Host {
         field("model name").or_else(arm)
     }
 
-    /// Processor, number of cores and I/O backend. A capacity is accepted only for a host with the same title.
+    /// CPU model, core count and I/O backend. A capacity file is only accepted for a host with the same title.
     pub fn title(&self) -> String {
         let model = self.model().unwrap_or_else(|| "unknown processor".into());
         let cores = crate::text::plural(self.topology.cores.len(), "core");
         format!("{model}, {cores}, I/O by {}", self.io_backend())
     }
 
-    /// The backend that a broker gets, if its settings name none.
+    /// The backend that a broker uses if its settings do not specify one.
     pub fn io_backend(&self) -> IoBackend {
         let memlock = self.tree.quantity("proc/self/limits", "Max locked memory");
         let uses_threads = memlock.is_some_and(|bytes| bytes < MEMLOCK_BYTES_MIN)
@@ -122,7 +124,8 @@ impl Host {
 
     /// Name of the container runtime, if there is one.
     pub fn container(&self) -> Option<String> {
-        // A machine that was made from a container image has the marker files too, but it shows the kernel's threads.
+        // A machine built from a container image has the marker files too, but unlike a container it can see the
+        // kernel's threads.
         if self.tree.text("proc/2/comm").as_deref() == Some("kthreadd") {
             return None;
         }
@@ -137,7 +140,7 @@ impl Host {
         self.tree.number("observed/irqbalance")
     }
 
-    /// Disks of all data directories, each once.
+    /// The disks of all data directories, deduplicated.
     pub fn disks(&self) -> Vec<&Device> {
         let mut seen = BTreeSet::new();
         self.volumes.iter().flat_map(|it| &it.disks).filter(|it| seen.insert(&it.name)).collect()
@@ -148,12 +151,12 @@ impl Host {
         self.disks().into_iter().chain(&self.cards).collect()
     }
 
-    /// The speed of a network card's link, per second.
+    /// A network card's link speed, in megabits per second.
     pub fn megabits(&self, card: &Device) -> Option<u32> {
         self.tree.number::<u32>(&card.file("speed")).filter(|speed| *speed > 0)
     }
 
-    /// Whether a disk has moving heads. Virtual disks claim that whatever their medium is.
+    /// Whether a disk is rotational. Virtual disks claim to be, regardless of their actual medium.
     pub fn is_spinning(&self, disk: &Device) -> bool {
         self.tree.number(&disk.file("queue/rotational")) == Some(1)
             && self.has_cpu_flag("hypervisor") != Some(true)
@@ -161,7 +164,7 @@ impl Host {
     }
 }
 
-/// Returns the items in ascending order, each once.
+/// Returns the items sorted and deduplicated.
 pub fn distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     items.into_iter().collect::<BTreeSet<T>>().into_iter().collect()
 }

@@ -1,4 +1,5 @@
-//! Facts that need a system call on the live machine. They enter the tree below `observed/`, so recordings have them.
+//! Facts that need a system call on the live machine. They are inserted into the tree under `observed/`, so that
+//! recordings include them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,12 +12,12 @@ pub fn add(tree: &Tree, data: &[PathBuf]) {
     let outcome = |error: Option<String>| error.unwrap_or_else(|| "works".into());
     let facts = HostFacts::gather();
 
-    // The brokers of the bench obey this variable, so the probe must too.
+    // The bench's brokers honor this variable, so the probe must too.
     let choice = std::env::var("CORELOG_RUNTIME_IO").ok();
     if let Some(choice) = &choice {
         tree.insert("observed/runtime_io", choice);
     }
-    // A seccomp filter may kill the process for a call of io_uring.
+    // A seccomp filter may kill the process for making an io_uring call.
     if choice.as_deref() != Some("threads") {
         let error = corelog_tuning::try_io_uring().err();
         if let Some(cure) = error.as_ref().and_then(corelog_tuning::cure_of_shortage) {
@@ -26,7 +27,7 @@ pub fn add(tree: &Tree, data: &[PathBuf]) {
     }
 
     tree.insert("observed/may_lock_any", &facts.may_lock_any.to_string());
-    // Not read through the tree: a recording must not list the processes.
+    // Bypass the tree, because a recording must not list the processes.
     let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();
     let runs =
         tree.numbered("proc", "").iter().filter_map(name).any(|name| name.trim() == "irqbalance");

@@ -10,13 +10,13 @@ pub const NODE: &str = "sys/devices/system/node";
 pub struct Topology {
     /// The online cores in ascending order. Never empty.
     pub cores: Vec<Core>,
-    /// Cores that are present and switched off.
+    /// Cores that are present but offline.
     pub offline: Vec<usize>,
 }
 
 pub struct Core {
     pub id: usize,
-    /// Lowest id among the SMT siblings, which names the physical core.
+    /// Lowest id among the SMT siblings, which identifies the physical core.
     pub physical: usize,
     pub socket: usize,
     pub node: usize,
@@ -95,7 +95,7 @@ impl Topology {
 }
 
 impl Core {
-    /// Names the cores that share the last cache: a core complex on AMD, usually a socket on Intel.
+    /// Identifies the group of cores that share the last-level cache: a core complex on AMD, usually a socket on Intel.
     pub fn cache_group(&self) -> usize {
         self.caches.last().map_or(0, |cache| cache.first_core)
     }
@@ -118,7 +118,8 @@ impl std::fmt::Display for Cache {
     }
 }
 
-/// Intel lists its efficiency cores. Elsewhere they have less than three quarters of the highest capacity.
+/// Intel lists its efficiency cores explicitly. On other CPUs, a core counts as one if it has less than three quarters
+/// of the highest capacity.
 fn efficiency_cores(tree: &Tree, online: &[usize]) -> Vec<usize> {
     tree.cores("sys/devices/cpu_atom/cpus").unwrap_or_else(|| {
         let capacity = |id: &usize| tree.number::<u64>(&format!("{CPU}/cpu{id}/cpu_capacity"));

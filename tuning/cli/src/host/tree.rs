@@ -15,7 +15,7 @@ use crate::files::{self, FILE_BYTES_MAX};
 pub struct Tree {
     /// `None` for a recording.
     root: Option<PathBuf>,
-    /// The recording, or the files that were read so far. A symbolic link has the text `-> TARGET`.
+    /// The recording, or the files that have been read so far. A symbolic link has the text `-> TARGET`.
     files: RefCell<BTreeMap<String, String>>,
 }
 
@@ -87,7 +87,7 @@ impl Tree {
         parse_cores(&self.text(path)?)
     }
 
-    /// Returns the active one of choices such as `none [kyber]`.
+    /// Returns the active choice from a list such as `none [kyber]`.
     pub fn choice(&self, path: &str) -> Option<String> {
         Some(active_choice(&self.text(path)?).to_owned())
     }
@@ -99,7 +99,8 @@ impl Tree {
         Some(rest.trim_start().trim_start_matches(':').trim().to_owned())
     }
 
-    /// Returns the first word of a field as a number. `unlimited` is `u64::MAX`, and `kB` are converted to bytes.
+    /// Returns the first word of a field as a number. `unlimited` is `u64::MAX`, and `kB` values are converted to
+    /// bytes.
     pub fn quantity(&self, path: &str, name: &str) -> Option<u64> {
         let field = self.field(path, name)?;
         let unit = if field.ends_with("kB") { 1024 } else { 1 };
@@ -118,7 +119,7 @@ impl Tree {
         distinct(below.filter_map(|rest| rest.split('/').next()).map(str::to_owned).chain(on_disk))
     }
 
-    /// Returns the ascending numbers of entries such as `node0` and `node1`.
+    /// Returns the numbers of entries such as `node0` and `node1`, in ascending order.
     pub fn numbered(&self, folder: &str, prefix: &str) -> Vec<usize> {
         distinct(
             self.list(folder).iter().filter_map(|name| name.strip_prefix(prefix)?.parse().ok()),

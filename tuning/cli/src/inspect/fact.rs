@@ -1,4 +1,4 @@
-//! One inspected fact with its grade, reason, cure and cost.
+//! One inspected fact with its grade, reason, fix and cost.
 
 use serde::Serialize;
 
@@ -28,9 +28,9 @@ pub struct Fact {
     pub value: Option<String>,
     pub grade: Grade,
     pub why: &'static str,
-    /// A shell command for root. A cure that is no command is a shell comment.
+    /// A shell command to run as root. A fix that is not a command is written as a shell comment.
     pub cure: Option<String>,
-    /// The related measurement of `probe`.
+    /// The related measurement from `probe`.
     pub cost: Option<String>,
 }
 
@@ -56,7 +56,8 @@ impl Fact {
         self
     }
 
-    /// Gives a known fact `grade` and `cure` if `is_bad`, and else grades it good. The worst of several calls counts.
+    /// Gives a known fact `grade` and `cure` if `is_bad`, and otherwise grades it as good. With several calls, the
+    /// worst grade wins.
     pub fn flag(&mut self, is_bad: bool, grade: Grade, cure: impl Into<String>) -> &mut Self {
         if self.value.is_some() {
             self.grade = self.grade.min(Grade::Good);
@@ -107,7 +108,7 @@ pub fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
-/// Joins the parts with commas. `None` without any.
+/// Joins the parts with commas. Returns `None` if there are none.
 pub fn joined(parts: impl IntoIterator<Item = String>) -> Option<String> {
     parts.into_iter().reduce(|all, part| format!("{all}, {part}"))
 }

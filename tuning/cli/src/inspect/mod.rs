@@ -1,4 +1,5 @@
-//! `inspect`: grades the facts of a host. It changes nothing, and takes costs from the capacity instead of measuring.
+//! `inspect`: grades the facts of a host. It changes nothing, and takes costs from the capacity file instead of
+//! measuring.
 
 mod fact;
 mod network;
@@ -19,7 +20,7 @@ use crate::error::Result;
 use crate::host::{Host, Source};
 use crate::text::{self, say, say_wrapped};
 
-/// Lines for explained findings. The summary around them fills the rest of a screen of 30 lines.
+/// Number of lines available for explaining problems. The surrounding summary fills the rest of a 30-line screen.
 const FINDING_LINES_MAX: usize = 21;
 
 #[derive(clap::Args)]
@@ -28,7 +29,7 @@ pub struct Arguments {
     source: Source,
     #[command(flatten)]
     capacity: CapacityFile,
-    /// Explain every fact, also the good ones
+    /// Explain every fact, including the good ones
     #[arg(long)]
     all: bool,
     /// Print every fact as JSON

@@ -1,4 +1,4 @@
-//! Facts about cores: their topology, their speed, and the competition for them.
+//! Facts about cores: their topology, their speed, and contention for them.
 
 use procfs_core::{CpuPressure, FromBufRead};
 
@@ -8,9 +8,9 @@ use crate::capacity::{Latency, Processor};
 use crate::host::{CPU, Core, CoreKind, Host, NODE, distinct, ids};
 use crate::text::{bandwidth, bytes, cores, time};
 
-/// Longest acceptable exit from a C-state. It admits C1 and C1E, and is small beside a durable write.
+/// Maximum acceptable C-state exit latency. It allows C1 and C1E, and is small compared with a durable write.
 pub const IDLE_EXIT_US_MAX: u64 = 10;
-/// The cores of the kernel's workers that are not bound to one core, as a hexadecimal mask.
+/// The cores available to the kernel's unbound workers, as a hexadecimal mask.
 pub const WORKER_MASK: &str = "sys/devices/virtual/workqueue/cpumask";
 
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
@@ -243,7 +243,7 @@ fn slowest_wake_up(measured: Option<&Processor>) -> Option<String> {
     Some(format!("core {} wakes up {} late", core.core, core.wake_up))
 }
 
-/// Idle time is left out: nothing is stolen from an idle guest, so it would hide the steal.
+/// Idle time is excluded, because nothing is stolen from an idle guest, so including it would hide the steal time.
 fn steal_share(host: &Host) -> Option<f64> {
     let line = host.tree.field("proc/stat", "cpu ")?;
     let ticks = line.split_whitespace().map_while(|word| word.parse::<u64>().ok());

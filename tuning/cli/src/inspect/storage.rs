@@ -1,4 +1,4 @@
-//! Facts about each data directory and each disk below it.
+//! Facts about each data directory and its underlying disks.
 
 use super::Grade::{Advice, Blocker, Warning};
 use super::fact::{Facts, joined, yes_no};
@@ -6,12 +6,12 @@ use crate::capacity::{BLOCK_BYTES, DEPTH_MAX, Disk, FileState, FlushMethod};
 use crate::host::{Device, Host, Volume};
 use crate::text::{bandwidth, bytes, cores, count, plural, shell_word, time};
 
-/// Half a rotation at 15,000 per minute.
+/// Half a rotation at 15,000 RPM.
 const SPINNING_COMMIT_NS_MIN: u64 = 2_000_000;
 /// Programming a page of NAND flash takes longer than this.
 const FLASH_FLUSH_NS_MIN: u64 = 100_000;
 
-/// `measured` is of the first data directory.
+/// `measured` refers to the first data directory.
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Disk>) {
     let limits = joined(host.cgroup.io_limits.clone()).unwrap_or_else(|| "none".into());
     let durable = measured.and_then(|it| it.durable_bandwidth(FlushMethod::Fdatasync, DEPTH_MAX));
@@ -138,7 +138,7 @@ fn durability(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&D
         .cost(measured.map(|it| format!("a flush takes {}", it.flush)));
 }
 
-/// Returns why the disk seems to ignore flushes. Timing is only a hint: the proof is a power cut.
+/// Returns why the disk appears to ignore fsyncs. Timing is only a hint, and only a power-loss test can prove it.
 pub fn flush_doubt(host: &Host, disk: &Device, measured: &Disk) -> Option<&'static str> {
     if host.is_spinning(disk)
         && measured.small_commit(FlushMethod::Fdatasync)?.p50_ns < SPINNING_COMMIT_NS_MIN

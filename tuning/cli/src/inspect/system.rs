@@ -1,4 +1,4 @@
-//! Facts about the kernel, the limits of the process, and memory.
+//! Facts about the kernel, process limits, and memory.
 
 use corelog_tuning::MEMLOCK_BYTES_MIN;
 
@@ -12,7 +12,7 @@ use crate::text::{bandwidth, bytes, time};
 
 pub const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
 
-/// A usual limit for a broker: three quarters for connections, the rest for segments.
+/// A typical limit for a broker: three quarters for connections, the rest for segments.
 pub const OPEN_FILES_MIN: u64 = 100_000;
 
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {

@@ -20,7 +20,7 @@ use crate::{files, text};
 pub struct Arguments {
     /// Layout whose roles are drawn [default: layout.toml, if it exists]
     layout: Option<PathBuf>,
-    /// Write one self-contained page with map, findings, layout and measurements
+    /// Write a self-contained page with the map, problems, layout and measurements
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     #[command(flatten)]
@@ -46,9 +46,9 @@ struct CacheGroup {
 struct Cell {
     id: usize,
     kind: CoreKind,
-    /// Never empty. The first role gives the color.
+    /// Never empty. The first role determines the color.
     roles: Vec<Role>,
-    /// Interrupts that arrive here now.
+    /// Interrupts that currently arrive on this core.
     disk: Vec<Interrupt>,
     network: Vec<Interrupt>,
 }
@@ -129,7 +129,7 @@ fn nodes(host: &Host, layout: Option<&Layout>) -> Vec<Node> {
     let sockets = distinct(host.topology.cores.iter().map(|core| core.socket));
     let node = |cores: &Vec<&Core>| {
         let id = cores[0].node;
-        // Firmware may give sockets arbitrary ids, so they are counted from 0.
+        // Firmware may give sockets arbitrary ids, so renumber them from 0.
         let own: Vec<_> =
             cores.iter().map(|core| sockets.partition_point(|it| *it < core.socket)).collect();
         let mut parts = vec![format!("node {id}"), format!("socket {}", text::cores(&own))];

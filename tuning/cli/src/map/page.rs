@@ -1,4 +1,4 @@
-//! The map with findings, layout and measurements as one HTML page. It has no scripts and loads nothing.
+//! The map, problems, layout and measurements as a single HTML page, with no scripts or external resources.
 
 use super::{Cell, Role, nodes, remarks};
 use crate::capacity::Capacity;
@@ -8,7 +8,7 @@ use crate::layout::Layout;
 use crate::probe::{self, Section};
 use crate::text;
 
-/// `layout` comes with its text, whose comments are the reasons.
+/// `layout` includes its source text, because the comments there give the reasons for each setting.
 pub fn render(
     host: &Host,
     layout: Option<(&Layout, &str)>,
@@ -98,10 +98,10 @@ fn fact(fact: &Fact) -> String {
     )
 }
 
-/// Shows each setting of a layout beside the comment above it.
+/// Shows each setting of a layout next to the comment above it.
 fn reasons(layout: &str) -> String {
     let (mut html, mut comment) = (String::from("<h2>Layout</h2>"), String::new());
-    // An indented line continues a list. The last empty line ends a final comment.
+    // An indented line continues a list. The extra empty line terminates a trailing comment.
     for line in layout.replace("\n    ", " ").lines().chain([""]) {
         if let Some(words) = line.strip_prefix('#') {
             comment += words;

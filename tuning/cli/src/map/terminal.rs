@@ -15,7 +15,7 @@ pub fn terminal(host: &Host, layout: Option<&Layout>) -> String {
     let widths = [0, 1, 2]
         .map(|part| cells.iter().map(|it| measure_text_width(&parts(it)[part])).max().unwrap_or(0));
     let box_width = measure_text_width(&label(cells[0], widths)) + 2;
-    // Rows of equal length look calmer than full rows and a rest.
+    // Rows of equal length look tidier than full rows followed by a short one.
     let most = groups().map(|group| group.physical.len()).max().unwrap_or(1);
     let per_row = most.div_ceil(most.div_ceil(((width - 4) / box_width).max(1)));
     let titles = groups().map(|it| &it.title).chain(nodes.iter().map(|it| &it.title));

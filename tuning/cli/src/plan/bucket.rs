@@ -1,4 +1,4 @@
-//! The part of `[sizing]` for a cluster with a bucket: this broker's disk, and its share of the bucket and the requests.
+//! The tiered storage part of `[sizing]`: this broker's disk usage, and its share of the bucket's size and requests.
 
 use super::document::Document;
 use super::model::RECORD_OVERHEAD_BYTES;
@@ -10,10 +10,11 @@ const DAYS_PER_MONTH: f64 = 30.0;
 /// The defaults of `corelog bucket attach`: a restore point every five minutes, kept for two days.
 const POINTS_PER_DAY: f64 = 288.0;
 const POINT_DAYS: f64 = 2.0;
-/// An upload of 64 MiB writes four packs, one for its rest, a catalog and a root.
+/// A 64 MiB upload writes four packs, one more for the remainder, a catalog and a root.
 const UPLOAD_BYTES: f64 = (64 << 20) as f64;
 const PUTS_PER_UPLOAD: f64 = 7.0;
-/// For a restore point, a lane writes a pack and a catalog for its history and for its backup, a root, and its state.
+/// For a restore point, a lane writes a pack and a catalog for each of its remote log and its backup, plus a root and
+/// its state.
 const PUTS_PER_POINT: f64 = 6.0;
 
 impl Workload {

@@ -9,7 +9,7 @@ const WIDTH: usize = 100;
 #[derive(Default)]
 pub struct Document {
     pub text: String,
-    /// Sentences that the terminal shows as well.
+    /// Sentences that are also shown on the terminal.
     pub summary: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ impl Document {
         self.text += &(text::wrap(&format!("{key} = {cores:?}"), WIDTH, "", "    ") + "\n");
     }
 
-    /// Says something in the file and on the terminal.
+    /// Adds a note to both the file and the terminal output.
     pub fn note(&mut self, sentence: &str) {
         self.comment(sentence);
         self.summary.push(sentence.to_owned());

@@ -1,7 +1,7 @@
-//! The budget and the connections of a shard, from the numbers of topics, groups and clients.
+//! Sizes a shard's memory budget and connection limit from the numbers of topics, groups and clients.
 //!
-//! All of them may belong to one account. The broker's health warns when an account has about half of a resource, so the
-//! plan gives twice the need.
+//! All of these may belong to a single account. The broker's health checks warn when one account holds about half of a
+//! resource, so the plan provides twice what is needed.
 
 use corelog_tuning::default_shard_bytes;
 
@@ -11,10 +11,10 @@ use crate::text::{bytes, count};
 
 /// The broker's estimate for a group with a few members.
 const GROUP_BYTES: u64 = 4 << 10;
-/// A group's offset, owner and subscription of one partition.
+/// Memory for a group's offset, owner and subscription in one partition.
 const GROUP_PARTITION_BYTES: u64 = 200;
 const GROUP_PARTITIONS_DEFAULT: u64 = 200;
-/// The topic `__groups` has so many partitions.
+/// Number of partitions of the `__groups` topic.
 const COORDINATORS_MAX: u64 = 16;
 /// The buffers of a busy connection.
 const CONNECTION_BYTES: u64 = 64 << 10;
@@ -55,7 +55,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The least budget of one shard, in bytes.
+    /// The minimum budget of one shard, in bytes.
     fn needed_budget(&self) -> u64 {
         let workload = self.inputs.workload;
         let partitions = workload.topics * workload.topic_partitions;
@@ -72,7 +72,7 @@ impl Planner<'_> {
         (2 * admitted * 4 / 3).next_multiple_of(1 << 20)
     }
 
-    /// The limit of one shard's connections.
+    /// The connection limit for one shard.
     pub fn connections_max(&self) -> u64 {
         (2 * self.inputs.workload.clients).max(CONNECTIONS_DEFAULT)
     }

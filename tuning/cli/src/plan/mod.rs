@@ -1,4 +1,4 @@
-//! `plan`: turns a host, its capacity and the operator's load into a layout. The same inputs give the same text.
+//! `plan`: turns a host, its capacity and the operator's workload into a layout. The same inputs produce the same text.
 
 mod bucket;
 mod document;
@@ -29,7 +29,7 @@ use crate::{files, map, text};
 
 /// The broker's default for `memory.io_bytes`.
 pub const IO_BYTES: u64 = 10 << 20;
-/// Each ring of a shard registers the I/O memory.
+/// Each of a shard's rings registers the I/O memory.
 pub const RINGS_PER_SHARD: u64 = 3;
 const RATE_DEFAULT: u64 = 1000;
 
@@ -41,14 +41,14 @@ pub struct Arguments {
     workload: Workload,
     #[command(flatten)]
     cluster: LoadSource,
-    /// Topic of the running cluster that shall get a pool; may be repeated [default: the quiet topics of a busy shard]
+    /// Topic of the running cluster that should get a pool; may be repeated [default: the quiet topics of a busy shard]
     #[arg(long, value_name = "NAME", requires = "observed")]
     topic: Vec<String>,
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
     capacity: CapacityFile,
-    /// File for the layout. An earlier one is kept as FILE.old
+    /// Output file for the layout. An existing file is kept as FILE.old
     #[arg(long, value_name = "FILE", default_value = layout::FILE)]
     out: PathBuf,
 }
@@ -56,13 +56,13 @@ pub struct Arguments {
 /// The operator's choices about cores.
 #[derive(clap::Args, Clone, Default)]
 struct Wishes {
-    /// The figure to optimize
+    /// The metric to optimize
     #[arg(long, value_enum, default_value_t)]
     goal: Goal,
-    /// Number of shards outside of the pools [default: the fewest that carry the load]
+    /// Number of shards outside the pools [default: the fewest that can handle the load]
     #[arg(long, value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
-    /// Reserve so many cores for the topics of a pool, as in fast=1; may be repeated
+    /// Reserve a number of cores for a pool's topics, as in fast=1; may be repeated
     #[arg(long = "pool", value_name = "NAME=CORES", value_parser = pools::parse)]
     pools: Vec<Pool>,
     /// Network card of the broker [default: the fastest, if all are on one NUMA node]
@@ -85,13 +85,14 @@ enum Goal {
 
 #[derive(clap::Args, Clone)]
 struct Workload {
-    /// Records per second that this broker stores, as leader or follower [default: 1000; for throughput, the shards can fill the network]
+    /// Records per second that this broker stores, as leader or follower [default: 1000; for throughput, enough shards
+    /// to saturate the network]
     #[arg(long, conflicts_with = "observed", value_parser = value_parser!(u64).range(1..=1_000_000_000))]
     rate: Option<u64>,
     /// Mean number of records in a batch
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
     batch_records: u64,
-    /// Copies of each record in the cluster; 1 for a single broker
+    /// Replication factor of the cluster; 1 for a single broker
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..=7))]
     replicas: u64,
     /// Mean size of a record
@@ -100,22 +101,22 @@ struct Workload {
     /// Warn if the disk may not hold this many days
     #[arg(long, value_name = "DAYS", value_parser = text::number_within(0.0, 36_500.0))]
     retention_days: Option<f64>,
-    /// Plan with a bucket: the disks keep this many days, and the bucket keeps --retention-days
+    /// Plan for tiered storage: the disks keep this many days, and the bucket keeps --retention-days
     #[arg(long, value_name = "DAYS", requires = "retention_days", value_parser = text::number_within(0.0, 36_500.0))]
     local_days: Option<f64>,
-    /// Topics of the cluster
+    /// Number of topics in the cluster
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=20_000))]
     topics: u64,
-    /// Mean number of partitions of a topic
+    /// Mean number of partitions per topic
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u64).range(1..=200_000))]
     topic_partitions: u64,
-    /// Consumer groups that this broker coordinates, also while another broker is down
+    /// Number of consumer groups that this broker coordinates, including while another broker is down
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=10_000_000))]
     groups: u64,
     /// Mean number of partitions that a group reads [default: all, up to 200]
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..=200_000))]
     group_partitions: Option<u64>,
-    /// Producers, consumers and workers that are connected at once
+    /// Number of producers, consumers and workers that are connected at the same time
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=500_000))]
     clients: u64,
 }
@@ -125,7 +126,7 @@ impl Workload {
         self.rate.unwrap_or(RATE_DEFAULT)
     }
 
-    /// Takes rate and size from a running cluster, whose brokers are assumed to store equal parts.
+    /// Takes the record rate and size from a running cluster, whose brokers are assumed to store equal shares.
     fn follow(&mut self, observed: &Observed) {
         let total = observed.total();
         let brokers = observed.brokers().len() as u64;
@@ -135,7 +136,7 @@ impl Workload {
     }
 }
 
-/// The facts and wishes from which the placement follows.
+/// The host facts and operator choices that determine the placement.
 #[derive(Clone, Copy)]
 struct Inputs<'a> {
     host: &'a Host,
@@ -209,7 +210,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Writes the layout, and keeps an earlier one that differs.
+/// Writes the layout, and keeps a backup of the previous one if it differs.
 fn save(document: &Document, out: &Path) -> Result<Layout> {
     let layout: Layout =
         toml::from_str(&document.text).map_err(|error| Error::content(out, error))?;
@@ -223,7 +224,7 @@ fn save(document: &Document, out: &Path) -> Result<Layout> {
     Ok(layout)
 }
 
-/// Returns the best core for a single shard, and a core for its client. They are equal on a host with one core.
+/// Returns the best core for a single shard, and a core for its client. They are the same core on a single-core host.
 pub fn shard_and_client(host: &Host) -> Result<[usize; 2]> {
     // The probe's broker uses only loopback, so any card will do.
     let card = placement::network_card(host, None).unwrap_or_default();

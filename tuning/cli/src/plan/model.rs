@@ -1,5 +1,6 @@
-//! Estimates how much of the cores, the disk and the network a load needs. The estimates are rough, so a plan fills each
-//! resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. `tuning/VALIDATION.md` has their errors.
+//! Estimates how much of the cores, the disk and the network a load needs. The estimates are rough, so a plan fills
+//! each resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. `tuning/VALIDATION.md` documents
+//! their errors.
 
 use super::placement::Demand;
 use super::{Goal, Inputs, Planner};
@@ -7,29 +8,31 @@ use crate::capacity::{Capacity, DEPTH_MAX, FlushMethod, RecordCost};
 use crate::host::distinct;
 use crate::text::count;
 
-/// Length, attributes, time and offset deltas, and the lengths of key, value and headers, in a large batch.
+/// Per-record overhead in a large batch: length, attributes, timestamp and offset deltas, and the key, value and header
+/// lengths.
 pub const RECORD_OVERHEAD_BYTES: u64 = 10;
 
-/// Above this share of a resource, queues decide the latency. The rest is for peaks and for a failed broker's load.
+/// Above this utilization, queueing dominates the latency. The rest is headroom for peaks and for a failed broker's
+/// load.
 pub const USED_SHARE_MAX: f64 = 0.5;
 
-/// Processor time of a record and of each of its bytes, unless a probe has measured them.
+/// CPU time per record and per byte, used unless a probe has measured them.
 const ASSUMED_RECORD_NS: f64 = 1_000.0;
 const ASSUMED_BYTE_NS: f64 = 2.0;
-/// Processor time to receive, acknowledge and deliver a batch. The probe's batches are too large to show it.
+/// CPU time to receive, acknowledge and deliver a batch. The probe's batches are too large to measure it.
 const ASSUMED_BATCH_NS: f64 = 20_000.0;
 
-/// A core that is busy for less than this share of a run at the highest rate did not limit that run.
+/// If a core is busy for less than this fraction of a maximum-rate run, it was not the bottleneck.
 const SATURATED_SHARE: f64 = 0.8;
 
-/// The part of a resource that the load needs. 1 is all of it.
+/// The fraction of a resource that the load needs, where 1 is all of it.
 pub struct Usage {
     pub resource: &'static str,
     pub share: f64,
 }
 
 impl Inputs<'_> {
-    /// The fewest shards outside the pools that carry the load with headroom.
+    /// The fewest shards outside the pools that can handle the load with headroom.
     pub fn demand(&self) -> Demand {
         let with_headroom = |cores: f64, load: String| Demand {
             shards: ((cores / USED_SHARE_MAX).ceil() as usize).max(1),
@@ -60,7 +63,7 @@ impl Inputs<'_> {
         }
     }
 
-    /// Processor time per second of the shards outside the pools.
+    /// CPU time per second used by the shards outside the pools.
     fn busy_cores(&self) -> f64 {
         match self.observed {
             Some(observed) => observed.busy_cores(),
@@ -68,7 +71,7 @@ impl Inputs<'_> {
         }
     }
 
-    /// Processor time to store and deliver one record, with its part of a batch.
+    /// CPU time to store and deliver one record, including its share of the per-batch cost.
     pub fn record_seconds(&self, bytes: u64) -> f64 {
         let probed = self.capacity.and_then(|capacity| {
             let runs = capacity.broker.as_ref()?.records.iter();
@@ -78,10 +81,10 @@ impl Inputs<'_> {
         (record_ns + ASSUMED_BATCH_NS / self.workload.batch_records as f64) / 1e9
     }
 
-    /// Bytes per second in each direction: of the chosen card, or else as measured to a peer.
+    /// Bytes per second in each direction: the chosen card's speed, or else the bandwidth measured to a peer.
     ///
-    /// Each stored record comes in once, from a producer or a leader. With R replicas, a broker leads one record in R and
-    /// sends it to R - 1 followers and one consumer. So each stored record also goes out once, on average.
+    /// Each stored record comes in once, from a producer or a leader. With R replicas, a broker leads one record in R
+    /// and sends it to R - 1 followers and one consumer, so each stored record also goes out once, on average.
     fn network_bandwidth(&self) -> Option<f64> {
         let megabits = self.card.and_then(|card| self.host.megabits(card));
         let peer = self.capacity.and_then(|capacity| capacity.peer.as_ref());
@@ -95,7 +98,7 @@ impl Planner<'_> {
     pub fn usages(&self, flush: FlushMethod) -> Vec<Usage> {
         let Inputs { host, capacity, wishes, workload, .. } = self.inputs;
 
-        // The gain of an SMT sibling was not measured, so it counts as nothing.
+        // The gain from an SMT sibling has not been measured, so it is counted as zero.
         let cores = self.placement.ordinary_cores().iter().filter_map(|id| host.topology.core(*id));
         let physical = distinct(cores.map(|core| core.physical)).len() as f64;
         let cores = host.cgroup.quota_cores.map_or(physical, |quota| quota.min(physical));
@@ -117,8 +120,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the durable bytes per second of the log. If the probed broker had processor time left with the largest
-/// records, the disk was its limit. Otherwise only the rate of bare commits is known.
+/// Returns the log's durable bandwidth in bytes per second. If the probed broker had CPU time to spare with the largest
+/// records, the disk was its bottleneck. Otherwise, only the raw durable write rate is known.
 fn log_bandwidth(capacity: &Capacity, flush: FlushMethod, record_bytes: u64) -> Option<f64> {
     let runs = || capacity.broker.iter().flat_map(|broker| &broker.records);
     let busy = |run: &RecordCost| {
@@ -138,8 +141,8 @@ fn log_bandwidth(capacity: &Capacity, flush: FlushMethod, record_bytes: u64) -> 
     }
 }
 
-/// Interpolates linearly. Below the first point the value is constant; above the last one it continues, and never
-/// falls. `None` with fewer than two points.
+/// Interpolates linearly. The value is constant below the first point, and is extrapolated above the last one without
+/// ever decreasing. Returns `None` with fewer than two points.
 fn interpolate(points: impl IntoIterator<Item = (u64, u64)>, x: f64) -> Option<f64> {
     let points: Vec<_> = distinct(points).into_iter().map(|(x, y)| (x as f64, y as f64)).collect();
     let pair = points.windows(2).find(|pair| x <= pair[1].0).or(points.windows(2).next_back())?;

@@ -1,5 +1,5 @@
-//! Finds quiet producers that share a busy core, the *victims*, and describes their situation as a scenario of the bench.
-//! All other work on that core is their *neighbour*.
+//! Finds quiet producers that share a busy core, and describes their situation as a bench scenario. These producers are
+//! the victims, and all other work on that core is their noisy neighbour.
 
 use std::cmp::Reverse;
 
@@ -12,13 +12,13 @@ use crate::text::{bandwidth, count};
 /// On a shard that is this busy, at least half of the records wait behind other work.
 const BUSY_PERCENT_MIN: u8 = 50;
 
-/// A topic within these rates takes a few percent of a core, even without batches.
+/// A topic within these rates takes a few percent of a core, even without batching.
 const QUIET_RECORDS_MAX: u64 = 2_000;
 const QUIET_BYTES_MAX: u64 = 4_000_000;
-/// More quiet topics may fill the core themselves, and only the operator knows which of them matter.
+/// More quiet topics than this could saturate the core by themselves, and only the operator knows which of them matter.
 const QUIET_TOPICS_MAX: usize = 4;
 
-/// A turn of `prove` lasts half a second, and needs some samples.
+/// Each measurement in `prove` lasts half a second, and needs enough samples.
 const SCENARIO_RECORDS_MIN: u64 = 100;
 
 pub struct Victims<'a> {
@@ -31,7 +31,7 @@ pub struct Victims<'a> {
 }
 
 impl<'a> Victims<'a> {
-    /// Returns the victims on the busiest shard that has some. The `named` topics count whatever their load is.
+    /// Returns the victims on the busiest shard that has any. The `named` topics are included regardless of their load.
     pub fn find(observed: &'a Observed, named: &'a [String]) -> Result<Option<Self>> {
         let mut shards: Vec<&Shard> =
             observed.shards.iter().filter(|shard| shard.pool.is_none()).collect();
@@ -86,7 +86,7 @@ impl<'a> Victims<'a> {
             None => " No other topic there is busy: `corelog clients --accounts` shows who causes the work.".to_owned(),
         };
 
-        // A victim may have further partitions on other shards.
+        // A victim may have more partitions on other shards.
         let all = self.observed.shards.iter().flat_map(|shard| &shard.topics);
         let own = all.clone().filter(|topic| self.includes(topic));
         let lanes = distinct(own.flat_map(|topic| topic.lanes.iter().copied()));
@@ -105,20 +105,20 @@ impl<'a> Victims<'a> {
         advice
     }
 
-    /// A scenario of the bench, in which the victims' producer works beside the other load of its broker.
+    /// A bench scenario in which the victims' producer runs alongside the rest of its broker's load.
     pub(super) fn scenario(&self, inputs: &Inputs<'_>, pool: &str) -> String {
         let own = self.rates();
         let ordinary =
             self.observed.shards_of(self.shard.broker).filter(|shard| shard.pool.is_none());
         let others = Rates::sum(ordinary.map(|shard| shard.per_second)).without(own);
-        // The record size must stay within the bounds of the bench.
+        // The record size must stay within the bench's limits.
         let size = |rates: Rates| rates.record_bytes().unwrap_or(100).clamp(24, 900_000);
 
         // Topics and shards are counted over different intervals, so a small remainder is noise.
         let other_records =
             if others.records_in > own.records_in / 10 { others.records_in } else { 0 };
 
-        // The scenario repeats the writes. Lookups stand for the rest of the shard's work.
+        // The scenario reproduces the writes, and uses lookups to stand in for the rest of the shard's work.
         let written = self.shard.per_second;
         let writing_cores = written.records_in as f64 * inputs.record_seconds(size(written));
         let busy_percent = self.shard.busy_percent.saturating_sub((writing_cores * 100.0) as u8);

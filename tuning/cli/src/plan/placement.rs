@@ -8,16 +8,16 @@ use crate::error::{Error, Result};
 use crate::host::{Core, CoreKind, Device, Host, distinct, ids};
 use crate::text::{self, plural};
 
-/// Shards whose network traffic one physical core can process.
+/// Number of shards whose network traffic one physical core can handle.
 const SHARDS_PER_INTERRUPT_CORE: usize = 16;
-/// Up to this many cores, a core without a shard costs more throughput than interrupts do.
+/// On hosts with up to this many cores, leaving a core without a shard costs more throughput than interrupts do.
 const SMALL_HOST_CORES: usize = 4;
 
 /// The usable SMT siblings of one physical core. Never empty.
 type Physical<'a> = Vec<&'a Core>;
 
 pub struct Placement {
-    /// The cores of the shards: first at least one *ordinary* shard, outside all pools, then the pools.
+    /// The shards' cores: first the ordinary shards (at least one, outside all pools), then the pools.
     pub shards: Role,
     pooled_count: usize,
     pub interrupts: Role,
@@ -110,7 +110,7 @@ pub fn place(
     let idle_siblings = pooled_count * (usable.len().div_ceil(physical) - 1);
     let kept = idle_siblings + if is_small { wanted } else { required };
 
-    // Every record passes the card more often than the disk, so the card's node comes first.
+    // Each record crosses the network card more often than it hits the disk, so the card's NUMA node takes priority.
     let home = card.into_iter().chain(host.disks()).find(|device| device.node.is_some());
     let home = home.filter(|_| is_numa(host));
     let fixed = fixed_disk_cores(host);
@@ -178,7 +178,7 @@ pub fn place(
 }
 
 impl Demand {
-    /// Applies `--shards`, or else the limits of the host other than its cores.
+    /// Applies `--shards`, or else the host's limits other than its core count.
     fn bounded(mut self, host: &Host, wishes: &Wishes) -> Self {
         if let Some(count) = wishes.shards {
             return Self { shards: count.into(), reason: "--shards sets their number.".into() };
@@ -191,7 +191,7 @@ impl Demand {
             }
         };
         if let Some(quota) = host.cgroup.quota_cores {
-            // For latency a part of the quota stays free for the other threads.
+            // When optimizing for latency, leave part of the quota free for the other threads.
             let count = if wishes.goal == Goal::Latency { quota.ceil() - 1.0 } else { quota };
             limit(
                 count as usize,
@@ -242,7 +242,7 @@ fn is_numa(host: &Host) -> bool {
     host.topology.count(|core| core.node) > 1
 }
 
-/// Cores that get all completions of a disk, by an interrupt that cannot be moved.
+/// Cores that receive all of a disk's completions through an interrupt that cannot be moved.
 fn fixed_disk_cores(host: &Host) -> Vec<usize> {
     let single = host
         .disks()
@@ -262,7 +262,7 @@ fn is_far(core: &Core, home: Option<&Device>) -> bool {
     home.is_some_and(|device| device.node != Some(core.node))
 }
 
-/// Chooses the best of the free cores. There are more of them than `pooled_count`.
+/// Chooses the best of the free cores. There must be more free cores than `pooled_count`.
 fn shards(
     mut free: Vec<Physical<'_>>,
     home: Option<&Device>,
@@ -272,7 +272,7 @@ fn shards(
     let drawbacks =
         |core: &Core| (!core.is_isolated, core.kind == CoreKind::Efficiency, is_far(core, home));
     if free.len() <= pooled_count {
-        // The host has too few physical cores, so a pool gets only a sibling.
+        // The host has too few physical cores, so a pool gets only an SMT sibling.
         free = free.into_iter().flatten().map(|core| vec![core]).collect();
     }
     free.sort_by_key(|siblings| {

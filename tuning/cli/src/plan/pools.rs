@@ -1,4 +1,4 @@
-//! The pools of a layout. A *pool* is a name for the last shards, which carry only the topics that ask for it.
+//! The pools of a layout. Pools occupy the last shards, and carry only the topics that request them.
 
 use super::document::Document;
 use super::{Planner, Wishes};
@@ -24,7 +24,7 @@ pub fn parse(text: &str) -> std::result::Result<Pool, &'static str> {
 }
 
 impl Wishes {
-    /// The shards of all pools.
+    /// Total number of shards in all pools.
     pub(super) fn pooled_count(&self) -> usize {
         self.pools.iter().map(|pool| usize::from(pool.shards)).sum()
     }
@@ -39,7 +39,8 @@ impl Wishes {
         Ok(())
     }
 
-    /// Puts a new pool with one core first. An existing pool will not do, since it may isolate a busy topic.
+    /// Inserts a new single-core pool at the front. An existing pool is not suitable, since its purpose may be to
+    /// isolate a busy topic.
     pub(super) fn propose_pool(&mut self) {
         let mut name = "fast".to_owned();
         let mut number = 1;

@@ -1,4 +1,4 @@
-//! Chooses the settings of the broker and of the host, each with its reason.
+//! Chooses the broker and host settings, each with its reason.
 
 use super::document::Document;
 use super::{Goal, IO_BYTES, Planner, RINGS_PER_SHARD};
@@ -8,7 +8,7 @@ use crate::inspect::{HUGE_PAGES, IDLE_EXIT_US_MAX, OPEN_FILES_MIN};
 use crate::layout::sysctl_path;
 use crate::text::{bandwidth, bytes, count};
 
-/// Least ratio between two measurements that decides a setting. Smaller ones are noise.
+/// Minimum ratio between two measurements for them to decide a setting. Smaller ratios are noise.
 const GAIN_MIN: f64 = 1.1;
 
 /// The settings on which the sizing depends.
@@ -48,7 +48,7 @@ impl Planner<'_> {
                     bandwidth(one),
                     bandwidth(four)
                 );
-                // Fewer than four make large commits wait for a flush that cannot cover them
+                // With fewer than four in flight, large write groups wait for an fsync that cannot cover them
                 // (`broker/docs/internals/decisions/0002`).
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),

@@ -1,4 +1,4 @@
-//! The table `[sizing]`: the planned load, and whether it fits the host.
+//! The `[sizing]` table: the planned load, and whether it fits the host.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use crate::text::{bytes, count};
 
 /// The broker's limit for a cluster.
 const PARTITIONS_MAX: u64 = 200_000;
-/// Bound on the memory of an idle partition, which a test of the bench checks.
+/// Upper bound on the memory of an idle partition, which is checked by a test in the bench.
 const PARTITION_BYTES: u64 = 2 << 10;
 /// Entry header and batch header.
 pub(super) const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
-/// Space of a lane beyond its live records: four segments (invariant I16).
+/// Space that a lane uses beyond its live records: four segments (invariant I16).
 pub(super) const LANE_SLACK_BYTES: u64 = 4 * (256 << 20);
 /// The default of `free_bytes_min`.
 pub(super) const RESERVE_BYTES: u64 = 1 << 30;
@@ -61,7 +61,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Warns about each resource that the load leaves too little headroom in.
+    /// Warns about each resource in which the load leaves too little headroom.
     fn check_usage(&self, document: &mut Document, log: LogSettings) {
         for Usage { resource, share } in self.usages(log.flush) {
             let sentence = format!("The load needs about {:.0} % of {resource}.", share * 100.0);

@@ -1,4 +1,4 @@
-//! Measures the costs of broker and client on this processor. No model of the hardware could supply them.
+//! Measures the broker's and the client's costs on this CPU, which no hardware model could predict.
 
 use super::Schedule;
 use crate::bench::{Bench, Load, Pace, Trial, median};
@@ -7,8 +7,8 @@ use crate::error::Result;
 use crate::files;
 
 const RECORD_BYTES: [u64; 3] = [100, 4 << 10, 64 << 10];
-/// The rates range from cores that sleep between records to a lane that always has a commit in flight. Latency
-/// falls steeply above the first one, as the cores stop sleeping deeply.
+/// The rates range from one at which the cores sleep between records to one at which the lane always has a write group
+/// in flight. Latency drops steeply above the first rate, as the cores stop entering deep sleep states.
 const RATES: [u64; 4] = [500, 1250, 4000, 16_000];
 const ROUNDS: usize = 3;
 pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + RECORD_BYTES.len())) as u64;
@@ -23,7 +23,7 @@ pub fn measure(bench: &Bench, [shard, client]: [usize; 2], schedule: &Schedule) 
         |rate| Load { pace: Pace::Durable(rate), record_bytes: LIGHT_RECORD_BYTES, partitions: 1 };
     let mut loads = Vec::from(RATES.map(light));
     loads.extend(RECORD_BYTES.map(Load::saturating));
-    // The kernel reports processor time in steps of 10 ms.
+    // The kernel reports CPU time in increments of 10 ms.
     let seconds = schedule.step("a real broker", 1.0).as_secs_f64().max(0.3);
     let trials = bench.trials(&layout, &loads, ROUNDS, seconds, || schedule.progress.inc(1))?;
     let cost = |(bytes, trials): (u64, &Vec<Trial>)| RecordCost {

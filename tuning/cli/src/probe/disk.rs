@@ -1,4 +1,4 @@
-//! Measures the disk of a data directory. The files have no names, so they vanish however the program ends.
+//! Measures a data directory's disk. The test files are unnamed, so they disappear no matter how the program exits.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +16,7 @@ use crate::capacity::{
 };
 use crate::text;
 
-/// Steps of the schedule: the fill, five single jobs, the commits, and the commits after a pause.
+/// Steps in the schedule: the initial fill, five single jobs, the durable writes, and the durable writes after a pause.
 pub const STEPS: u64 = 1 + 5 + 26 + 1;
 
 /// Size of the file that is overwritten: one segment.
@@ -25,7 +25,8 @@ const NEW_BYTES_MAX: u64 = 2 << 30;
 /// Random reads or writes in flight.
 const RANDOM_DEPTH: u64 = 32;
 
-/// Measures from the first of `cores`, and commits after a pause from each.
+/// Runs the measurements on the first of `cores`, except for durable writes after a pause, which are measured on each
+/// core.
 pub fn measure(
     backend: IoBackend,
     directory: &str,
@@ -54,7 +55,7 @@ pub fn measure(
     let time = schedule.step("commits after a pause", 4.0) / cores.len() as u32;
     let mut idle_commits = Vec::new();
     for &core in cores {
-        // The flush workers of io_uring belong to a thread, so each core gets a new one.
+        // io_uring's fsync workers belong to a thread, so use a new thread for each core.
         let paced = || Job { pattern: Pattern::Paced, ..small }.run(backend, &file, range, time);
         idle_commits.push(IdleCommit { core, latency: super::on_core(core, paced)?.latency });
     }
@@ -75,7 +76,7 @@ pub fn measure(
         idle_commits,
     };
     for (state, bytes, depth, method) in commit_shapes() {
-        // The estimate of the disk rests on this shape, so it gets more time.
+        // The disk estimate is based on this write pattern, so it gets more time.
         let seconds = if (state, bytes, depth) == (Reserved, COMMIT_BYTES_MAX, DEPTH_MAX) {
             3.0
         } else {
@@ -96,7 +97,7 @@ pub fn measure(
     Ok(disk)
 }
 
-/// Both methods of a shape are neighbours, so that they meet the disk in the same condition.
+/// Both fsync methods for a write pattern are listed consecutively, so that they find the disk in the same condition.
 fn commit_shapes() -> Vec<(FileState, u64, u64, FlushMethod)> {
     let mut shapes = Vec::new();
     for bytes in [BLOCK_BYTES, 64 << 10, COMMIT_BYTES_MAX] {

@@ -1,17 +1,17 @@
-//! Finds out whether other programs or other guests used the processors during the probe.
+//! Detects whether other programs or other guests used the CPUs during the probe.
 
 use std::fs;
 
-/// Share of all processors that other programs may use without a warning.
+/// Fraction of total CPU time that other programs may use without triggering a warning.
 const SHARE_MAX: f64 = 0.1;
 
-/// Sums over all processors since the boot, in clock ticks.
+/// Totals across all CPUs since boot, in clock ticks.
 #[derive(Clone, Copy)]
 pub struct ProcessorTimes {
     total: u64,
-    /// User time and steal. System time is left out, since the kernel's threads also work for the probe.
+    /// User time and steal time. System time is excluded, since the kernel's threads also work for the probe.
     used: u64,
-    /// User time of this process, and of its children that have ended.
+    /// User time of this process, and of its children that have exited.
     own: u64,
 }
 
@@ -23,7 +23,7 @@ impl ProcessorTimes {
         // The line is: cpu user nice system idle iowait irq softirq steal.
         let total = (1..=8).map(|at| number(&host, at)).sum::<Option<u64>>()?;
         let used = number(&host, 1)? + number(&host, 2)? + number(&host, 8)?;
-        // After the name of the program, `utime` and `cutime` are the fields 11 and 13, counted from 0.
+        // After the program name, `utime` and `cutime` are fields 11 and 13, counted from 0.
         let (_, fields) = own.rsplit_once(')')?;
         Some(Self { total, used, own: number(fields, 11)? + number(fields, 13)? })
     }

@@ -23,7 +23,7 @@ pub enum Operation {
 pub enum Pattern {
     /// Sequential. The job ends early at the end of the range.
     Once,
-    /// Sequential, from the start again at the end of the range.
+    /// Sequential, wrapping around at the end of the range.
     Cyclic,
     /// Like `Cyclic`, with a sleep before each operation.
     Paced,

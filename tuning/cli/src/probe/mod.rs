@@ -27,27 +27,27 @@ use crate::{files, plan, text};
 /// Sleep before a measurement of an idle core or disk.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Cores in the matrix of hops: 120 pairs.
+/// Number of cores in the core-to-core latency matrix, which gives 120 pairs.
 const SAMPLE_CORES_MAX: usize = 16;
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Data directory of the broker. Its disk is loaded fully
+    /// Data directory of the broker. Its disk is put under full load
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     data: PathBuf,
-    /// File for the measurements
+    /// Output file for the measurements
     #[arg(long, value_name = "FILE", default_value = capacity::FILE)]
     out: PathBuf,
-    /// Measure this many times as long; 1 takes about a minute
+    /// Scale the measurement time by this factor; 1 takes about a minute
     #[arg(long, default_value_t = 1.0, value_parser = text::number_within(0.001, 60.0))]
     scale: f64,
     /// Also measure the network to a host that runs `probe --listen`
     #[arg(long, value_name = "HOST:PORT")]
     peer: Option<String>,
-    /// Only answer `probe --peer`, without authentication [address: 127.0.0.1:7419]
+    /// Only respond to `probe --peer`, without authentication [address: 127.0.0.1:7419]
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:7419", exclusive = true)]
     listen: Option<String>,
-    /// Measure only the hardware, and start no broker
+    /// Measure only the hardware, without starting a broker
     #[arg(long, conflicts_with = "bench")]
     no_broker: bool,
     #[command(flatten)]
@@ -61,7 +61,7 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Begins a step that takes `seconds` at scale 1, and returns its time.
+    /// Starts a step that takes `seconds` at scale 1, and returns its scaled duration.
     fn step(&self, name: &str, seconds: f64) -> Duration {
         if self.progress.is_hidden() && self.progress.message() != name {
             text::warn(&format!("measuring: {name}"));
@@ -128,7 +128,7 @@ fn measure(arguments: &Arguments, host: &Host) -> Result<Capacity> {
     let (usable, directory) = (host.usable_cores(), &host.volumes[0].path);
     let pair = plan::shard_and_client(host)?;
     let sample = sample(&usable, pair[0]);
-    // First, so that a wrong address fails at once.
+    // Do this first, so that a wrong address fails immediately.
     let peer = arguments.peer.as_ref().map(|address| {
         network::peer(address, schedule.step("the network to the peer", 4.0))
             .map_err(Error::measuring(format!("the network to {address}")))
@@ -164,7 +164,7 @@ fn sample(usable: &[&Core], first: usize) -> Vec<usize> {
     sample
 }
 
-/// Times `act` again and again for `time`, and at least once.
+/// Times `act` repeatedly for `time`, and at least once.
 fn repeat(time: Duration, mut act: impl FnMut() -> io::Result<()>) -> io::Result<Latency> {
     let (end, mut samples) = (Instant::now() + time, Vec::new());
     while samples.is_empty() || Instant::now() < end {
@@ -175,7 +175,7 @@ fn repeat(time: Duration, mut act: impl FnMut() -> io::Result<()>) -> io::Result
     Ok(Latency::of(samples))
 }
 
-/// Runs `near` on the first core while `far` runs on the second. `far` must end when `near` has ended.
+/// Runs `near` on the first core while `far` runs on the second. `far` must return once `near` has returned.
 fn beside<T>(
     cores: [usize; 2],
     far: impl FnOnce() -> io::Result<()> + Send,
@@ -184,7 +184,7 @@ fn beside<T>(
     std::thread::scope(|scope| {
         pin_thread(&cores[1..])?;
         let far = scope.spawn(far);
-        // `near` runs even if the pin fails, since only it can end `far`.
+        // Run `near` even if pinning fails, since only `near` can make `far` return.
         let result = pin_thread(&cores[..1]).and(near());
         join(far).and(result)
     })

@@ -1,6 +1,7 @@
 //! Measures one TCP connection, over loopback or to `probe --listen` on another host.
 //!
-//! The server echoes each byte up to the first zero. It then discards the rest, and sends one byte at its end.
+//! The server echoes each byte up to the first zero. It then discards the rest, and sends one byte at the end of the
+//! stream.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream, ToSocketAddrs};
@@ -14,7 +15,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PING: u8 = 1;
 
-/// Serves one probe after another, until the process is ended.
+/// Serves one probe after another, until the process is terminated.
 pub fn listen(address: &str) -> io::Result<()> {
     let listener = TcpListener::bind(address)?;
     text::say(&format!(

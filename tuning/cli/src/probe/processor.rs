@@ -15,10 +15,10 @@ pub const STEPS: u64 = 3;
 
 const CHECKSUM_BYTES: usize = 64 << 10;
 const COPY_BYTES: usize = 64 << 20;
-/// Operations per reading of the clock, where one is about as short as that reading.
+/// Operations per clock reading, for operations that take about as long as reading the clock.
 const BATCH: u64 = 32;
 
-/// Measures each of `all` cores, and the hops between those of `sample`.
+/// Measures each core in `all`, and the core-to-core latency between those in `sample`.
 pub fn measure(all: &[usize], sample: &[usize], schedule: &Schedule) -> io::Result<Processor> {
     let time =
         schedule.step("wake-ups of each core", (all.len() as f64).min(16.0)) / all.len() as u32;

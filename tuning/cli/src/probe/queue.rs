@@ -1,4 +1,4 @@
-//! Passes the probe's reads, writes and flushes to the kernel as the broker would: through io_uring, or on threads.
+//! Passes the probe's reads, writes and fsyncs to the kernel as the broker would: through io_uring, or on threads.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -99,7 +99,7 @@ impl<'a> Queue<'a> {
 
 impl Drop for Queue<'_> {
     fn drop(&mut self) {
-        // After an error the kernel may still use the buffers.
+        // After an error the kernel may still be using the buffers.
         if let Kind::IoUring { buffers, in_flight: 1.., .. } = &mut self.0 {
             std::mem::take(buffers).leak();
         }
@@ -133,7 +133,7 @@ impl Call {
     }
 }
 
-/// Random bytes, since some disks compress or skip zeros. One block longer than a transfer, for the alignment.
+/// Random bytes, since some disks compress or skip zeros. One block longer than a transfer, to allow for alignment.
 struct Buffer(Vec<u8>);
 
 impl Buffer {

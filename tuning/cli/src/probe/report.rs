@@ -1,4 +1,4 @@
-//! A capacity as tables, for the terminal and for the HTML page.
+//! Formats the capacity measurements as tables, for the terminal and for the HTML page.
 
 use crate::capacity::{Capacity, Commit, Disk, FlushMethod, Hop, Processor};
 use crate::host::{Host, distinct};

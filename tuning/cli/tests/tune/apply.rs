@@ -8,7 +8,8 @@ const APPLY: &str = "apply latency.toml --root root --yes";
 const REVERT: &str = "revert --root root";
 pub const SWAPPINESS: &str = "root/proc/sys/vm/swappiness";
 
-/// All files below `root` except the journal. A list of choices counts as its active one, as in the kernel.
+/// The contents of all files under `root` except the journal. As in the kernel, a list of choices counts as its active
+/// choice.
 fn values(folder: &Folder) -> BTreeMap<String, String> {
     let (mut values, mut pending) = (BTreeMap::new(), vec![String::new()]);
     while let Some(name) = pending.pop() {
@@ -148,7 +149,7 @@ fn other_programs_and_kernel_workers_are_kept_off_the_shards() {
     let unit = folder.read("root/etc/systemd/system/corelog-tune.service");
     assert_contains(&unit, "Conflicts=irqbalance.service\n");
 
-    // A shell is now behind the fence too.
+    // A shell is now confined to the other cores too.
     folder.write("root/proc/self/status", "Cpus_allowed_list: 0,3-15");
     folder.fails("plan --host root --shards 1", "systemd-run --scope --slice corelog.slice");
     folder.write("root/proc/self/status", "Cpus_allowed_list: 0,3-7");

@@ -28,7 +28,7 @@ impl Folder {
         Self(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap())
     }
 
-    /// Creates a folder with direct I/O. `None`: the test is skipped.
+    /// Creates a folder with direct I/O. Returns `None` if the test is skipped.
     fn on_disk() -> Option<Self> {
         corelog_testhost::real_directory().map(Self)
     }
@@ -94,7 +94,7 @@ impl Folder {
         self.exits(&[0], line)
     }
 
-    /// Requires one of the exit codes. Returns stderr after an error, and else stdout.
+    /// Requires one of the exit codes. Returns stderr after an error, and stdout otherwise.
     fn exits(&self, codes: &[i32], line: &str) -> String {
         let output = self.command(line).output().unwrap();
         let code = output.status.code().unwrap();

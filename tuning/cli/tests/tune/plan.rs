@@ -57,9 +57,9 @@ fn load_beyond_half_of_the_cores_or_the_disk_gets_a_warning() {
         assert_contains(&folder.read("layout.toml"), part);
     };
     check("WARNING: The load needs about 80 % of the cores");
-    // The disk commits 2,020 MB/s.
+    // The disk durably writes 2,020 MB/s.
     check("# The load needs about 10 % of the disk");
-    // A probed broker that was half idle at its highest rate has found the limit of the disk.
+    // If the probed broker was half idle at its highest rate, the disk was the bottleneck.
     folder.edit("capacity.toml", "records_per_second = 140000", "records_per_second = 70000");
     check("WARNING: The load needs about 151 % of the disk");
 }

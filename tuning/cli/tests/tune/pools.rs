@@ -83,7 +83,7 @@ fn quiet_producer_on_a_busy_shard_gets_a_pool_and_a_scenario_of_its_load() {
         assert_eq!(layout["pools"][0]["name"], "fast");
         assert_eq!(layout["sizing"]["records_per_second"], 50_400);
 
-        // The writes explain 20 of the shard's 90 percent.
+        // The writes account for 20 of the shard's 90 percent.
         let scenario = folder.toml("layout.load.toml");
         assert_eq!(scenario["schedule"]["per_second"], 300);
         assert_eq!(scenario["topics"]["pool"], "fast");

@@ -3,7 +3,7 @@ use std::process::Stdio;
 
 use crate::{Folder, assert_contains};
 
-/// `sh` stands in for the bench, and runs the script with the name of the bench's command.
+/// `sh` stands in for the bench, and runs the script named after the bench's command.
 const TRIAL: &str = r#"
 for argument; do case $argument in *load-*)
     echo '{"per_second":100000,"response_p50_ns":300000,"records":100000,"broker_cpu_seconds":0.5,"load_cpu_seconds":1}'

@@ -1,4 +1,4 @@
-//! [`Check`]: the terms in which a declaration says which rights its request needs. Each method demands one right.
+//! [`Check`]: the methods that a request declaration uses to state the permissions it needs. Each method requires one permission.
 
 use corelog_controller::State;
 use corelog_protocol::access::Operation::Describe;
@@ -11,7 +11,7 @@ use crate::Request;
 
 pub(crate) type Verdict = Result<(), DenyReason>;
 
-/// Returns the subject for which the request is allowed.
+/// Authorizes a request, and returns the session's subject if it is allowed.
 #[inline(never)]
 pub(super) fn require(
     grants: &mut Grants,
@@ -31,7 +31,7 @@ pub(super) fn require(
     Ok(subject)
 }
 
-/// Borrows what the check of one request needs.
+/// Borrows the state needed to authorize one request.
 pub(crate) struct Check<'a> {
     grants: &'a mut Grants,
     pub metadata: &'a State,
@@ -47,12 +47,13 @@ impl Check<'_> {
         Ok(self.rights.require_cluster(operation)?)
     }
 
-    /// The operation on all resources of a kind, without any exception.
+    /// Requires the operation to be allowed on all resources of a kind, without exception.
     pub fn every(&self, operation: Operation, kind: ResourceKind) -> Verdict {
         Ok(self.rights.require_every(operation, kind)?)
     }
 
-    /// Requires the right to see every topic and group. Some replies have names within sentences, which no filter finds.
+    /// Requires permission to see every topic and group. Some replies embed names in free text, where they cannot be
+    /// filtered out.
     pub fn all_names(&self) -> Verdict {
         self.cluster(Describe)?;
         self.every(Describe, Topic)?;
@@ -63,7 +64,7 @@ impl Check<'_> {
         Ok(self.rights.require(operation, TransactionalId, id)?)
     }
 
-    /// Create on this topic, or on the cluster.
+    /// Requires Create on this topic or on the cluster.
     pub fn creation(&self, topic: &str) -> Verdict {
         Ok(self.rights.require_creation(topic)?)
     }
@@ -87,7 +88,8 @@ impl Check<'_> {
         partitions.into_iter().try_for_each(require)
     }
 
-    /// Like [`Self::partitions`], for handlers that ignore deleted partitions. A deleted one must not fail the request.
+    /// Like [`Self::partitions`], for handlers that ignore deleted partitions. A deleted partition must not fail the
+    /// request.
     pub fn partitions_unless_deleted(
         &mut self,
         operation: Operation,
@@ -114,7 +116,7 @@ impl Check<'_> {
         Ok(self.rights.require(operation, Group, name)?)
     }
 
-    /// Read on a group or queue, for a request that is frequent or may wait.
+    /// Requires Read on a group or queue, for a request that is frequent or may wait.
     pub fn membership(&mut self, name: &str) -> Verdict {
         Ok(self.grants.require_membership(self.metadata, name)?)
     }

@@ -1,4 +1,4 @@
-//! [`Grants`]: the subject of a session, and the rights that it has used.
+//! [`Grants`]: the subject of a session, and the permissions that it has used.
 
 use std::sync::Arc;
 
@@ -10,36 +10,37 @@ use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 use super::pool::PoolShare;
 use super::{Denial, DenyReason, GrantPool, Rights, Subject};
 
-/// Grants that a session remembers: at most 12 KiB for topics, and 8 KiB for groups, while the pool has room.
-/// Further rights are decided each time.
+/// Maximum number of grants that a session caches: at most 12 KiB for topics and 8 KiB for groups, as long as the pool
+/// has space. Any other permission is evaluated on each use.
 const RANGES_MAX: usize = 1_024;
 const GROUPS_MAX: usize = 32;
 
-/// Heap bytes of one grant, with the spare capacity of its list. A group has its name besides.
+/// Heap bytes of one grant, including the spare capacity of its list. A group's name is counted separately.
 const RANGE_BYTES: usize = 2 * size_of::<GrantedRange>();
 const GROUP_BYTES: usize = 2 * size_of::<Box<str>>();
 
-/// The subject of a session, and the rights that it has used to write, read and join.
+/// The subject of a session, and the permissions that it has used to write, read and join.
 ///
-/// They save a batch the lookup in the rules. And only requests with such rights wait for long, so [`Self::review`] can
-/// tell whether a change of the rules concerns the session (I21). The default has no subject, and denies everything.
+/// Caching these grants saves an ACL lookup per batch. They are also the only permissions under which a request can
+/// wait for long, so [`Self::review`] can determine whether an ACL change affects the session (I21). The default value
+/// has no subject, and denies everything.
 #[derive(Debug, Default)]
 pub struct Grants {
     subject: Subject,
-    /// All grants hold under this version of the rules.
+    /// The version of the ACL rules under which all grants are valid.
     security_version: u64,
-    /// Sorted and disjoint. A partition never changes its topic, and ids are never used again.
+    /// Sorted and disjoint. A partition never changes its topic, and ids are never reused.
     ranges: Vec<GrantedRange>,
     /// Groups and queues that the session may read.
     groups: Vec<Box<str>>,
-    /// The session has used a right to read for which there was no room.
+    /// Whether the session has used a read permission that there was no space to cache.
     is_incomplete: bool,
     share: PoolShare,
-    /// New grants on topics, until the end of the request's check.
+    /// Topic grants that are new in the request currently being checked.
     first_accesses: Vec<FirstAccess>,
 }
 
-/// A session uses its right to read or write a topic for the first time.
+/// A session's first use of its permission to read or write a topic.
 #[derive(Debug)]
 pub struct FirstAccess {
     pub operation: Operation,
@@ -53,17 +54,17 @@ struct GrantedRange {
     count: u32,
     reads: bool,
     writes: bool,
-    /// Lookups by time need only this right, and read records all the same.
+    /// Lookups by timestamp need only this permission, even though they read records.
     describes: bool,
 }
 
 impl Grants {
-    /// Grants without a pool remember only a few rights.
+    /// Without a pool, only a few permissions are cached.
     pub fn new(subject: Subject) -> Self {
         Self { subject, ..Self::default() }
     }
 
-    /// Lets the grants grow while the pool has at most `pool_bytes_max`.
+    /// Allows the grants to grow as long as the pool holds at most `pool_bytes_max`.
     #[must_use]
     pub fn with_pool(self, pool: &GrantPool, pool_bytes_max: usize) -> Self {
         Self { share: PoolShare::new(pool, pool_bytes_max), ..self }
@@ -78,17 +79,17 @@ impl Grants {
         Rights::new(&self.subject, metadata)
     }
 
-    /// Whether the session may write to a partition, as far as it can tell without the rules.
+    /// Whether the cached grants alone show that the session may write to a partition.
     #[inline(always)]
     pub(super) fn is_known_writer(&self, metadata: &State, partition: PartitionId) -> bool {
         self.subject.is_unchecked()
             || self.current_range(metadata, partition).is_some_and(|range| range.writes)
     }
 
-    /// Checks the right to write to the topic with this name, which need not exist.
+    /// Checks permission to write to the named topic, which need not exist.
     ///
     /// # Errors
-    /// The right is missing.
+    /// If the permission is missing.
     pub fn require_write(&self, metadata: &State, name: &str) -> Result<(), Box<Denial>> {
         let first_partition = || metadata.topic(name)?.partition(0);
         if self.subject.is_unlimited()
@@ -110,7 +111,7 @@ impl Grants {
     /// Checks an operation on a partition's topic.
     ///
     /// # Errors
-    /// The right is missing, or the partition is unknown.
+    /// If the permission is missing or the partition is unknown.
     pub fn require_partition(
         &mut self,
         metadata: &State,
@@ -142,7 +143,7 @@ impl Grants {
             self.adopt_version(metadata);
             let (first, count) = (range.first, range.count);
             self.add_range(GrantedRange { first, count, reads, writes, describes });
-            // A grant for which there is no room arrives here for each partition of the request.
+            // If a grant could not be cached, we get here once for each partition in the request.
             let is_new = self.first_accesses.last().is_none_or(|last| last.topic.id != topic.id);
             if is_new && !describes {
                 self.first_accesses.push(FirstAccess { operation, topic: Arc::clone(topic) });
@@ -174,13 +175,13 @@ impl Grants {
         }
     }
 
-    /// Takes memory for one more grant. Returns false if there is none.
+    /// Reserves memory for one more grant. Returns false if none is available.
     fn reserve(&mut self, bytes: usize) -> bool {
         let group_bytes: usize = self.groups.iter().map(|name| GROUP_BYTES + name.len()).sum();
         self.share.cover(self.ranges.len() * RANGE_BYTES + group_bytes + bytes)
     }
 
-    /// Checks the right to be a member of a group, or a worker of a queue.
+    /// Checks permission to be a member of a group or a worker of a queue.
     pub(super) fn require_membership(
         &mut self,
         metadata: &State,
@@ -206,15 +207,16 @@ impl Grants {
         Ok(())
     }
 
-    /// A session's first grant needs no review. After that, only a review raises the version.
+    /// Adopts the current ACL version for a session's first grant, which needs no review. After that, only a review
+    /// advances the version.
     fn adopt_version(&mut self, metadata: &State) {
         if self.ranges.is_empty() && self.groups.is_empty() && !self.is_incomplete {
             self.security_version = metadata.security_version();
         }
     }
 
-    /// Decides all grants again after the rules have changed, and drops those that are gone. Returns whether the session
-    /// may have lost a right to read or to look up. Its waiting requests must end then.
+    /// Re-evaluates all grants after an ACL change, and drops those that were revoked. Returns whether the session may
+    /// have lost permission to read or to look up offsets, in which case its waiting requests must be canceled.
     #[must_use]
     pub fn review(&mut self, metadata: &State) -> bool {
         if self.security_version == metadata.security_version() {

@@ -1,17 +1,13 @@
-//! The check point: no request has an effect, or reveals a name, without a rule that allows it (I20).
+//! Authorization. No request has an effect or reveals a name unless an ACL rule allows it (I20).
 //!
 //! ```text
 //! Request ─▶ Grants::check ─┬─▶ Allowed ─▶ route, forward, confirm, execute
 //!            (per session)  └─▶ Denied  ─▶ AccessDenied, for the whole request or for single partitions
 //! ```
-//! | Word | Meaning |
-//! | --- | --- |
-//! | subject | The client behind a connection, as its login has established it. |
-//! | right | An operation on a resource that the rules allow to a subject. |
-//! | grant | A right that a session has used. The session remembers it, as a cache and for revocation. |
+//! A session remembers each permission that it has used as a grant, both as a cache and to detect revocation.
 //!
-//! The declaration of each request names its rights. The rules themselves are metadata, in `corelog_controller`. Handlers that
-//! list names filter them with the [`Rights`] of the request's subject.
+//! Each request's declaration names the permissions that it needs. The ACL rules themselves are metadata, in
+//! `corelog_controller`. Handlers that list names filter them with the [`Rights`] of the request's subject.
 
 mod check;
 mod grants;
@@ -31,15 +27,16 @@ pub use subject::{ClaimedAccount, Subject};
 
 use crate::{Batch, Request};
 
-/// A request that has passed [`Grants::check`], which is its only constructor. Handlers and other shards take nothing else.
+/// A request that has passed [`Grants::check`], which is the only way to construct one. Handlers and other shards
+/// accept only this type.
 #[derive(Debug)]
 pub struct Allowed {
     request: Request,
-    /// [`Subject::Unauthenticated`] for a batch: its handler asks for no further rights.
+    /// [`Subject::Unauthenticated`] for a batch, because its handler checks no other permissions.
     subject: Subject,
 }
 
-/// A request that has not passed [`Grants::check`].
+/// A request that failed [`Grants::check`].
 #[derive(Debug)]
 pub struct Denied {
     pub request: Request,
@@ -50,9 +47,9 @@ pub struct Denied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DenyReason {
     Missing(Denial),
-    /// The view has no such partition, so no rule can be found for it. An id reveals no name.
+    /// The view has no such partition, so no ACL rule can be found for it. An id reveals no name.
     UnknownPartition(PartitionId),
-    /// The same for the id of a topic.
+    /// The view has no topic with this id.
     UnknownTopic,
 }
 
@@ -63,11 +60,11 @@ impl From<Denial> for DenyReason {
 }
 
 impl Grants {
-    /// Decides whether this session may make a request. Looks at nothing but the rules and the names of topics.
-    /// `report` gets the session's first accesses to topics, if there are new ones.
+    /// Decides whether this session may make a request, based only on the ACL rules and topic names. `report` is called
+    /// if the request is the session's first access to some topics.
     ///
     /// # Errors
-    /// The first right that is missing.
+    /// The first missing permission.
     #[inline(always)]
     pub fn check(
         &mut self,
@@ -92,7 +89,7 @@ impl Grants {
 }
 
 impl Allowed {
-    /// Returns the request for its handler, with the subject whose rights filter the answer.
+    /// Returns the request for its handler, and the subject whose permissions filter the response.
     #[inline(always)]
     pub fn into_parts(self) -> (Request, Subject) {
         (self.request, self.subject)
@@ -102,15 +99,15 @@ impl Allowed {
         &self.subject
     }
 
-    /// Keeps a fetch from waiting for records.
+    /// Prevents a fetch from waiting for records.
     pub fn end_long_poll(&mut self) {
         if let Request::Fetch(fetch, _) = &mut self.request {
             fetch.wait_max_ms = 0;
         }
     }
 
-    /// Replaces the received batch of a produce request by a copy, which can go to another shard. A transaction's
-    /// coordinator checks the rights of the `sender`.
+    /// Replaces a produce request's received batch with a copy that can be sent to another shard. A transaction
+    /// coordinator checks the permissions of `sender`.
     pub fn set_batch_copy(&mut self, bytes: Vec<u8>, sender: Subject) {
         self.subject = sender;
         if let Request::Produce(produce) = &mut self.request {

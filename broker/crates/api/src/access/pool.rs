@@ -1,9 +1,10 @@
-//! [`GrantPool`]: bounds the memory that the sessions of a shard use to remember their grants.
+//! [`GrantPool`]: bounds the memory that a shard's sessions use to cache their grants.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// A session needs no pool for this much. So an ordinary client has its grants even if the pool is used up.
+/// A session may use this much without the pool, so an ordinary client can cache its grants even if the pool is
+/// exhausted.
 const OWN_BYTES: usize = 512;
 
 /// Counts the bytes that the grants of all sessions take beyond their own small allowance. Clones share the count.
@@ -18,7 +19,7 @@ impl GrantPool {
     }
 }
 
-/// One session's part of a pool, which it gives back when it is dropped. The default has only the allowance.
+/// One session's part of a pool, released on drop. The default value has only the allowance.
 #[derive(Debug, Default)]
 pub(super) struct PoolShare {
     pool: Option<GrantPool>,
@@ -31,7 +32,7 @@ impl PoolShare {
         Self { pool: Some(pool.clone()), pool_bytes_max, bytes: 0 }
     }
 
-    /// Grows the share so that the session may have `total_bytes`. Returns false if the pool has no room for that.
+    /// Grows the share so that the session may use `total_bytes`. Returns false if the pool has too little space.
     pub fn cover(&mut self, total_bytes: usize) -> bool {
         let missing = total_bytes.saturating_sub(OWN_BYTES + self.bytes);
         match &self.pool {

@@ -1,4 +1,4 @@
-//! [`Rights`]: what the rules allow to one subject. [`Denial`]: the right that a request lacks.
+//! [`Rights`]: what the ACL rules allow one subject to do. [`Denial`]: the permission that a request lacks.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use super::Subject;
 use crate::Refusal;
 use crate::refusal::{CLUSTER_DENIED, GROUP_DENIED, TOPIC_DENIED, TRANSACTIONAL_ID_DENIED};
 
-/// The rights of one subject under one version of the metadata.
+/// The permissions of one subject under one version of the metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct Rights<'a> {
     subject: &'a Subject,
@@ -66,7 +66,7 @@ impl<'a> Rights<'a> {
         self.metadata.access().allows_some(principal, *address, operation, kind)
     }
 
-    /// Limits a change of a topic, or of a group's configs, to the share of the subject's account. Admins have no limit.
+    /// Limits a change to a topic or to a group's configs to the share of the subject's account. Admins have no limit.
     pub fn within_share(self, change: Change) -> Change {
         let is_admin = match self.subject {
             Subject::Superuser => true,
@@ -80,7 +80,7 @@ impl<'a> Rights<'a> {
     }
 
     /// # Errors
-    /// The subject lacks this right.
+    /// If the subject lacks this permission.
     pub fn require(
         self,
         operation: Operation,
@@ -94,13 +94,13 @@ impl<'a> Rights<'a> {
     }
 
     /// # Errors
-    /// The subject lacks this right.
+    /// If the subject lacks this permission.
     pub fn require_cluster(self, operation: Operation) -> Result<(), Denial> {
         self.require(operation, ResourceKind::Cluster, CLUSTER_NAME)
     }
 
     /// # Errors
-    /// The subject may create neither this topic nor all topics.
+    /// If the subject may create neither this topic nor topics in general.
     pub fn require_creation(self, topic: &str) -> Result<(), Denial> {
         match self.on_cluster(Operation::Create) {
             true => Ok(()),
@@ -108,8 +108,8 @@ impl<'a> Rights<'a> {
         }
     }
 
-    /// Requires a right on a topic that the client has named by an id.
-    /// The denial has its name only if the subject may describe it.
+    /// Requires a permission on a topic that the client identified by id. The denial includes the topic's name only if
+    /// the subject may describe the topic.
     pub(super) fn require_topic_by_id(
         self,
         operation: Operation,
@@ -149,7 +149,7 @@ impl<'a> Rights<'a> {
     }
 }
 
-/// A right that a subject lacks. It says nothing about whether the resource exists.
+/// A permission that a subject lacks. It does not reveal whether the resource exists.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denial {
     kind: ResourceKind,
@@ -162,12 +162,12 @@ impl Denial {
         self.kind
     }
 
-    /// The missing right, for the client. `None` if it has not logged in.
+    /// The missing permission, for the client. `None` if the client has not logged in.
     pub fn details(&self) -> Option<&access::Denial> {
         self.details.as_ref()
     }
 
-    /// The name of the topic if the details leave it out. Only the audit log may have it.
+    /// The topic's name, if the details omit it. Only the audit log may see it.
     pub(crate) fn hidden_name(&self) -> Option<&str> {
         self.hidden_name.as_deref()
     }

@@ -1,4 +1,4 @@
-//! [`Subject`]: the client to which the rules are applied.
+//! [`Subject`]: the client that the ACL rules are applied to.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, SocketAddr};
@@ -7,23 +7,23 @@ use corelog_base::account::Account;
 use corelog_base::codec::{DecodeError, Field, Reader, Writer};
 use corelog_protocol::access::Principal;
 
-/// The client behind a connection, as its login has established it.
+/// The identity of a connection's client, as established by its login.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Subject {
-    /// A client that has not logged in. It has no rights.
+    /// A client that has not logged in. It has no permissions.
     #[default]
     Unauthenticated,
-    /// Any client of a cluster without a key. It has all rights.
+    /// Any client of a cluster without a key. It has all permissions.
     Unsecured(ClaimedAccount),
-    /// A holder of the cluster key. It has all rights, whatever the metadata says.
+    /// A holder of the cluster key. It has all permissions, regardless of the metadata.
     Superuser,
-    /// A client with the rights that the rules give to its principal at its address.
+    /// A client with the permissions that the ACL rules grant to its principal at its address.
     User { principal: Principal, address: IpAddr },
 }
 
-/// The account that a client without a login has named by its client id.
+/// The account that a client without a login claims through its client id.
 ///
-/// A claim gives no right. So all claims compare equal, and a stored subject has none.
+/// A claim grants no permission, so all claims compare equal, and a stored subject omits it.
 #[derive(Clone, Debug)]
 pub struct ClaimedAccount(Account);
 
@@ -66,13 +66,14 @@ impl Subject {
         }
     }
 
-    /// Whether no rule can limit this subject.
+    /// Whether this subject is exempt from all ACL rules.
     #[inline]
     pub fn is_unlimited(&self) -> bool {
         matches!(self, Self::Unsecured(_) | Self::Superuser)
     }
 
-    /// Whether requests skip the check. Those of the superuser always pass it, but leave their trace in the audit log.
+    /// Whether requests skip the check. The superuser's requests always pass, but are still checked so that they appear
+    /// in the audit log.
     #[inline]
     pub(super) fn is_unchecked(&self) -> bool {
         matches!(self, Self::Unsecured(_))
@@ -86,7 +87,7 @@ impl Subject {
     }
 }
 
-/// Groups store the subjects of their members, and a queue the subject that has configured it.
+/// Groups store the subjects of their members, and a queue stores the subject that configured it.
 impl Field for Subject {
     fn write(&self, writer: &mut Writer) {
         match self {

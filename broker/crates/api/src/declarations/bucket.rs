@@ -8,7 +8,7 @@ use super::{AdminRoute, Cost, Freshness};
 use crate::{ChangeDescription, Refusal};
 
 declare!(BucketStatus {
-    // The reply's failures and findings name topics.
+    // The failures and problems in the reply contain topic names.
     rights: |_, check| check.all_names(),
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
@@ -21,7 +21,8 @@ declare!(BucketOperate {
     rights: |operate, check| {
         check.cluster(AlterConfigs)?;
         match operate.action {
-            // A bucket gets all records and verifiers. So choosing one needs Alter, which can grant every other right.
+            // A bucket receives all records and password verifiers, so choosing one needs Alter, which can already
+            // grant every other permission.
             BucketAction::Attach | BucketAction::Detach | BucketAction::AcceptLoss => {
                 check.cluster(Alter)
             }
@@ -48,7 +49,7 @@ fn describe(operate: &BucketOperate) -> ChangeDescription {
     let change = ChangeDescription::of_cluster;
     match operate.action {
         BucketAction::Attach => {
-            // A refused URL may have a secret (I22).
+            // An invalid URL may contain a secret (I22).
             let url = check_bucket_url(&operate.url).ok().map(|()| &operate.url);
             change("attach bucket")
                 .with_some("url", url)

@@ -1,4 +1,4 @@
-//! Requests about the cluster as a whole: its brokers and lanes, its health, and its users and rules.
+//! Requests about the cluster as a whole: its brokers and lanes, its health, and its users and ACL rules.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation::{Alter, AlterConfigs, Describe, DescribeConfigs};
@@ -34,7 +34,7 @@ declare!(Health {
 pub(super) struct LiveViewRequest;
 
 declare!(LiveViewRequest {
-    // Only Kafka's translations get the view, and they filter what they show.
+    // Only the Kafka translation layer gets the view, and it filters what it shows.
     rights: |_, _| Ok(()),
     cost: |_| Cost::Request,
     validate: |_| Ok(()),

@@ -1,6 +1,7 @@
 //! Requests about consumer groups, in both protocols.
 //!
-//! The coordinator filters the topics in its answers, and the groups in a list. So these need no rights here.
+//! The coordinator filters the topics in its responses and the groups in a list, so those need no permission check
+//! here.
 
 use corelog_controller::{GroupConfigEdit, View};
 use corelog_protocol::ErrorCode;
@@ -20,7 +21,7 @@ use crate::kafka_group::{
 };
 use crate::{ChangeDescription, GroupAlter, Refusal};
 
-/// Offsets of a reset or deletion that its description lists.
+/// Maximum number of offsets listed in the description of a reset or deletion.
 const OFFSETS_MAX: usize = 16;
 
 declare!(GroupHeartbeat {
@@ -147,7 +148,7 @@ declare!(GroupAlter {
 
 declare!(KafkaGroupRequest {
     rights: |request, check| check_kafka_rights(check, request),
-    // A Kafka client pays before its request is decoded, as the table of translations says.
+    // A Kafka client is charged before its request is decoded, according to the translation table.
     cost: |_| Cost::Request,
     validate: |request| request.check().map_err(Invalid::Malformed),
     audit: |request, view| describe_kafka_group_change(view, request),
@@ -201,12 +202,12 @@ fn describe_kafka_group_change(
         KafkaGroupRequest::Classic { .. } | KafkaGroupRequest::List { .. } => return None,
     };
     match request {
-        // A tool's reset looks like the commit of any consumer outside a group.
+        // A tool's offset reset is indistinguishable from a commit by any consumer outside a group.
         ConsumerRequest::Commit(_)
         | ConsumerRequest::FetchOffsets(_)
         | ConsumerRequest::Heartbeat(_)
         | ConsumerRequest::Describe => None,
-        // The changes of the group's queues have their own lines.
+        // The changes to the group's queues are logged separately.
         ConsumerRequest::Share(_) => None,
         ConsumerRequest::DeleteOffsets(partitions) if partitions.is_empty() => None,
         ConsumerRequest::DeleteOffsets(partitions) => {

@@ -1,17 +1,18 @@
-//! One declaration for each request: all that the broker must know about it before its handler runs.
+//! One declaration for each request: everything that the broker must know about it before its handler runs.
 //!
-//! | part | says |
+//! | part | specifies |
 //! | --- | --- |
-//! | `rights` | which rules must allow the request. It runs first, so names may still be invalid |
-//! | `cost` | what the request takes from its user's quotas |
-//! | `validate` | the rules that it must obey by itself, so that no handler depends on what a decoder has checked |
+//! | `rights` | the permissions that the request needs. It runs first, so names may still be invalid |
+//! | `cost` | what the request costs against its user's quotas |
+//! | `validate` | stateless validation, so that no handler depends on what a decoder has checked |
 //! | `audit` | its administrative changes for the logs, as an `Option` or a list |
 //! | `route` | for an admin request: which shards run it |
 //! | `freshness` | for an admin request: how current this broker's metadata must be |
 //!
 //! None of these has a default, and a request without a declaration does not compile. `reports.rs` is a short example.
 
-/// Implements [`Declaration`], and with a `route` also [`AdminDeclaration`]. Each closure gets the request first.
+/// Implements [`Declaration`], and with a `route` also [`AdminDeclaration`]. Each closure takes the request as its
+/// first argument.
 macro_rules! declare {
     ($request:ident {
         rights: |$checked:pat_param, $check:pat_param| $rights:expr,
@@ -95,40 +96,42 @@ pub(crate) trait Declaration {
     fn audit(&self, view: &View) -> Vec<ChangeDescription>;
 }
 
-/// The further parts of an admin request. Any other request runs where its partition is.
+/// The additional parts that an admin request declares. Any other request runs on its partition's shard.
 trait AdminDeclaration: Declaration {
     fn route(&self) -> AdminRoute;
     fn freshness(&self, view: &View) -> Freshness;
 
-    /// Only a request with long lists declares this.
+    /// Only requests with long lists need to declare this.
     fn heap_bytes(&self) -> usize {
         0
     }
 }
 
-/// The charge of a request against its user's quotas. A request waits only for the quotas that are charged.
+/// What a request costs against its user's quotas. A request is throttled only by the quotas that it is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
-    /// Nothing. Heartbeats, commits and acknowledgments are free, so a user in debt keeps its members and its leases.
+    /// Nothing. Heartbeats, commits and acknowledgments are free, so a user over quota keeps its group members and
+    /// leases.
     Free,
     /// One request.
     Request,
-    /// One request, and the records of its reply as bytes out.
+    /// One request, plus the records in its reply as outgoing bytes.
     Read,
-    /// One request, and so many bytes in.
+    /// One request, plus this many incoming bytes.
     Write { bytes: u64 },
 }
 
 /// The shards that run an admin request.
 #[derive(Clone, Copy, Debug)]
 pub enum AdminRoute {
-    /// The shard that has the client answers at once.
+    /// The client's shard responds immediately.
     Here,
-    /// The answer comes from the view: on any shard of a single broker, and in a cluster on shard 0, which can confirm it.
+    /// The response comes from the view. On a standalone broker any shard can respond. In a cluster shard 0 does,
+    /// because it can confirm the view.
     View,
-    /// Shard 0, which has the controller, and links to all brokers.
+    /// Shard 0, which hosts the controller and has links to all brokers.
     Controller,
-    /// The request is a *report*: every shard answers a part.
+    /// The request is a report, to which every shard contributes a part.
     EveryShard(Report),
 }
 
@@ -137,24 +140,25 @@ pub enum AdminRoute {
 pub struct Report {
     /// Adds a shard's part to the sum of the earlier ones.
     pub add: fn(&mut Reply, Reply),
-    /// Whether the report fails if a shard cannot be asked. A list may omit that shard, but a sum of bytes would be wrong.
+    /// Whether the report fails if a shard is unavailable. A list can omit that shard, but a byte total would be wrong.
     pub needs_all_shards: bool,
 }
 
 /// How current this broker's view of the metadata must be for an admin request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
-    /// The answer is true in any state of the metadata.
+    /// The response is valid in any state of the metadata.
     Any,
-    /// The broker has caught up with the metadata since its start.
+    /// The broker has caught up with the metadata since startup.
     CaughtUp,
     /// The broker has caught up. In a cluster, a quorum has also confirmed the view after the request arrived.
     Confirmed,
-    /// `Confirmed` in a cluster, and `Any` on a single broker, whose controller refuses the changes that it cannot make.
+    /// `Confirmed` in a cluster, and `Any` on a standalone broker, whose controller rejects the changes that it cannot
+    /// make.
     ConfirmedUnlessAlone,
 }
 
-/// A rule that a request violates.
+/// Why a request failed validation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Invalid {
     /// No correct client sends this. A connection is closed after a few such requests.
@@ -181,14 +185,14 @@ impl Request {
         self.declaration().cost()
     }
 
-    /// Checks the rules that the request must obey by itself, whatever the state of the broker.
+    /// Runs the validation that does not depend on the broker's state.
     ///
     /// # Errors
     /// The first rule that the request violates.
     #[inline(always)]
     pub fn validate(&self) -> Result<(), Invalid> {
         match self {
-            // Spares each batch an indirect call.
+            // Avoids an indirect call per batch.
             Self::Produce(produce) => produce.validate(),
             Self::Fetch(fetch, dialect) => {
                 records::validate_fetch_size(fetch, dialect)?;
@@ -250,7 +254,7 @@ impl AdminRequest {
         self.declaration().route()
     }
 
-    /// Whether every shard answers a part.
+    /// Whether every shard contributes a part of the reply.
     pub fn is_report(&self) -> bool {
         matches!(self.route(), AdminRoute::EveryShard(_))
     }
@@ -259,7 +263,7 @@ impl AdminRequest {
         self.declaration().freshness(view)
     }
 
-    /// Estimate of the memory that the request's lists take.
+    /// Estimates the memory used by the request's lists.
     pub fn heap_bytes(&self) -> usize {
         self.declaration().heap_bytes()
     }

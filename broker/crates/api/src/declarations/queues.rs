@@ -1,4 +1,4 @@
-//! Requests about work queues. For the rules a queue counts as a group, like Kafka's share groups.
+//! Requests about work queues. For ACL purposes a queue counts as a group, like Kafka's share groups.
 
 use corelog_controller::View;
 use corelog_controller::topic::AUDIT_TOPIC;
@@ -50,7 +50,8 @@ declare!(QueueConfigure {
     },
     cost: |_| Cost::Request,
     validate: |configure| {
-        // A queue from before the cluster's key writes its dead letters without a check, so none may name this topic.
+        // A queue created before the cluster had a key writes its dead letters without a permission check, so no queue
+        // may name the audit topic.
         if configure.settings.iter().any(|settings| settings.dead_letter_topic == AUDIT_TOPIC) {
             return Err(AUDIT_TOPIC_RESERVED.into());
         }
@@ -108,10 +109,10 @@ declare!(QueueDescribe {
     audit: |_, _| None,
 });
 
-/// The broker will create and write a queue's dead-letter topic in the subject's name.
+/// The broker will create and write to a queue's dead-letter topic on the subject's behalf.
 ///
-/// A worker needs no such right to copy a queue from partition 0 to another partition. That gives it nothing: the queue
-/// checks the rights again for each dead letter.
+/// A worker does not need these permissions to copy a queue from partition 0 to another partition. It gains nothing by
+/// doing so, because the queue rechecks the permissions for each dead letter.
 fn check_dead_letter_topic(check: &Check<'_>, configure: &QueueConfigure) -> Verdict {
     let Some(settings) = &configure.settings else { return Ok(()) };
     let target = settings.dead_letter_topic.as_str();

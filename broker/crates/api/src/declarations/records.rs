@@ -12,10 +12,10 @@ declare!(ProduceRequest {
     rights: |produce, check| check.partitions(Write, [produce.header.partition]),
     cost: |produce| match produce.batch {
         Batch::Received { piece, .. } => Cost::Write { bytes: piece.len.into() },
-        // The shard that has the client has charged it.
+        // The client's shard has already charged for it.
         Batch::Forwarded(_) => Cost::Free,
     },
-    // The handler checks a batch, and only when it can take it: a batch that waits is dispatched many times.
+    // The handler validates a batch, and only once it can accept it, because a waiting batch is dispatched many times.
     validate: |_| Ok(()),
     audit: |_, _| None,
 });
@@ -66,7 +66,8 @@ pub(super) fn validate_partition_count(count: usize) -> Result<(), Invalid> {
     }
 }
 
-/// The one rule that depends on the client's protocol: Kafka's consumers name all their partitions in one fetch.
+/// The only validation that depends on the client's protocol, because Kafka consumers name all their partitions in one
+/// fetch.
 pub(super) fn validate_fetch_size(fetch: &Fetch, dialect: &FetchDialect) -> Result<(), Invalid> {
     match (dialect, fetch.partitions.len()) {
         (FetchDialect::Kafka { .. }, 1..=KAFKA_FETCH_PARTITIONS_MAX) => Ok(()),

@@ -1,4 +1,4 @@
-//! Reports: requests about this broker, of which every shard answers a part.
+//! Reports: requests about this broker, to which every shard contributes a part.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use super::records::validate_partition_count;
 use super::{AdminRoute, Check, Cost, Freshness, Report, Verdict};
 use crate::{ChangeDescription, Reply, SpacePage};
 
-/// Makes a [`Report::add`] of a function that adds two replies to the named request.
+/// Builds a [`Report::add`] from a function that merges two replies to the named request.
 macro_rules! add_with {
     ($request:ident, $add:path) => {
         |sum, part| {
@@ -37,7 +37,7 @@ declare!(Status {
         add: add_with!(Status, add_counters),
         needs_all_shards: false
     }),
-    // Counters that are asked for by name are true in any state, and help to find the cause.
+    // Counters requested by name are valid in any state, and help to diagnose a broker that has not caught up.
     freshness: |status, _| match status.prefix.is_empty() {
         true => Freshness::CaughtUp,
         false => Freshness::Any,

@@ -35,7 +35,7 @@ declare!(TopicDescribe {
     audit: |_, _| None,
     route: AdminRoute::View,
     freshness: |describe, view| match view.topic(&describe.name) {
-        // A single broker has the only copy: topics that survive damaged metadata must stay readable.
+        // A standalone broker has the only replica, so topics that survive metadata damage must stay readable.
         Some(_) => Freshness::ConfirmedUnlessAlone,
         None => Freshness::Confirmed,
     },
@@ -44,7 +44,7 @@ declare!(TopicDescribe {
 declare!(TopicCreate {
     rights: |create, check| {
         check.creation(&create.name)?;
-        // A hidden topic must get the same answer as a missing one.
+        // A hidden topic must get the same response as a missing one.
         let is_in_pool = |name: &str| {
             let topic = check.metadata.topic(name).filter(|_| check.topic(Describe, name).is_ok());
             topic.is_some_and(|topic| check.metadata.reaches_pool(topic))
@@ -75,7 +75,7 @@ declare!(TopicCreate {
 });
 
 declare!(TopicAlter {
-    // More partitions need Alter. Anything else needs AlterConfigs, even a request that changes nothing.
+    // Adding partitions needs Alter. Anything else needs AlterConfigs, even a request that changes nothing.
     rights: |alter, check| {
         let TopicChanges { partitions, force, .. } = alter.changes;
         if partitions.is_some() {
@@ -181,7 +181,7 @@ pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> 
     Ok(configs)
 }
 
-/// The changes of a topic's configs, as the controller takes them.
+/// The edits to a topic's configs, in the form that the controller accepts.
 ///
 /// # Errors
 /// If a name is unknown, or a value invalid.
@@ -192,14 +192,14 @@ pub fn config_edits(alter: &TopicAlter) -> Result<Vec<ConfigEdit>, Refusal> {
     alter.configs.iter().map(edit).collect()
 }
 
-/// The refusal of the config with this name.
+/// The refusal for an invalid config with this name.
 pub fn invalid_config(name: &str, error: ConfigError) -> Refusal {
     let refusal = Refusal::new(ErrorCode::InvalidConfig, error.message());
     match error {
         ConfigError::UnknownName | ConfigError::NotAList => {
             refusal.about(Detail::Config(name.into()))
         }
-        // These messages have the name already.
+        // These messages already include the name.
         ConfigError::Value(_) => refusal,
     }
 }
@@ -215,14 +215,14 @@ fn validate_changed_topic(name: &str) -> Result<(), Invalid> {
     if is_state_topic(name) {
         return Err(INTERNAL_TOPIC.into());
     }
-    // The encoding of a change has no room for a long name.
+    // A long name does not fit in the encoding of a change.
     if !is_valid_name(name) {
         return Err(Refusal::new(ErrorCode::UnknownTopic, "unknown topic").into());
     }
     Ok(())
 }
 
-/// Estimate of the memory that one config takes.
+/// Estimates the memory used by one config.
 fn config_bytes(name: &str, value: &str) -> usize {
     64 + name.len() + value.len()
 }

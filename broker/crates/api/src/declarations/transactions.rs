@@ -1,4 +1,5 @@
-//! Requests about transactions. The native decoder has checked the bounds of their lists, and Kafka's translations divide theirs.
+//! Requests about transactions. The native decoder has already checked the length of their lists, and the Kafka
+//! translation layer splits long lists.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation::{self, Alter, Describe, Read};

@@ -1,4 +1,4 @@
-//! Requests of Kafka's consumers and tools: committed offsets, the heartbeats of KIP-848, and share groups.
+//! Requests from Kafka consumers and tools: committed offsets, KIP-848 heartbeats, and share groups.
 
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
@@ -12,7 +12,7 @@ use super::require;
 /// Maximum length of the client id and of the host that a group stores for a member.
 pub const CLIENT_TEXT_BYTES_MAX: usize = 249;
 
-/// The name of a share group is that of its queues.
+/// A share group has the same name as its queues.
 pub const SHARE_GROUP_NAME_RULE: &str =
     "the name of a share group has 1 to 249 letters, digits and characters of ._-:@+=";
 
@@ -30,51 +30,51 @@ pub enum ConsumerRequest {
     Share(ShareRequest),
 }
 
-/// A request about a share group (KIP-932). Its *topics* are those on which it may have queues.
+/// A request about a share group (KIP-932). The group's topics are those on which it may have queues.
 #[derive(Clone, Debug)]
 pub enum ShareRequest {
-    /// Has neither instance id, pattern, assignor nor owned partitions.
+    /// Carries no instance id, pattern, assignor or owned partitions.
     Heartbeat(ConsumerHeartbeat),
     Describe,
     Topics,
-    /// Creates the group if necessary. Refused while it has members.
+    /// Creates the group if necessary. Rejected while the group has members.
     AddTopics(Vec<TopicId>),
-    /// Refused while the group has members, also if the list is empty.
+    /// Rejected while the group has members, even if the list is empty.
     RemoveTopics(Vec<TopicId>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConsumerReply {
-    /// The changes are durable, except in the `refused` partitions, ascending. A commit has no memory for those. For a
-    /// deletion, members subscribe to them.
+    /// The changes are durable, except in the `refused` partitions, which are sorted. A commit is refused for lack of
+    /// memory, and a deletion because members subscribe to the partition.
     OffsetsChanged {
         refused: Vec<PartitionId>,
     },
-    /// Ordered by partition. `more`: the reply is full, and further offsets follow the last one.
+    /// Ordered by partition. `more` means that the reply is full and more offsets follow.
     Offsets {
         offsets: Vec<CommittedOffset>,
         more: bool,
-        /// The wanted partitions for which a transaction has staged an offset.
+        /// The requested partitions for which a transaction has staged an offset.
         unstable: Vec<PartitionId>,
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),
-    /// All topics of a share group, ascending, after the request's change.
+    /// All topics of a share group after the request's change, sorted.
     ShareTopics(Vec<TopicId>),
-    /// A classic group has refused the commit.
+    /// A classic group rejected the commit.
     CommitRefused(ClassicError),
 }
 
-/// The member in whose name a client commits or fetches offsets.
+/// The member on whose behalf a client commits or fetches offsets.
 #[derive(Clone, Debug)]
 pub struct MemberClaim {
     pub id: String,
     pub instance: Option<String>,
-    /// The member's epoch, or the generation of a classic group. Negative: the client is no member.
+    /// The member's epoch, or the generation of a classic group. Negative if the client is not a member.
     pub epoch: i32,
 }
 
-/// Replaces committed offsets, also by lower ones.
+/// Replaces committed offsets, even with lower ones.
 #[derive(Clone, Debug)]
 pub struct OffsetCommit {
     pub member: MemberClaim,
@@ -92,25 +92,25 @@ pub enum OffsetChange {
 /// Asks for one page of committed offsets.
 #[derive(Clone, Debug)]
 pub struct OffsetFetch {
-    /// A member of KIP-848 names itself, and gets offsets only in its current epoch.
+    /// A KIP-848 member identifies itself, and gets offsets only in its current epoch.
     pub member: Option<MemberClaim>,
-    /// Ascending. `None`: all partitions.
+    /// Sorted. `None` means all partitions.
     pub partitions: Option<Vec<PartitionId>>,
     /// Lowest partition to return.
     pub first: PartitionId,
 }
 
-/// A heartbeat of KIP-848. `None` always means that the value has not changed.
+/// A KIP-848 heartbeat. In every field, `None` means that the value is unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerHeartbeat {
     pub member: String,
-    /// As [`GroupHeartbeat::epoch`], without [`GroupHeartbeat::STALLED`].
+    /// Like [`GroupHeartbeat::epoch`], but never [`GroupHeartbeat::STALLED`].
     pub epoch: i32,
     pub instance: Option<String>,
     pub rack: Option<String>,
     pub rebalance_timeout_ms: Option<u32>,
     pub topics: Option<Vec<String>>,
-    /// Empty: no pattern any more.
+    /// An empty string removes the pattern.
     pub pattern: Option<String>,
     pub assignor: Option<Assignor>,
     /// The partitions that the member has not released.
@@ -119,16 +119,16 @@ pub struct ConsumerHeartbeat {
     pub client_host: String,
 }
 
-/// A way to compute the targets of a group's members.
+/// A strategy for computing the target assignments of a group's members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Assignor {
     /// Balances over all topics, and moves as few partitions as possible.
     Uniform,
-    /// Gives a member the same partition numbers in all topics of one size, as joins need.
+    /// Gives a member the same partition numbers in all topics of the same size, as joins require.
     Range,
 }
 
-/// A partition as Kafka's clients name it. It need not exist.
+/// A partition as Kafka clients identify it. It need not exist.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionNumber {
     pub topic: TopicId,
@@ -138,9 +138,9 @@ pub struct PartitionNumber {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerHeartbeatReply {
     pub epoch: i32,
-    /// Time until the next heartbeat. 0 after a leave.
+    /// Time until the next heartbeat, or 0 after the member has left.
     pub interval_ms: u32,
-    /// All partitions that the member may read. `None`: the member knows them.
+    /// All partitions that the member may read, or `None` if the member already knows them.
     pub assignment: Option<Vec<AssignedTopic>>,
 }
 
@@ -156,15 +156,15 @@ pub struct AssignedTopic {
 /// The description of a group whose coordinator assigns the partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerGroup {
-    /// Kafka's name of the state, such as `Reconciling`.
+    /// Kafka's name for the state, such as `Reconciling`.
     pub state: &'static str,
     pub epoch: i32,
     pub assignor: Assignor,
-    /// Native members and those of KIP-848, ordered by id.
+    /// Native and KIP-848 members, ordered by id.
     pub members: Vec<ConsumerMember>,
 }
 
-/// A member in a description. A text that the member has not set is empty.
+/// A member in a group description. Strings that the member has not set are empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumerMember {
     pub id: String,
@@ -182,7 +182,7 @@ pub struct ConsumerMember {
 impl Assignor {
     pub const ALL: [Self; 2] = [Self::Uniform, Self::Range];
 
-    /// The name by which Kafka's clients ask for it.
+    /// The name that Kafka clients use for this assignor.
     pub fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -223,7 +223,8 @@ impl ConsumerRequest {
         )
     }
 
-    /// These need no confirmation of the coordinator: it writes a record for each accepted commit and each fatal refusal.
+    /// These requests do not need a quorum to confirm the coordinator, because it writes a record for each accepted
+    /// commit and each fatal refusal.
     pub(super) fn is_of_member(&self) -> bool {
         match self {
             Self::Commit(commit) => commit.member.epoch >= 0,

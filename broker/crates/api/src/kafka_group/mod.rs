@@ -1,7 +1,8 @@
-//! Requests to a group's coordinator that only Kafka's protocol can make. They have no native frame.
+//! Requests to a group coordinator that exist only in the Kafka protocol, and have no native frame.
 //!
-//! The errors of a classic group's own rules travel inside the reply. All other errors are a [`Refusal`](crate::Refusal):
-//! those of KIP-848, and those of a coordinator that has moved, is loading, or has no memory.
+//! Errors from the classic protocol's own rules are returned inside the reply. All other errors are a
+//! [`Refusal`](crate::Refusal): KIP-848 errors, and errors from a coordinator that has moved, is loading, or is out of
+//! memory.
 
 pub mod classic;
 mod consumer;
@@ -14,11 +15,11 @@ use crate::{Reply, Request};
 
 #[derive(Clone, Debug)]
 pub enum KafkaGroupRequest {
-    /// A request of the classic protocol, in which a member assigns.
+    /// A request in the classic protocol, where a member computes the assignment.
     Classic { group: String, request: ClassicRequest },
-    /// About committed offsets, of KIP-848, or of a share group.
+    /// A request about committed offsets, a KIP-848 group or a share group.
     Consumer { group: String, request: ConsumerRequest },
-    /// One page of the groups of a home, of all kinds, with names after `after`.
+    /// Lists one page of a coordinator partition's groups, of all kinds, whose names sort after `after`.
     List { home: u32, after: String },
 }
 
@@ -26,7 +27,7 @@ pub enum KafkaGroupRequest {
 pub enum KafkaGroupReply {
     Classic(ClassicReply),
     Consumer(ConsumerReply),
-    /// Ordered by name. `more`: further groups follow the last one.
+    /// Ordered by name. `more` means that more groups follow.
     Listed {
         groups: Vec<ListedGroup>,
         more: bool,
@@ -37,16 +38,16 @@ pub enum KafkaGroupReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedGroup {
     pub name: String,
-    /// Such as `consumer` or `connect`. Empty for a group that has only ever had offsets.
+    /// For example `consumer` or `connect`. Empty for a group that has only ever had offsets.
     pub protocol_type: String,
     /// `classic`, `consumer` or `share`.
     pub group_type: &'static str,
-    /// Kafka's name of the state, such as `PreparingRebalance`.
+    /// Kafka's name for the state, such as `PreparingRebalance`.
     pub state: &'static str,
 }
 
 impl KafkaGroupRequest {
-    /// Name of the group. Empty for a list.
+    /// Name of the group. Empty for a list request.
     pub fn group(&self) -> &str {
         match self {
             Self::Classic { group, .. } | Self::Consumer { group, .. } => group,
@@ -54,7 +55,7 @@ impl KafkaGroupRequest {
         }
     }
 
-    /// The partition of the internal topic whose leader answers the request.
+    /// The coordinator partition, whose leader handles the request.
     pub fn home(&self) -> u32 {
         match self {
             Self::List { home, .. } => *home,
@@ -85,10 +86,12 @@ impl KafkaGroupRequest {
         }
     }
 
-    /// Whether a member sends this request while it works. Other requests wait until a quorum has confirmed the coordinator.
+    /// Whether a member sends this request during normal operation. Other requests wait until a quorum has confirmed
+    /// the coordinator.
     pub fn is_of_member(&self) -> bool {
         match self {
-            // A deposed coordinator could call a static member fenced, which ends its application.
+            // A deposed coordinator could wrongly report a static member as fenced, which would terminate its
+            // application.
             Self::Classic { request, .. } => {
                 matches!(request, ClassicRequest::Heartbeat(from) if from.member.instance.is_none())
             }
@@ -97,7 +100,7 @@ impl KafkaGroupRequest {
         }
     }
 
-    /// The heartbeat, if the request is one of KIP-848 or of a share group.
+    /// The heartbeat, if this is a KIP-848 or share group heartbeat.
     pub fn heartbeat(&self) -> Option<&ConsumerHeartbeat> {
         match self {
             Self::Consumer {
@@ -110,7 +113,7 @@ impl KafkaGroupRequest {
         }
     }
 
-    /// Whether the answer may wait for other members, and so for minutes.
+    /// Whether the response may have to wait for other members, which can take minutes.
     pub fn may_be_parked(&self) -> bool {
         matches!(
             self,
@@ -118,7 +121,7 @@ impl KafkaGroupRequest {
         )
     }
 
-    /// Estimate of the heap bytes of the request's lists and opaque data.
+    /// Estimates the heap bytes of the request's lists and opaque data.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::Classic { request, .. } => request.heap_bytes(),
@@ -128,7 +131,8 @@ impl KafkaGroupRequest {
     }
 
     /// # Errors
-    /// The first rule that the request violates. A translation checks these rules first, to answer with Kafka's own error.
+    /// The first rule that the request violates. The Kafka translation layer checks these rules first, so that it can
+    /// respond with Kafka's own error.
     pub fn check(&self) -> Result<(), &'static str> {
         match self {
             Self::Classic { group, request } => check_name(group).and(request.check()),
@@ -142,7 +146,7 @@ impl KafkaGroupRequest {
 }
 
 impl KafkaGroupReply {
-    /// Estimate of the reply's heap bytes.
+    /// Estimates the reply's heap bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Self::Classic(reply) => reply.heap_bytes(),

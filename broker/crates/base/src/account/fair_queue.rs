@@ -1,18 +1,18 @@
-//! [`FairQueue`]: accounts take turns by the work that they have caused.
+//! [`FairQueue`]: schedules accounts fairly, based on the work that each has caused.
 //!
-//! This is start-time fair queuing (Goyal, Vin and Cheng, 1996), which needs the cost of an item only after the item has
-//! run. It has two levels: tenants take turns, and the applications of one address share its turns.
+//! This is start-time fair queuing (Goyal, Vin and Cheng, 1996), which needs the cost of an item only after the item
+//! has run. It has two levels: it first picks a tenant, and then one of the applications at that tenant's address.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Account, Tenant};
 
-/// Flows without items whose debt a level remembers. Beyond that, the smallest debt is forgiven.
+/// Number of idle flows whose debt a level remembers. Beyond that, the smallest debt is forgiven.
 const IDLE_FLOWS_MAX: usize = 64;
 
-/// Items that wait for a turn. Those of one account keep their order.
+/// Items waiting to be scheduled. Items of the same account stay in order.
 ///
-/// Call [`Self::spend`] after an item has run. Without that, accounts alternate item by item.
+/// Call [`Self::spend`] after an item has run. Otherwise, accounts are served round-robin.
 #[derive(Debug)]
 pub struct FairQueue<T> {
     tenants: Level<Tenant, Level<Account, VecDeque<T>>>,
@@ -41,12 +41,13 @@ impl<T> FairQueue<T> {
         Some((account, item))
     }
 
-    /// Counts work of an account, in a unit of the caller's choice. Other accounts may do as much before its next turn.
+    /// Charges work to an account, in a unit of the caller's choice. Other accounts may do the same amount before this
+    /// one runs again.
     pub fn spend(&mut self, account: &Account, work: u64) {
         self.update(account, work, |_| ());
     }
 
-    /// Makes the newest item of an account its next one, if `is_wanted` accepts it.
+    /// Moves an account's newest item to the front of its queue, if `is_wanted` accepts it.
     pub fn promote_last_if(&mut self, account: &Account, is_wanted: impl FnOnce(&T) -> bool) {
         self.update(account, 0, |items| {
             if items.back().is_some_and(is_wanted) {
@@ -55,7 +56,7 @@ impl<T> FairQueue<T> {
         });
     }
 
-    /// All items, account by account.
+    /// All items, grouped by account.
     pub fn items(&self) -> impl Iterator<Item = &T> {
         let accounts = self.tenants.flows.values().flat_map(|tenant| tenant.backlog.flows.values());
         accounts.flat_map(|account| &account.backlog)
@@ -110,20 +111,21 @@ impl<K, B> Backlog for Level<K, B> {
     }
 }
 
-/// The flows that compete at one level. A *flow* is a tenant or an account.
+/// The flows that compete at one level. A flow is a tenant or an account.
 #[derive(Debug)]
 struct Level<K, B> {
-    /// The start of the latest turn. A flow that was idle begins here, so idleness saves up no turns.
+    /// Start time of the most recently scheduled flow. A flow that was idle resumes from here, so it cannot build up
+    /// credit while idle.
     virtual_time: u64,
     flows: BTreeMap<K, Flow<B>>,
-    /// Each flow is in one of these sets, under its start.
+    /// Each flow is in one of these sets, keyed by its start time.
     waiting: BTreeSet<(u64, K)>,
     idle: BTreeSet<(u64, K)>,
 }
 
 #[derive(Debug, Default)]
 struct Flow<B> {
-    /// Virtual time of the flow's next turn.
+    /// Virtual time at which the flow runs next.
     start: u64,
     backlog: B,
 }
@@ -152,7 +154,7 @@ impl<K: Ord + Clone, B: Backlog> Level<K, B> {
         let old_set = if flow.backlog.has_items() { &mut self.waiting } else { &mut self.idle };
         old_set.remove(&position);
 
-        // Work without a rival has delayed no other flow. Only its last piece remains as a debt.
+        // Uncontended work has not delayed any other flow, so only its last piece remains as debt.
         if work > 0 && self.waiting.is_empty() {
             self.virtual_time = self.virtual_time.max(flow.start);
         }
@@ -177,7 +179,7 @@ mod tests {
     use super::super::tests::client;
     use super::*;
 
-    /// Runs `count` items, each of which is its own cost, and returns them.
+    /// Runs `count` items, using each item's value as its cost, and returns them.
     fn run(queue: &mut FairQueue<u64>, count: usize) -> Vec<u64> {
         let mut costs = Vec::new();
         for _ in 0..count {

@@ -1,4 +1,4 @@
-//! [`Ledger`]: counts one bounded resource by account. [`Charge`]: one holder's entry in it.
+//! [`Ledger`]: tracks the use of one bounded resource by account. [`Charge`]: one holder's entry in a ledger.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -8,20 +8,21 @@ use std::rc::Rc;
 
 use super::{Account, Tenant, share};
 
-/// Accounts that a report samples besides the large ones. Clients can make up any number of small accounts.
+/// Number of accounts that a report samples in addition to the large ones. Clients can create any number of small
+/// accounts.
 const SAMPLED_ACCOUNTS_MAX: usize = 512;
-/// Tenants are users and addresses, so they are far fewer.
+/// Tenants are users and addresses, so there are far fewer of them.
 const SAMPLED_TENANTS_MAX: usize = 8_192;
 
 /// The purpose of a charge. It tells the operator what an account holds, and has no effect on the share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Use {
     Connections,
-    /// Requests that arrive or wait.
+    /// Requests that are being received or are waiting.
     Requests,
     /// Replies that the client has not read.
     Replies,
-    /// Watches, and the sessions of fetches.
+    /// Watches and fetch sessions.
     Sessions,
     Groups,
     Queues,
@@ -52,9 +53,10 @@ impl Use {
     }
 }
 
-/// Counts one bounded resource by account. Clones share the counts.
+/// Tracks the use of one bounded resource by account. Clones share the counts.
 ///
-/// A ledger refuses nothing by itself, since replayed state must always fit. Ask for [`Self::room`] before state grows.
+/// A ledger never rejects a charge, because replayed state must always fit. Check [`Self::room`] before growing the
+/// state.
 #[derive(Clone, Debug)]
 pub struct Ledger(Rc<Balances>);
 
@@ -65,7 +67,7 @@ struct Balances {
     /// Both tables have an entry only as long as a charge refers to it.
     accounts: RefCell<BTreeMap<Account, Rc<Balance>>>,
     tenants: RefCell<BTreeMap<Tenant, Rc<Cell<usize>>>>,
-    /// The accounts that have not been small at all times since the last report.
+    /// The accounts that were large at any time since the last report.
     large: RefCell<BTreeSet<Account>>,
 }
 
@@ -80,7 +82,7 @@ struct Balance {
     is_listed_as_large: Cell<bool>,
 }
 
-/// The amounts of one account at one moment.
+/// A snapshot of what one account holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holding {
     pub account: Account,
@@ -89,7 +91,8 @@ pub struct Holding {
     pub held_by_use: [usize; Use::ALL.len()],
     /// The amount that the account may still add.
     pub room: usize,
-    /// The sum of all decreases. It tells an account whose requests flow from one whose requests stand still.
+    /// The sum of all decreases. It distinguishes an account whose requests are making progress from one whose requests
+    /// are stuck.
     pub released: u64,
 }
 
@@ -115,7 +118,7 @@ impl Ledger {
         self.0.held.get()
     }
 
-    /// Opens a charge of zero. This looks the account up; the methods of the charge do not.
+    /// Opens a charge of zero. This looks up the account once, so that the charge's methods do not have to.
     pub fn charge(&self, account: &Account, purpose: Use) -> Charge {
         let mut accounts = self.0.accounts.borrow_mut();
         let balance = accounts.entry(account.clone()).or_insert_with(|| {
@@ -159,7 +162,7 @@ impl Ledger {
         own_ceiling.saturating_sub(held).min(tenant_ceiling.saturating_sub(held_by_tenant))
     }
 
-    /// All accounts that hold something, the largest first.
+    /// All accounts that hold something, largest first.
     pub fn holdings(&self) -> Vec<Holding> {
         let accounts = self.0.accounts.borrow();
         let holders = accounts.values().filter(|balance| balance.held.get() > 0);
@@ -168,7 +171,7 @@ impl Ledger {
         holdings
     }
 
-    /// The largest holders, for reports. The work is bounded: among many small accounts, only some are compared.
+    /// The largest holders, for reports. To bound the work, only a sample of the small accounts is considered.
     pub fn leading_holdings(&self, count_max: usize) -> Vec<Holding> {
         let accounts = self.0.accounts.borrow();
         let small = share::small(self.capacity());
@@ -215,7 +218,8 @@ impl Ledger {
     }
 }
 
-/// An amount that an account holds. It lies beside the state that it counts, and is released when that state is dropped.
+/// An amount that an account holds. It is stored alongside the state that it accounts for, and is released when that
+/// state is dropped.
 pub struct Charge {
     ledger: Ledger,
     balance: Rc<Balance>,
@@ -259,7 +263,7 @@ impl Charge {
         self.ledger.room_of(&self.balance)
     }
 
-    /// Changes the amount, whether the account has room or not.
+    /// Changes the amount, even if that exceeds the account's share.
     #[inline]
     pub fn set(&mut self, amount: usize) {
         let Balance { held, held_by_use, held_by_tenant, .. } = &*self.balance;
@@ -294,7 +298,7 @@ impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
 
-        // One reference is the table's, and the other is about to go.
+        // One reference belongs to the table, and the other is being dropped.
         if Rc::strong_count(&self.balance) == 2 {
             self.ledger.0.accounts.borrow_mut().remove(self.account());
             self.ledger.0.large.borrow_mut().remove(self.account());

@@ -1,12 +1,12 @@
-//! Divides the resources of a shard among its clients, without any setting.
+//! Divides a shard's resources among its clients, with no configuration.
 //!
 //! - An [`Account`] is the party that pays for a request: a user, or an application at an address.
-//! - A *tenant* is the part of an account that a client cannot choose: the user, or the address. Tenants share a resource
-//!   first, and then the applications of one address. So more client ids give a client no larger share.
+//! - A resource is divided first among tenants (users or addresses), and then among the applications at one address. A
+//!   client cannot choose its tenant, so using more client ids does not increase its share.
 //! - A [`Ledger`] counts a bounded resource by account, and [`share::ceiling`] says how much one account may hold.
-//! - A [`FairQueue`] lets accounts take turns by the work that they have caused.
+//! - A [`FairQueue`] schedules accounts based on the work that they have caused.
 //!
-//! This module only counts. The owner of a resource decides whether a client waits or is refused.
+//! This module only does the accounting. The owner of a resource decides whether a client waits or is rejected.
 //! `docs/internals/SHARED.md` lists these resources.
 
 mod fair_queue;
@@ -23,10 +23,10 @@ pub use self::fair_queue::FairQueue;
 pub use self::ledger::{Charge, Holding, Ledger, Use};
 use crate::codec::{DecodeError, Field, Reader, Writer};
 
-/// Longest name of an application, in bytes.
+/// Maximum length of an application name, in bytes.
 pub const APPLICATION_BYTES_MAX: usize = 64;
 
-/// The party that pays for a request. A clone allocates nothing.
+/// The party that pays for a request. Cloning does not allocate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Account {
     /// The owner of state that was stored without an account, and of a connection before its login.
@@ -71,8 +71,8 @@ impl Account {
     }
 }
 
-/// Cuts a client id at its first word with a digit. The rest tends to name the instance: a counter, a UUID, a pod's hash.
-/// The first word only loses its trailing digits, so that `s3-sink` keeps its name.
+/// Truncates a client id at the first word that contains a digit. The rest usually identifies the instance: a counter,
+/// a UUID or a pod hash. The first word loses only its trailing digits, so that `s3-sink` keeps its name.
 fn application_name(client_id: &str) -> String {
     let printable = |letter: char| if letter.is_ascii_graphic() { letter } else { '_' };
     let id: String = client_id.chars().take(APPLICATION_BYTES_MAX - 1).map(printable).collect();

@@ -1,21 +1,24 @@
-//! The one rule for the share of a bounded resource.
+//! The single rule that determines a holder's share of a bounded resource.
 //!
 //! ```text
 //! ├── held by the others ──┼──── this holder: 3/4 of the rest ────┼─ free ─┼─ 1/8 for small holders ─┤
 //! ```
 //!
-//! So the largest holder reaches its ceiling first, and no holder takes all that is left. Switches share their buffers in this
-//! way: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998.
+//! As a result, the largest holder reaches its ceiling first, and no holder can take everything that is left. Network
+//! switches share their buffers the same way: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
+//! packet switches", 1998.
 
-/// A holder of at most this part of a resource is small. So 64 small holders fit beside any number of large ones.
+/// A holder is small if it holds at most one part in this many. So 64 small holders fit alongside any number of large
+/// ones.
 const SMALL_PARTS: usize = 512;
 
-/// The amount that counts as little of a resource with this capacity.
+/// The largest amount that counts as small, for a resource with this capacity.
 pub const fn small(capacity: usize) -> usize {
     capacity.div_ceil(SMALL_PARTS)
 }
 
-/// The most that one holder may have, in the unit of the arguments. Alone, that is 21/32 of the capacity.
+/// The most that one holder may have, in the same unit as the arguments. For a sole holder, that is 21/32 of the
+/// capacity.
 #[inline]
 pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     let left = capacity.saturating_sub(held_by_others);
@@ -26,9 +29,11 @@ pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     as_large.max(as_small)
 }
 
-/// The most that the accounts of one tenant may have together: they leave a sixteenth of what the other tenants have left.
+/// The most that the accounts of one tenant may hold together. They must leave a sixteenth of what the other tenants
+/// have left free.
 ///
-/// One account must leave more, so a full application leaves room for its neighbours on the same host.
+/// A single account must leave more than that, so an application at its limit leaves capacity for the other
+/// applications on the same host.
 #[inline]
 pub fn tenant_ceiling(capacity: usize, held_by_other_tenants: usize) -> usize {
     let left = capacity.saturating_sub(held_by_other_tenants);

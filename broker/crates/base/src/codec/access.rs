@@ -1,4 +1,4 @@
-//! Encodings of users, roles and rules. Decoding refuses every value that a client's request could not have had.
+//! Encodings of users, roles and ACL rules. Decoding rejects any value that a client request could not have contained.
 //!
 //! ```text
 //! rule:       principal, kind u8, pattern type u8, name, operation u8, permission u8, host (empty: every host)
@@ -69,7 +69,7 @@ fn read_host(reader: &mut Reader<'_>) -> Result<Option<IpAddr>, DecodeError> {
     if text.is_empty() {
         return Ok(None);
     }
-    // An IPv6 address has many spellings, but each command must have one encoding only.
+    // An IPv6 address has many spellings, but each command must have exactly one encoding.
     let host = text.parse::<IpAddr>().ok().filter(|host| host.to_string() == text);
     host.map(Some).ok_or(DecodeError)
 }

@@ -1,4 +1,5 @@
-//! Encodings of types from the protocol and the standard library. Rust allows them only in the crate of [`Field`].
+//! Encodings of types from the protocol and the standard library. Rust's orphan rule requires them to be in the crate
+//! that defines [`Field`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::{DecodeError, Field, Reader, Writer, fields, values, variants};
 use crate::io::disk::DirectoryId;
 use crate::io::time::Wall;
 
-/// No log has higher offsets.
+/// No log has a higher offset than this.
 pub const OFFSET_MAX: u64 = 1 << 62;
 
 fields!(Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms });
@@ -109,18 +110,18 @@ impl<T: Field> Field for Arc<[T]> {
     }
 }
 
-/// Writes whether there is a value, and if so the value, which may be 0.
+/// Writes a presence flag, followed by the value if there is one. The value may be 0.
 pub fn write_optional<T: Field>(writer: &mut Writer, value: &Option<T>) {
     writer.put(&value.is_some());
     writer.items(value.as_slice());
 }
 
-/// Reads what [`write_optional`] has written.
+/// Reads a value written by [`write_optional`].
 pub fn read_optional<T: Field>(reader: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
     reader.get::<bool>()?.then(|| reader.get()).transpose()
 }
 
-/// Reads an offset up to [`OFFSET_MAX`].
+/// Reads an offset of at most [`OFFSET_MAX`].
 pub fn read_offset(reader: &mut Reader<'_>) -> Result<Offset, DecodeError> {
     reader.get_if(|offset: &Offset| offset.0 <= OFFSET_MAX)
 }

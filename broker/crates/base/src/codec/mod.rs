@@ -1,9 +1,10 @@
 //! Little-endian encoding of commands, snapshots and messages between brokers. Only the checksum is big-endian, as in
-//! every body of an entry.
+//! every entry body.
 //!
-//! A type states its layout once, with `fields!` or `variants!`, and gets both directions from that.
+//! A type declares its layout once, with `fields!` or `variants!`, which generate both the encoder and the decoder.
 //!
-//! Decoding never panics and never allocates by a length that it has read: a list grows as its elements are decoded.
+//! Decoding never panics, and never preallocates based on a length that it has read: a list grows as its elements are
+//! decoded.
 
 mod access;
 mod foreign;
@@ -127,7 +128,7 @@ impl<'a> Reader<'a> {
     pub fn get_if<T: Field>(&mut self, is_valid: impl Fn(&T) -> bool) -> Result<T, DecodeError> {
         Some(self.get()?).filter(is_valid).ok_or(DecodeError)
     }
-    /// Reads so many elements.
+    /// Reads `count` elements.
     pub fn items<T: Field>(&mut self, count: u32) -> Result<Vec<T>, DecodeError> {
         (0..count).map(|_| self.get()).collect()
     }
@@ -180,7 +181,8 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<T>, DecodeError> {
         (0..self.u32()?).map(|_| element(self)).collect()
     }
-    /// Whether all bytes were read. A body of an older release ends before the fields that were added since.
+    /// Whether all bytes have been read. A body written by an older release ends before the fields that were added
+    /// later.
     pub fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }
@@ -211,18 +213,18 @@ pub fn encode(format: u8, head: &impl Field, variant: &impl Variants) -> Vec<u8>
     writer.finish()
 }
 
-/// Decodes a body that [`encode`] has written.
+/// Decodes a body written by [`encode`].
 pub fn decode<H: Field, V: Variants>(format: u8, body: &[u8]) -> Result<(H, V), DecodeError> {
     let (tag, mut reader) = Reader::new(body, format)?;
     let decoded = (reader.get()?, V::read_fields(tag, &mut reader)?);
     reader.finish().map(|()| decoded)
 }
 
-/// Implements [`Field`] for a struct: `fields!(Type { first, second })`, in the order of the encoding.
+/// Implements [`Field`] for a struct: `fields!(Type { first, second })`, with the fields in encoding order.
 ///
 /// - `name(read)` decodes a field with its own function, for example to check a range.
 /// - `name(read, write)` gives a field its own encoding.
-/// - `if check` behind the braces rejects a decoded value that fails the check.
+/// - `if check` after the braces rejects a decoded value that fails the check.
 #[macro_export]
 macro_rules! fields {
     ($type:ident { $($name:ident $(($read:expr $(, $write:expr)?))?),* } $(if $check:expr)?) => {

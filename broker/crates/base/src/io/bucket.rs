@@ -1,32 +1,32 @@
-//! Orders that a shard gives to the *bucket*, an object store, and their results. This module holds the vocabulary only.
+//! Requests from a shard to the bucket (an object store), and their results. This module only defines the types.
 //!
-//! Every order is answered exactly once, within [`ORDER_SECONDS_MAX`]. After a failure the order may still have taken
-//! effect, or take effect later.
+//! Every request completes exactly once, within [`ORDER_SECONDS_MAX`]. A failed request may still have taken effect, or
+//! may take effect later.
 
 use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Longest time that an order takes with all its retries.
+/// Timeout for a request, including all its retries.
 pub const ORDER_SECONDS_MAX: u64 = 60;
-/// The same for a read. A client waits for it, and Kafka's clients give up after 30 s.
+/// Timeout for a read. It is shorter because a client is waiting, and Kafka clients time out after 30 s.
 pub const READ_SECONDS_MAX: u64 = 10;
 /// Largest object that is written or read, in bytes.
 pub const OBJECT_BYTES_MAX: u32 = 128 << 20;
 
-/// An order to the bucket. Names are relative to the bucket's URL, with `/` between folders.
+/// A request to the bucket. Names are relative to the bucket's URL, with `/` between folders.
 #[derive(Clone, PartialEq, Eq)]
 pub enum BucketOrder {
-    /// Durably stores the parts, one after the other, as one object.
+    /// Durably stores the concatenated parts as one object.
     Put { name: Box<str>, parts: Vec<Bytes> },
-    /// As `Put`, but fails with [`BucketErrorKind::Exists`] if the name is taken.
+    /// Like `Put`, but fails with [`BucketErrorKind::Exists`] if the name is taken.
     Create { name: Box<str>, content: Bytes },
     /// Reads a range of an object, or all of it.
     Get { name: Box<str>, range: Option<Range<u32>> },
     /// Lists the objects directly in a folder, in any order. A folder that does not exist is empty.
     List { folder: Box<str> },
-    /// Deletes objects. A missing one is no error.
+    /// Deletes objects. A missing object is not an error.
     Delete { names: Vec<Box<str>> },
 }
 
@@ -63,7 +63,7 @@ pub enum BucketErrorKind {
     Exists,
     /// The bytes fail their checksum, or are not the expected ones.
     Damaged,
-    /// The bucket is unreachable, too slow, or refuses the request. That says nothing about the object.
+    /// The bucket is unreachable, is too slow, or rejected the request. This says nothing about the object.
     Unavailable,
 }
 

@@ -1,4 +1,4 @@
-//! Connections of a shard, as the driver and the state machines name them.
+//! A shard's connections, as identified by the driver and the state machines.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -8,8 +8,8 @@ use corelog_protocol::ids::BrokerId;
 use super::memory::Piece;
 use super::time::Wall;
 
-/// A connection of this shard. The driver chooses `index` (small, reused) and a `generation` that differs at each
-/// reuse. So a late completion cannot hit the next connection with the same index.
+/// A connection on this shard. The driver chooses a small, reusable `index`, and a `generation` that changes with each
+/// reuse, so that a late completion cannot affect the next connection with the same index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Conn {
     pub index: u32,
@@ -29,7 +29,8 @@ impl RemoteAddr {
     }
 }
 
-/// The name of a listener. A client is told the addresses of the brokers' listeners with the name through which it came.
+/// The name of a listener. Brokers advertise to a client the addresses of the listeners with the same name as the one
+/// it connected through.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ListenerName([u8; Self::BYTES_MAX]);
 
@@ -39,7 +40,8 @@ impl ListenerName {
     /// The listeners in `listen` and `kafka.listen`, whose name is empty.
     pub const MAIN: Self = Self([0; Self::BYTES_MAX]);
 
-    /// `None` unless the text has 1 to [`Self::BYTES_MAX`] letters, digits, `-` and `_`. As in Kafka, case is ignored.
+    /// Returns `None` unless the text consists of 1 to [`Self::BYTES_MAX`] letters, digits, `-` and `_`. As in Kafka,
+    /// case is ignored.
     pub fn parse(text: &str) -> Option<Self> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if text.is_empty() || !text.bytes().all(is_allowed) {
@@ -68,20 +70,20 @@ pub enum Transport {
     Plain,
     /// TLS without a client certificate.
     Tls,
-    /// TLS with a certificate of the operator's authority for clients.
+    /// TLS with a certificate from the operator's client CA.
     ClientCertificate { names: Box<CertificateNames>, expires_at: Wall },
-    /// TLS with a certificate of the cluster's own authority.
+    /// TLS with a certificate from the cluster's own CA.
     ClusterKey(KeyHolder),
 }
 
-/// The parts of a client's certificate from which its principal can be made.
+/// The parts of a client certificate from which its principal can be derived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateNames {
-    /// As Java prints it by RFC 2253: `CN=shop,OU=prod,O=acme`.
+    /// In RFC 2253 format, as Java prints it: `CN=shop,OU=prod,O=acme`.
     pub subject: String,
-    /// `None` unless the subject has exactly one. With two, different programs would pick different ones.
+    /// `None` unless the subject has exactly one common name. With two, different programs would pick different ones.
     pub common_name: Option<String>,
-    /// `None` unless the alternative names have exactly one.
+    /// `None` unless the subject alternative names include exactly one URI.
     pub uri: Option<String>,
 }
 
@@ -95,10 +97,10 @@ impl CertificateNames {
     }
 }
 
-/// The role that a certificate of the cluster's own authority names.
+/// The role named in a certificate from the cluster's own CA.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyHolder {
-    /// Another broker, which may open a link under this number.
+    /// Another broker, which may open a link under this id.
     Broker(BrokerId),
     /// An operator with the key file. Needs no login, and passes every check.
     Superuser,
@@ -106,12 +108,12 @@ pub enum KeyHolder {
     AdminPort,
 }
 
-/// A connection attempt that the shard ordered with `Effect::Dial`. Never reused in a shard's life.
+/// A connection attempt that the shard requested with `Effect::Dial`. Never reused during a shard's lifetime.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DialId(pub u64);
 
 /// Collects the sends of one step of a shard.
 pub trait SendQueue {
-    /// Orders these pieces to be sent on the connection, in order.
+    /// Queues these pieces to be sent on the connection, in order.
     fn push_send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>);
 }

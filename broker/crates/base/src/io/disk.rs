@@ -1,12 +1,12 @@
-//! Orders that a shard gives to its disks, and their results. This module holds the vocabulary only: the log gives the
-//! orders, and the driver or the simulator carries them out.
+//! I/O requests from a shard to its disks, and their results. This module only defines the types: the log issues the
+//! requests, and the driver or the simulator executes them.
 
 use std::collections::VecDeque;
 
 use crate::io::memory::Slot;
 use crate::io::task::Task;
 
-/// Identifies an order in flight. Unique on its shard for the life of the process.
+/// Identifies a request in flight. Unique within its shard for the life of the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OpId(pub u64);
 
@@ -26,28 +26,28 @@ pub struct DiskPath {
     pub path: Box<str>,
 }
 
-/// Collects the disk orders of one step of a shard.
+/// Collects the I/O requests of one step of a shard.
 pub trait DiskQueue {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder);
 
-    /// Has a long computation run beside the steps. A queue without a driver runs it at once.
+    /// Runs a long computation outside the shard's steps. A queue without a driver runs it immediately.
     fn push_task(&mut self, task: Task) {
         task.run();
     }
 }
 
-/// Keeps the orders in the sequence in which they were given.
+/// Keeps the requests in submission order.
 impl DiskQueue for VecDeque<(OpId, DiskOrder)> {
     fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
         self.push_back((op, order));
     }
 }
 
-/// An order to a disk. Orders in flight may complete in any sequence: an order that depends on another is given only
-/// after the completion of that one.
+/// A disk I/O request. Requests in flight may complete in any order, so a request that depends on another is submitted
+/// only after the other has completed.
 ///
-/// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference of
-/// its slot, given back when it completes. `Read` fills a slot that the shard keeps.
+/// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference to
+/// its slot, which is released on completion. `Read` fills a slot that the shard keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskOrder {
     /// Creates a folder with its parents, and makes their directory entries durable.
@@ -63,23 +63,23 @@ pub enum DiskOrder {
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
     /// Writes the first `len` bytes of the slot at `position`.
     Write { file: FileId, position: u64, slot: Slot, len: u32 },
-    /// Writes zeros. Later writes to this range then only overwrite, and convert no unwritten extents.
+    /// Writes zeros, so that later writes to this range are pure overwrites that need not convert unwritten extents.
     Zero { file: FileId, position: u64, len: u32 },
-    /// `fdatasync`: covers the writes whose completion was reported before this order was given.
+    /// `fdatasync`. Covers the writes whose completion was reported before this request was submitted.
     Flush { file: FileId },
     /// Makes the creations, renames and removals in a folder durable.
     SyncFolder { place: DiskPath },
     /// Renames an open file within its data directory. Replaces an existing file of the new name.
     Rename { file: FileId, to: DiskPath },
-    /// Closes a file. No order for it may be in flight.
+    /// Closes a file, which must have no requests in flight.
     Close { file: FileId },
-    /// Removes a file by name. A missing file is no error.
+    /// Removes a file by name. A missing file is not an error.
     Remove { place: DiskPath },
     /// Returns the free space of the data directory.
     Space { directory: DirectoryId },
 }
 
-/// Result of a completed order.
+/// Result of a completed request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskDone {
     Done,
@@ -103,7 +103,7 @@ pub struct ListedFile {
     pub bytes: u64,
 }
 
-/// Why an order failed. A short read or write counts as `Io`.
+/// Why a request failed. A short read or write counts as `Io`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskError {
     /// ENOSPC or EDQUOT.
@@ -114,6 +114,6 @@ pub enum DiskError {
     Exists,
     /// EMFILE, ENFILE or ENOMEM: nothing is wrong with the disk itself.
     Resources,
-    /// Any other error. After a failed write or flush the data directory counts as failed until the process ends.
+    /// Any other error. After a failed write or fsync, the data directory counts as failed until the process exits.
     Io,
 }

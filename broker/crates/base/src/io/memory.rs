@@ -7,7 +7,7 @@
 
 use crate::limits::SLOT_BYTES_MIN;
 
-/// Handle of a buffer in the pool. Use of a stale generation is a bug, and panics.
+/// A handle to a buffer in the pool. Using a stale generation is a bug, and panics.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Slot {
     pub index: u32,
@@ -38,7 +38,7 @@ impl Piece {
 /// The pool as a state machine sees it. The driver implements it over DMA buffers, the simulator over plain vectors.
 pub trait Memory {
     /// Returns a slot of at least `bytes` (rounded up to [`slot_bytes`]), with one reference and unspecified contents.
-    /// Never refuses: budgets are the caller's.
+    /// Never fails, because enforcing budgets is up to the caller.
     fn allocate(&mut self, bytes: usize) -> Slot;
 
     /// Size of the slot in bytes.
@@ -82,7 +82,7 @@ pub trait Memory {
 }
 
 /// Size of the slot that is allocated for a request of `bytes`: a power of two, at least 4 KiB. Rounding up wastes less
-/// than half of a slot and keeps the number of free lists small.
+/// than half a slot and keeps the number of free lists small.
 pub const fn slot_bytes(bytes: usize) -> usize {
     if bytes <= SLOT_BYTES_MIN { SLOT_BYTES_MIN } else { bytes.next_power_of_two() }
 }

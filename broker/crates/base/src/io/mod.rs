@@ -1,7 +1,7 @@
-//! The vocabulary between the state machines and their surroundings: disk orders, memory slots, time and random numbers.
+//! The interface between the state machines and their environment: I/O requests, memory slots, time and random numbers.
 //!
-//! The driver and the simulator provide these; the log, the replica and the shard use them. Nothing here does
-//! I/O by itself.
+//! The driver and the simulator provide these, and the log, the replica and the shard use them. Nothing here does any
+//! I/O itself.
 
 pub mod bucket;
 pub mod connection;

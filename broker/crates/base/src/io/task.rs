@@ -1,6 +1,7 @@
-//! Computations that are too long for a step. A state machine *offloads* them: its driver runs them on another thread.
+//! Computations that take too long for a step. A state machine offloads them to its driver, which runs them on another
+//! thread.
 //!
-//! A task owns its input, and shares only its result. So the simulator can run it at any later moment of a seed.
+//! A task owns its input and shares only its result, so the simulator can run it at any later point in a simulation.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -10,12 +11,12 @@ use corelog_protocol::batch::Effort;
 /// A computation for the driver.
 pub struct Task(Box<dyn FnOnce() -> u64 + Send>);
 
-/// The future result of a [`Task`]. Dropping it cancels a task that has not begun.
+/// The future result of a [`Task`]. Dropping it cancels the task if it has not started.
 #[derive(Debug)]
 pub struct Pending<T>(Arc<OnceLock<T>>);
 
 impl Task {
-    /// `compute` counts its work in an effort without a limit.
+    /// `compute` records its work in an effort counter that has no limit.
     pub fn new<T: Send + Sync + 'static>(
         compute: impl FnOnce(&mut Effort) -> T + Send + 'static,
     ) -> (Self, Pending<T>) {
@@ -32,7 +33,7 @@ impl Task {
         (Self(Box::new(task)), pending)
     }
 
-    /// Returns the work that the task has counted.
+    /// Runs the task, and returns the amount of work that it recorded.
     pub fn run(self) -> u64 {
         self.0()
     }
@@ -45,12 +46,12 @@ impl fmt::Debug for Task {
 }
 
 impl<T> Pending<T> {
-    /// Whether the task has not ended yet.
+    /// Whether the task has not finished yet.
     pub fn is_waiting(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 
-    /// Takes the result, if the task has ended.
+    /// Takes the result, if the task has finished.
     pub fn take(&mut self) -> Option<T> {
         Arc::get_mut(&mut self.0)?.take()
     }

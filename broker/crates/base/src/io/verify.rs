@@ -1,4 +1,4 @@
-//! Checks of a login that are too slow for a shard's step. The shard orders them with `Effect::Verify`, and gets the
+//! Login checks that are too slow for a shard's step. The shard requests them with `Effect::Verify`, and gets the
 //! result in `Event::Verified`.
 
 use corelog_protocol::scram::{Mechanism, Verifier};
@@ -9,9 +9,9 @@ use super::time::Wall;
 /// A secret that a client has sent.
 #[derive(Debug)]
 pub enum Credential {
-    /// The password of PLAIN.
+    /// A SASL/PLAIN password.
     Password(PasswordCheck),
-    /// The token of OAUTHBEARER.
+    /// A SASL/OAUTHBEARER token.
     Token(SecretString),
 }
 
@@ -20,7 +20,8 @@ pub enum Credential {
 pub struct PasswordCheck {
     pub password: SecretSlice<u8>,
     pub mechanism: Mechanism,
-    /// The current verifier, and during a rotation the previous one. For an unknown user: one that no password matches.
+    /// The current verifier, plus the previous one during a rotation. For an unknown user, a verifier that no password
+    /// matches.
     pub verifiers: Vec<Verifier>,
 }
 
@@ -44,10 +45,10 @@ impl PasswordCheck {
 pub enum Verdict {
     /// The password matches the verifier with this index.
     Password { verifier: usize },
-    /// The token is valid. `subject` is its claim `sub`.
+    /// The token is valid. `subject` is its `sub` claim.
     Token { subject: String, expires_at: Wall },
-    /// The credential is wrong. The reason is for the broker's log only, and has no part of the secret.
+    /// The credential is wrong. The reason is only for the broker's log, and contains no part of the secret.
     Refused { reason: String },
-    /// The driver could not make the check now. The client may try again.
+    /// The driver could not run the check right now. The client may retry.
     Busy,
 }

@@ -7,10 +7,10 @@ use corelog_protocol::scram::{Mechanism, Verifier};
 
 use super::AccessError;
 
-/// The end of a credential that has not been replaced.
+/// The expiry time of a credential that has not been replaced.
 const NEVER: Wall = Wall(i64::MAX);
 
-/// Identifies one verifier in the history of a cluster. A user who is deleted and created again has other ids.
+/// Identifies one verifier over the lifetime of a cluster. A user who is deleted and recreated gets new ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct CredentialId(pub u64);
 
@@ -49,12 +49,14 @@ impl Credential {
 }
 
 impl Credentials {
-    /// The credentials that a login with this mechanism may match now: the current one, then perhaps the previous one.
+    /// The credentials that a login with this mechanism may match now: the current one, followed by the previous one if
+    /// it is still valid.
     pub fn accepted(&self, mechanism: Mechanism, now: Wall) -> impl Iterator<Item = &Credential> {
         self.of(mechanism).filter(move |credential| now < credential.valid_until)
     }
 
-    /// The time at which a credential ends: `Wall(i64::MAX)` for a current one. `None` if the user does not have it.
+    /// When a credential expires, which is `Wall(i64::MAX)` for a current one. Returns `None` if the user does not have
+    /// it.
     pub fn valid_until(&self, id: CredentialId) -> Option<Wall> {
         let found = self.list.iter().find(|credential| credential.id == id);
         found.map(|credential| credential.valid_until)
@@ -90,27 +92,29 @@ impl Credentials {
         self.list.insert(at, credential);
     }
 
-    /// As [`Self::set`], for a request that knows only one mechanism. If that replaces a password, the other mechanism's
-    /// credentials up to the id `last_old` go too: they may be those of the same password, which has perhaps leaked.
+    /// Like [`Self::set`], for a request that covers only one mechanism. If it replaces a password, the other
+    /// mechanism's credentials with ids up to `last_old` are removed too, because they may belong to the same password,
+    /// which may have leaked.
     ///
-    /// So a password that is set for both mechanisms in turn has both: the second request replaces nothing.
+    /// Setting a password for one mechanism and then the other keeps both credentials, because the second request
+    /// replaces nothing.
     pub(super) fn set_and_retire(&mut self, credential: Credential, last_old: CredentialId) {
         let current = self.of(credential.mechanism).next();
-        // The retry of a request has the same verifier.
+        // A retried request has the same verifier.
         if current.is_some_and(|current| current.verifier != credential.verifier) {
             self.list.retain(|other| other.id > last_old);
         }
         self.set(credential);
     }
 
-    /// Removes the credentials of a mechanism. False if there were none.
+    /// Removes the credentials of a mechanism. Returns false if there were none.
     pub(super) fn remove(&mut self, mechanism: Mechanism) -> bool {
         let before = self.list.len();
         self.list.retain(|credential| credential.mechanism != mechanism);
         self.list.len() < before
     }
 
-    /// Adds the current credentials of `before` as previous ones, which end at `until`.
+    /// Adds the current credentials of `before` as previous ones, which expire at `until`.
     pub(super) fn keep_previous(&mut self, before: &Self, until: Wall) -> Result<(), AccessError> {
         let valid_until = until.min(Wall(NEVER.0 - 1));
         for previous in before.list.iter().filter(|credential| credential.is_current()) {
@@ -123,7 +127,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Whether edits can have produced these credentials, if no id is above `last`.
+    /// Whether edits could have produced these credentials, given that no id is above `last`.
     pub(super) fn is_possible(&self, last: CredentialId) -> bool {
         let is_valid = |credential: &Credential| {
             credential.id <= last && credential.verifier.check(credential.mechanism).is_ok()

@@ -1,10 +1,12 @@
-//! Decides whether a principal may do an operation. The first line that applies gives the answer:
+//! Decides whether a principal may perform an operation. The first of these that applies decides:
 //!
-//! 1. A member of `admin` may do everything except change the audit log. No other principal has any right on that log.
-//! 2. Every client may describe the topic of the groups. No stored rule applies to that topic, not even the wildcard.
-//! 3. A rule that denies.
-//! 4. A rule that allows.
-//! 5. The rights of `monitor` and `operator`.
+//! 1. A member of `admin` may do everything except change the audit log. No other principal has any permission on that
+//!    log.
+//! 2. Every client may describe the internal groups topic. No stored ACL rule applies to that topic, not even the
+//!    wildcard.
+//! 3. A Deny rule.
+//! 4. An Allow rule.
+//! 5. The permissions of `monitor` and `operator`.
 //! 6. Everything else is denied.
 //!
 //! A rule applies if it names the principal, one of its roles, or everyone.
@@ -29,7 +31,7 @@ pub enum Decision<'a> {
     NoRule,
     /// This rule allows or denies it.
     Rule(&'a Rule),
-    /// Allowed to the members of this role.
+    /// Allowed for members of this role.
     BuiltInRole(BuiltInRole),
     /// Allowed: every client may describe the internal topic.
     InternalTopic,
@@ -57,7 +59,8 @@ impl From<Decision<'_>> for AccessDecision {
 }
 
 impl AccessTable {
-    /// Decides one operation on one resource, which need not exist. The name of the cluster is ignored. Allocates nothing.
+    /// Decides one operation on one resource, which need not exist. For the cluster resource, the name is ignored. Does
+    /// not allocate.
     pub fn decide(
         &self,
         principal: &Principal,
@@ -111,8 +114,8 @@ impl AccessTable {
         is_allowed
     }
 
-    /// Whether the operation is allowed on at least one possible name of this kind. A producer id needs that. The internal
-    /// topic does not count.
+    /// Whether the operation is allowed on at least one possible name of this kind, which is what obtaining a producer
+    /// id requires. The internal topic does not count.
     pub fn allows_some(
         &self,
         principal: &Principal,
@@ -125,26 +128,27 @@ impl AccessTable {
                 !is_internal(kind, name)
                     && self.decide(principal, host, operation, kind, name).is_allowed()
             }
-            // Probes with the prefix and a control character, which no pattern has. So only a rule that denies the
-            // whole prefix matches the probe.
+            // Probe with the prefix plus a control character, which no pattern contains, so that only a rule that
+            // denies the whole prefix matches the probe.
             _ => {
                 let prefix = if is_wildcard(pattern) { "" } else { pattern.name() };
                 self.decide(principal, host, operation, kind, &format!("{prefix}\0")).is_allowed()
             }
         };
-        // The wildcard finds the rights of the built-in roles.
+        // Probing with the wildcard finds the permissions of the built-in roles.
         has_allowed_name(&Pattern::Literal(WILDCARD.into()))
             || self
                 .rules_of_kind(principal, host, kind)
                 .any(|rule| allows(rule, operation) && has_allowed_name(&rule.pattern))
     }
 
-    /// Whether the principal is a member of the role `admin`.
+    /// Whether the principal is a member of the `admin` role.
     pub fn is_admin(&self, principal: &Principal) -> bool {
         self.built_in_roles(principal).any(|role| role == BuiltInRole::Admin)
     }
 
-    /// Even an admin can neither forge nor remove lines. The brokers write them with the cluster key, which no rule limits.
+    /// Even an admin can neither forge nor remove audit log lines. The brokers write them using the cluster key, which
+    /// is exempt from ACL rules.
     fn rights_on_audit(&self, principal: &Principal) -> Operations {
         match self.is_admin(principal) {
             true => {
@@ -167,7 +171,7 @@ impl AccessTable {
         self.built_in_roles(principal).find(|&role| rights_of(role, kind).contains(operation))
     }
 
-    /// The rules for this kind of resource: those of the principal, of its roles, and of everyone.
+    /// The rules for this kind of resource that apply to the principal, to its roles, and to everyone.
     fn indexes<'a>(
         &'a self,
         principal: &Principal,
@@ -203,7 +207,7 @@ impl AccessTable {
     }
 }
 
-/// The operations that a built-in role may do on every resource of a kind.
+/// The operations that a built-in role may perform on every resource of a kind.
 fn rights_of(role: BuiltInRole, kind: ResourceKind) -> Operations {
     use Operation::{AlterConfigs, Describe, DescribeConfigs};
     match (role, kind) {

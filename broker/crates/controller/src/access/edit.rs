@@ -1,4 +1,5 @@
-//! Changes the table of users, roles and rules. A change is made in a copy, so one that is refused halfway leaves nothing behind.
+//! Edits the table of users, roles and ACL rules. A change is applied to a copy, so one that is rejected halfway has no
+//! effect.
 
 use std::sync::Arc;
 
@@ -10,25 +11,26 @@ use corelog_protocol::message::{AccessEdit, PasswordVerifier};
 
 use super::{AccessTable, Credential, CredentialId, Credentials};
 
-/// Why a change of users, roles or rules is refused.
+/// Why a change to users, roles or ACL rules was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AccessError {
-    /// An edit is invalid on its own, or the first admin is written a second time.
+    /// An edit is invalid in itself, or the first admin is being created a second time.
     Invalid,
-    /// The first admin is not written yet.
+    /// The first admin has not been created yet.
     NotInitialized,
     /// The user does not exist, or has no verifier for this mechanism.
     UnknownUser,
     UserExists,
-    /// No member of the role `admin` could log in any more.
+    /// No member of the `admin` role would be able to log in.
     LastAdmin,
-    /// The previous password is to be kept, but the new one has another salt, other iterations or fewer mechanisms.
+    /// The previous password should be kept, but the new one has a different salt, a different iteration count or fewer
+    /// mechanisms.
     OtherSalt,
     /// A principal would have more than [`ROLES_PER_MEMBER_MAX`] roles.
     TooManyRoles,
     /// The table would take more than [`ACCESS_BYTES_MAX`].
     Full,
-    /// There would be more than [`DISK_QUOTAS_MAX`] quotas on disk space.
+    /// There would be more than [`DISK_QUOTAS_MAX`] disk space quotas.
     TooManyDiskQuotas,
     /// The creator of a topic would have more partitions than its quota allows.
     PartitionQuota,
@@ -50,7 +52,7 @@ variants!(AccessError {
 impl AccessTable {
     /// Returns the first table of a cluster, whose only user is a member of `admin`.
     ///
-    /// Possible only once. So a restart never brings back the password from the cluster key.
+    /// This works only once, so a restart never restores the password from the cluster key.
     pub(crate) fn with_first_admin(
         &self,
         name: &str,
@@ -67,7 +69,7 @@ impl AccessTable {
         self.with_edits(&edits, Wall(0))
     }
 
-    /// Returns the table after these edits. `now`: the time from which `keep_previous_ms` counts.
+    /// Returns the table after these edits. `keep_previous_ms` is counted from `now`.
     pub(crate) fn edited(&self, edits: &[AccessEdit], now: Wall) -> Result<Self, AccessError> {
         if !self.is_initialized() && !AccessEdit::need_no_key(edits) {
             return Err(AccessError::NotInitialized);
@@ -82,7 +84,7 @@ impl AccessTable {
             edit.check().or(Err(AccessError::Invalid))?;
             next.edit(edit, now, self.last_credential)?;
         }
-        // A change may remove a user's only verifier and then set another one. That user keeps its rights.
+        // A change may remove a user's only verifier and then set another one. That user keeps its permissions.
         for edit in edits {
             if let AccessEdit::RemoveVerifier { name, .. } = edit
                 && !next.users.contains_key(name.as_str())
@@ -90,7 +92,7 @@ impl AccessTable {
                 next.remove_rights(name)?;
             }
         }
-        // Only the result counts, so one change can replace the last admin, or make room for its own rules.
+        // Only the end result is checked, so one change can replace the last admin, or free up space for its own rules.
         if next.stored_bytes > ACCESS_BYTES_MAX {
             return Err(AccessError::Full);
         }
@@ -103,7 +105,8 @@ impl AccessTable {
         Ok(next)
     }
 
-    /// Whether a member of `admin` can log in. The table cannot know that of a certificate or a token, and assumes it.
+    /// Whether a member of `admin` can log in. For a certificate or a token the table cannot know, and assumes that it
+    /// can.
     pub(super) fn has_admin(&self) -> bool {
         let can_log_in = |member: &Principal| {
             member.user_name().is_none_or(|name| self.users.contains_key(name))
@@ -111,7 +114,7 @@ impl AccessTable {
         self.roles.keys().any(|member| self.is_admin(member) && can_log_in(member))
     }
 
-    /// `last_old`: the highest id of a credential before the change that this edit belongs to.
+    /// `last_old` is the highest credential id before the change that this edit belongs to.
     fn edit(
         &mut self,
         edit: &AccessEdit,
@@ -173,7 +176,7 @@ impl AccessTable {
         credentials
     }
 
-    /// Stores the credentials of a user. Empty ones remove the user.
+    /// Stores a user's credentials. Empty credentials remove the user.
     pub(super) fn put_user(&mut self, name: &str, credentials: Credentials) {
         let name: Box<str> = name.into();
         if let Some(before) = self.users.get(&name) {
@@ -195,10 +198,10 @@ impl AccessTable {
         self.remove_rights(name)
     }
 
-    /// Removes the rules and memberships of a user that is gone, so that a later user of this name inherits nothing.
+    /// Removes a deleted user's ACL rules and memberships, so that a later user with the same name inherits nothing.
     fn remove_rights(&mut self, name: &str) -> Result<(), AccessError> {
         let principal = Principal::user(name).or(Err(AccessError::Invalid))?;
-        // The copy shares its maps, and keeps them unchanged while the loops read them.
+        // The clone shares the persistent maps, and gives the loops a stable version to iterate over.
         let before = self.clone();
         for rule in before.rules.of_principal(&principal) {
             self.remove_rule(rule);
@@ -250,7 +253,7 @@ impl AccessTable {
     }
 }
 
-/// Size of a value in an image.
+/// Size of a value in a snapshot.
 pub(crate) fn encoded_bytes(value: &impl Field) -> usize {
     let mut writer = Writer::new(0, 0);
     let header_bytes = writer.written_bytes();

@@ -1,4 +1,4 @@
-//! Encodes the table as the last part of an image.
+//! Encodes the table as the last part of a snapshot.
 //!
 //! ```text
 //! version u64 | last credential id u64
@@ -17,7 +17,8 @@ use corelog_protocol::ids::TopicId;
 
 use super::{AccessTable, Credentials};
 
-/// Upper limit of the version and of credential ids. Both are counted one by one, so a higher value is corrupt.
+/// Upper limit on the version and on credential ids. Both increase by one at a time, so a higher value indicates
+/// corruption.
 const COUNT_MAX: u64 = 1 << 62;
 
 impl Field for AccessTable {
@@ -42,7 +43,7 @@ impl Field for AccessTable {
         writer.items(self.naming.as_slice());
     }
 
-    /// Returns an error for a table that commands cannot have produced.
+    /// Returns an error for a table that no sequence of commands could have produced.
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut table =
             Self { version: reader.u64()?, last_credential: reader.get()?, ..Self::default() };

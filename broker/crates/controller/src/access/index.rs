@@ -1,4 +1,4 @@
-//! Stores the rules so that those for one principal and one name are found without a scan, and without an allocation.
+//! Indexes the ACL rules, so that those for one principal and one name can be found without a scan or an allocation.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use rpds::RedBlackTreeMapSync;
 /// Rules by the name in their pattern. Each list is sorted and never empty.
 type RulesByName = RedBlackTreeMapSync<Box<str>, Arc<Vec<Rule>>>;
 
-/// All rules: by principal, then by kind, pattern type and name. That is also the order of [`Rule`].
+/// All rules, indexed by principal, then by kind, pattern type and name. This matches the sort order of [`Rule`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct RuleIndex {
-    /// Has only principals with rules.
+    /// Contains only principals that have rules.
     by_principal: RedBlackTreeMapSync<Principal, PrincipalRules>,
     /// Number of rules that name a host.
     host_rules: usize,
@@ -35,7 +35,7 @@ pub(super) struct KindRules {
 }
 
 impl RuleIndex {
-    /// Adds a rule. False if it exists.
+    /// Adds a rule. Returns false if it already exists.
     pub fn insert(&mut self, rule: &Rule) -> bool {
         let is_new = self.edit_list(rule, |list| {
             list.binary_search(rule).map_err(|at| list.insert(at, rule.clone())).is_err()
@@ -44,7 +44,7 @@ impl RuleIndex {
         is_new
     }
 
-    /// Removes a rule. False if it does not exist.
+    /// Removes a rule. Returns false if it does not exist.
     pub fn remove(&mut self, rule: &Rule) -> bool {
         let existed =
             self.edit_list(rule, |list| list.binary_search(rule).map(|at| list.remove(at)).is_ok());
@@ -126,8 +126,8 @@ impl KindRules {
         self.literal.values().chain(self.prefixed.values()).flat_map(|list| list.iter())
     }
 
-    /// The rules whose pattern matches this name, the most specific first: the literal name, its prefixes from the longest
-    /// on, and the wildcard. A name of any length takes at most 251 lookups.
+    /// The rules whose pattern matches this name, most specific first: the literal name, then its prefixes from longest
+    /// to shortest, then the wildcard. This takes at most 251 lookups, however long the name is.
     pub fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Rule> {
         let longest =
             if self.prefixed.is_empty() { 0 } else { name.len().min(RESOURCE_NAME_BYTES_MAX) };

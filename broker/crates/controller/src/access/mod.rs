@@ -1,9 +1,9 @@
-//! Users, roles and rules: the part of the metadata that decides logins and access.
+//! Users, roles and ACL rules: the part of the metadata that controls authentication and authorization.
 //!
-//! [`AccessTable`] is built from persistent maps like the rest of the state, so a new view costs as much as the change.
-//! This file has the table and its lists. `edit.rs` changes it, `decision.rs` evaluates its rules, `index.rs` finds the rules
-//! for a name, `credentials.rs` has a user's verifiers, `quotas.rs` the quotas, and `naming/` the principals of certificates.
-//! `corelog_protocol::access` defines the terms.
+//! [`AccessTable`] is built from persistent maps like the rest of the state, so the cost of a new view is proportional
+//! to the change. This file has the table and its lists. `edit.rs` changes it, `decision.rs` evaluates its rules,
+//! `index.rs` finds the rules for a name, `credentials.rs` has a user's verifiers, `quotas.rs` the quotas, and
+//! `naming/` the principals of certificates. `corelog_protocol::access` defines the terms.
 
 mod credentials;
 mod decision;
@@ -32,7 +32,7 @@ use rpds::RedBlackTreeMapSync;
 pub struct AccessTable {
     /// Number of applied changes.
     version: u64,
-    /// The highest id that a credential has had. Ids are never reused.
+    /// The highest credential id assigned so far. Ids are never reused.
     last_credential: CredentialId,
     users: RedBlackTreeMapSync<Box<str>, Credentials>,
     /// The roles of each member, sorted and never empty.
@@ -44,24 +44,24 @@ pub struct AccessTable {
     created: RedBlackTreeMapSync<Principal, Arc<Vec<TopicId>>>,
     /// `None` until a broker with `tls.client_ca` has run.
     naming: Option<CertificateNaming>,
-    /// Size of all entries in an image.
+    /// Total size of all entries in a snapshot.
     stored_bytes: usize,
 }
 
 impl AccessTable {
-    /// Grows with each change. A decision stays valid as long as this number is the same.
+    /// Increases with each change. A decision stays valid as long as this number is unchanged.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Whether the first admin has been written. Until then a failed login means nothing, and the table has only
+    /// Whether the first admin has been created. Until then, a failed login is inconclusive, and the table holds only
     /// the quotas that need no key.
     pub fn is_initialized(&self) -> bool {
         self.last_credential.0 > 0
     }
 
-    /// The verifiers of the user with this name, which is without `User:`.
+    /// The verifiers of the named user. The name has no `User:` prefix.
     pub fn credentials(&self, user: &str) -> Option<&Credentials> {
         self.users.get(user)
     }
@@ -88,7 +88,7 @@ impl AccessTable {
         self.rules.all()
     }
 
-    /// The naming of certificates that all brokers use. See [`crate::State::certificate_naming`].
+    /// The certificate naming that all brokers use. See [`crate::State::certificate_naming`].
     pub(crate) fn naming(&self) -> Option<&CertificateNaming> {
         self.naming.as_ref()
     }

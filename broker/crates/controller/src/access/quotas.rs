@@ -1,4 +1,4 @@
-//! Quotas, and the creators of topics. The shards enforce all quotas but that of partitions, which commands check.
+//! Quotas, and the creators of topics. The shards enforce all quotas except the partition quota, which commands check.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::edit::encoded_bytes;
 use super::{AccessError, AccessTable};
 
 impl AccessTable {
-    /// The limit that holds for an identity: its own, or else the default. `None`: unlimited.
+    /// The limit that applies to an identity: its own, or otherwise the default. `None` means unlimited.
     pub fn limit(&self, principal: &Principal, kind: QuotaKind) -> Option<u64> {
         let limit_of = |user: Principal| self.limit_of(&user.into(), kind);
         limit_of(principal.clone()).or_else(|| limit_of(Principal::everyone()))
@@ -26,7 +26,7 @@ impl AccessTable {
         !self.quotas.is_empty()
     }
 
-    /// The topics and the limit of each quota on disk space.
+    /// The topic pattern and limit of each disk space quota.
     pub fn disk_quotas(&self) -> impl Iterator<Item = (&Pattern, u64)> {
         let lowest = QuotaEntity::Topics(Pattern::Literal("".into()));
         let quotas = self.quotas.range(lowest..).flat_map(|(_, quotas)| quotas.iter());
@@ -62,13 +62,15 @@ impl AccessTable {
         self.created.get(creator).map_or(&[], |topics| topics.as_slice())
     }
 
-    /// `None` if a broker or a holder of the cluster key has created the topic, or a user that is deleted.
+    /// Returns `None` if the topic was created by a broker, by a holder of the cluster key, or by a user who has since
+    /// been deleted.
     pub(crate) fn creator_of(&self, topic: TopicId) -> Option<&Principal> {
         let found = self.created.iter().find(|(_, topics)| topics.binary_search(&topic).is_ok());
         found.map(|(creator, _)| creator)
     }
 
-    /// Returns the table with the creator of a new topic. The version stays, since no decision changes.
+    /// Returns the table with a new topic's creator recorded. The version is unchanged, because no access decision is
+    /// affected.
     pub(crate) fn with_creator(
         &self,
         creator: &Principal,

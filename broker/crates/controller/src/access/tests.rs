@@ -65,7 +65,7 @@ fn secured() -> State {
     state
 }
 
-/// Applies a change as a follower does: from its encoding.
+/// Applies a change from its encoded form, as a follower does.
 fn change(state: &mut State, edits: &[AccessEdit]) -> Result<(), AccessError> {
     let before = state.access().clone();
     let command = Command::Access { now: NOW, edits: edits.to_vec() };
@@ -82,7 +82,7 @@ fn change(state: &mut State, edits: &[AccessEdit]) -> Result<(), AccessError> {
     }
 }
 
-/// The first byte of the key of each accepted credential of the user `shop`.
+/// Returns the first byte of the key in each credential that is accepted for the user `shop`.
 fn accepted_keys(state: &State, mechanism: Mechanism, now: Wall) -> Vec<u8> {
     let accepted = state.access().credentials("shop").unwrap().accepted(mechanism, now);
     accepted.map(|credential| credential.verifier.stored_key[0]).collect()
@@ -285,7 +285,7 @@ const USERS: [&str; 3] = ["a", "b", "c"];
 const ROLES: [&str; 5] = ["r", "s", "monitor", "operator", "admin"];
 const PATTERNS: [&str; 9] = ["*", "o", "o*", "or*", "orders", "orders*", "é*", "_*", GROUPS_TOPIC];
 
-/// Has a name for each class of names that [`PATTERNS`] can tell apart.
+/// One name from each class of names that [`PATTERNS`] can distinguish.
 const NAMES: [&str; 10] =
     ["x", "*", "o", "ox", "or", "orders", "orders.x", "éé", "_x", GROUPS_TOPIC];
 
@@ -311,7 +311,7 @@ impl Model {
         }
     }
 
-    /// Decides by a scan of all rules, without the code of the table.
+    /// Decides by scanning all ACL rules, without using the table's code.
     fn allows(
         &self,
         client: &Principal,
@@ -418,7 +418,7 @@ fn compare(table: &AccessTable, model: &Model, random: &mut Random) -> (usize, u
     (allowed, all.len() - allowed)
 }
 
-/// Random changes of rules and roles, with snapshots and restarts.
+/// Makes random changes to ACL rules and roles, with snapshots and restarts.
 #[test]
 fn every_decision_equals_that_of_a_scan_after_random_changes_and_restarts() {
     let (mut allowed, mut denied) = (0, 0);

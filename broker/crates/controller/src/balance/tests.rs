@@ -1,4 +1,4 @@
-//! Given loads of lanes: the transfers that follow.
+//! Tests which leadership transfers result from given lane loads.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::random::Random;
@@ -27,12 +27,12 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    /// Lanes given as replicas and load: "123" with 60 is led by broker 1.
+    /// Each lane is given as its replicas and its load: "123" with 60 is led by broker 1.
     fn new(brokers: usize, lanes: &[(&str, u64)]) -> Self {
         Self::with_cores(&vec![1; brokers], lanes)
     }
 
-    /// Each broker with this number of cores.
+    /// `cores` gives each broker's core count.
     fn with_cores(cores: &[u16], lanes: &[(&str, u64)]) -> Self {
         let mut state = State::default();
         for (id, cores) in (1..).zip(cores) {
@@ -66,7 +66,7 @@ impl TestCluster {
         assert_eq!(self.state.apply(&command), Outcome::Applied);
     }
 
-    /// All brokers and lane leaders report.
+    /// Delivers reports from all brokers and lane leaders.
     fn tell(&mut self) {
         let brokers: Vec<BrokerId> = self.state.brokers().map(|broker| broker.id).collect();
         for id in brokers.into_iter().filter(|id| Some(*id) != self.silent) {
@@ -106,7 +106,7 @@ impl TestCluster {
         }
     }
 
-    /// None of the next checks may transfer a lane.
+    /// Asserts that none of the next `checks` checks transfers a lane.
     fn assert_quiet(&mut self, checks: u32) {
         (0..checks).for_each(|_| assert_eq!(self.look(), None));
     }
@@ -160,7 +160,7 @@ fn small_load_differences_cause_no_transfer() {
         town.loads = lanes.iter().map(|(_, load)| load * (95 + random.below(11)) / 100).collect();
         assert_eq!(town.look(), None, "{:?}", town.loads);
     }
-    // A nearly idle cluster, however uneven its load.
+    // A nearly idle cluster is left alone, however uneven its load.
     let mut idle = TestCluster::new(3, &[("123", 600), ("123", 400), ("231", 0)]);
     idle.assert_quiet(10);
 }
@@ -181,7 +181,7 @@ fn short_or_moving_load_peak_causes_no_transfer() {
 
 #[test]
 fn no_transfer_unless_the_highest_load_decreases() {
-    // The busiest lane would bring the same load to any broker.
+    // The busiest lane would put the same load on any other broker.
     let mut town = TestCluster::new(3, &[("123", 90_000), ("231", 20_000), ("312", 0)]);
     town.assert_quiet(10);
     // A reduction from 100 to 95 is too small.
@@ -213,7 +213,6 @@ fn busy_lanes_on_one_core_are_parted_although_the_brokers_are_level() {
     town.assert_quiet(10);
 }
 
-/// A disturbance of the cluster.
 type Disturb = fn(&mut TestCluster);
 
 #[test]

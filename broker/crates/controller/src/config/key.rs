@@ -1,4 +1,5 @@
-//! The table of topic configs: Kafka's names and a few of Corelog's own, each with its number in the metadata, its rule and its default.
+//! The table of topic configs, which has Kafka's configs and a few of Corelog's own. Each has a number in the metadata,
+//! a validation rule and a default.
 
 use corelog_protocol::message::STRING_BYTES_MAX;
 use corelog_protocol::pool::PoolName;
@@ -9,7 +10,7 @@ use super::ConfigError;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigKey(u8);
 
-/// The type of a config's values, as Kafka's clients are told.
+/// The type of a config's values, as reported to Kafka clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigType {
     Boolean,
@@ -24,9 +25,9 @@ pub enum ConfigType {
 #[derive(Clone, Copy)]
 enum Rule {
     Boolean,
-    /// A 32-bit integer from the first number to the second.
+    /// A 32-bit integer between these two bounds.
     Int(i32, i32),
-    /// A 64-bit integer, at least this one.
+    /// A 64-bit integer with this lower bound.
     Long(i64),
     /// A number from 0 to 1.
     Ratio,
@@ -41,7 +42,7 @@ struct Definition {
     name: &'static str,
     rule: Rule,
     default: &'static str,
-    /// The message for a value that breaks the rule.
+    /// The error message for a value that violates the rule.
     expected: &'static str,
 }
 
@@ -72,7 +73,8 @@ const NEVER: &str = "9223372036854775807";
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 // A new key gets the next number. The defaults are Kafka's, except `retention.ms`, `message.timestamp.after.max.ms` and
-// `errors.deadletterqueue.group.enable`. A rule never gets stricter, since stored values must decode: see `NoEffect`.
+// `errors.deadletterqueue.group.enable`. A rule must never get stricter, because stored values must still decode: see
+// `NoEffect`.
 keys! {
     0 CLEANUP_POLICY "cleanup.policy" "delete": Rule::ListOf(&["compact", "delete", "queue"]), "a list of delete and either compact or queue";
     1 RETENTION_MS "retention.ms" "2592000000": Rule::Long(-1), "an integer from -1";
@@ -123,8 +125,8 @@ impl ConfigKey {
         (0..DEFINITIONS.len() as u8).map(Self)
     }
 
-    /// The keys that Kafka has too. Its port neither shows nor changes any other key, so its tools see no drift in them.
-    /// The exception is `pool`, which they can set at the creation, and then read.
+    /// The keys that Kafka also has. The Kafka port neither shows nor changes any other key, so that Kafka tools see no
+    /// config drift. The exception is `pool`, which they can set at creation and then read.
     pub fn all_of_kafka() -> impl Iterator<Item = Self> {
         Self::all().filter(|key| key.is_of_kafka())
     }
@@ -153,7 +155,7 @@ impl ConfigKey {
         self.definition().name
     }
 
-    /// The value of a topic that does not set this config.
+    /// The value for a topic that does not set this config.
     pub fn default_value(self) -> &'static str {
         self.definition().default
     }
@@ -174,10 +176,10 @@ impl ConfigKey {
         }
     }
 
-    /// Checks a value, and returns it in the one spelling that is stored: `+07` becomes `7`, and `TRUE` becomes `true`.
+    /// Validates a value, and returns the canonical form that is stored: `+07` becomes `7`, and `TRUE` becomes `true`.
     pub(super) fn normalize(self, value: &str) -> Result<Box<str>, ConfigError> {
         let fits = |value: &String| value.len() <= STRING_BYTES_MAX;
-        // The length is checked first too, since it bounds the work on a list.
+        // Also check the length up front, because it bounds the work for a list.
         let normal = match value.len() <= STRING_BYTES_MAX {
             true => self.definition().rule.normalize(value.trim()).filter(fits),
             false => None,
@@ -233,12 +235,12 @@ impl Rule {
     }
 }
 
-/// The items of a list. An empty text has none.
+/// The items of a list. An empty string has none.
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(move |_| !list.is_empty())
 }
 
-/// Removes blanks and repeated items. `None` if an item is not valid.
+/// Removes whitespace and duplicate items. Returns `None` if an item is invalid.
 fn normalize_list(list: &str, is_valid: impl Fn(&str) -> bool) -> Option<String> {
     let mut distinct = Vec::new();
     for item in items(list) {

@@ -1,13 +1,13 @@
 //! The configs that are set for a topic, under Kafka's names.
 //!
-//! The metadata stores only this list. A topic's [`TopicSettings`] are derived from it, and a change of the settings is
-//! written into it. So both protocols always see the same topic:
+//! The metadata stores only this list. A topic's [`TopicSettings`] are derived from it, and changes to the settings are
+//! written back into it, so both protocols always see the same topic:
 //!
 //! ```text
 //! configs by name ─────────────── edit ─▶ TopicConfigs ─ settings ─▶ TopicSettings ─▶ retention, compaction
 //! settings of the native protocol ─ adopt ─▶
 //! ```
-//! `key.rs` has the names and their rules. `NoEffect` in the protocol's crate lists the values that are not in force.
+//! `key.rs` has the names and their rules. `NoEffect` in the protocol crate lists the values that have no effect.
 
 mod key;
 
@@ -26,7 +26,7 @@ pub struct TopicConfigs {
     entries: Vec<(ConfigKey, Box<str>)>,
 }
 
-/// A change of one config, with a known key and a valid value.
+/// A change to one config, with a known key and a valid value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigEdit {
     key: ConfigKey,
@@ -35,17 +35,17 @@ pub struct ConfigEdit {
     value: Box<str>,
 }
 
-/// Why a config is refused.
+/// Why a config was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigError {
     UnknownName,
-    /// The value breaks the rule of this key.
+    /// The value violates this key's rule.
     Value(ConfigKey),
     NotAList,
 }
 
 impl ConfigError {
-    /// The reason, as a text for the user.
+    /// The reason, as a message for the user.
     pub fn message(self) -> &'static str {
         match self {
             Self::UnknownName => "no topic config has this name",
@@ -79,8 +79,8 @@ impl ConfigEdit {
         self.key
     }
 
-    /// Turns the deletion of the retention into the operator's default, if that is longer than the built-in one. A client
-    /// that expects either of the two then loses no record.
+    /// Turns a deletion of the retention config into setting the operator's default, if that is longer than the
+    /// built-in default. A client then loses no records, whichever of the two defaults it expects.
     pub fn with_default_retention(self, retention_ms: Option<u64>) -> Self {
         let is_longer = retention_ms.is_none_or(|ms| ms > RETENTION_MS_DEFAULT);
         if !is_longer || (self.key, self.action) != (ConfigKey::RETENTION_MS, ConfigAction::Delete)
@@ -92,15 +92,15 @@ impl ConfigEdit {
 }
 
 impl TopicConfigs {
-    /// The configs of a new topic with these settings. A setting that has its default is not set.
+    /// The configs of a new topic with these settings. Settings that have their default value are left unset.
     pub fn of(settings: TopicSettings) -> Self {
         let mut configs = Self::default();
         configs.adopt(settings);
         configs
     }
 
-    /// Gives a new topic the retention that the operator has chosen, unless it has its own. Under a policy without
-    /// `delete` it has no effect, until a later change of the policy.
+    /// Gives a new topic the operator's default retention, unless it sets its own. Under a policy without `delete`,
+    /// this has no effect until the policy is changed.
     pub fn with_default_retention(mut self, retention_ms: Option<u64>) -> Self {
         let key = ConfigKey::RETENTION_MS;
         if self.get(key).is_none() && retention_ms != Some(RETENTION_MS_DEFAULT) {
@@ -119,22 +119,23 @@ impl TopicConfigs {
         self.get(key).unwrap_or(key.default_value())
     }
 
-    /// The value of a config whose type is an integer, or its default.
+    /// The value of an integer config, or its default.
     pub(crate) fn integer(&self, key: ConfigKey) -> i64 {
         self.value(key).parse().expect("values are checked before they are stored")
     }
 
-    /// The most replicas that Kafka's port lists for a partition: the factor that a Kafka client has asked for, if any.
+    /// Maximum number of replicas that the Kafka port lists for a partition: the replication factor that a Kafka client
+    /// requested, if any.
     pub fn listed_replicas_max(&self) -> usize {
         self.integer(ConfigKey::KAFKA_FACTOR) as usize
     }
 
-    /// The pool whose lanes take the topic's partitions.
+    /// The pool whose lanes hold the topic's partitions.
     pub fn pool(&self) -> Option<PoolName> {
         self.get(ConfigKey::POOL)?.parse().ok()
     }
 
-    /// Lets brokers add partitions for dead letters, whatever the name of the topic.
+    /// Lets brokers add partitions for dead letters, regardless of the topic's name.
     pub(crate) fn declare_dead_letters(&mut self) {
         self.set(ConfigKey::DEAD_LETTER_GROUP_ENABLE, "true".into());
     }
@@ -148,12 +149,12 @@ impl TopicConfigs {
         self.entries.iter().map(|(key, value)| (*key, &**value))
     }
 
-    /// Size in an image of the metadata, without the count.
+    /// Size in a metadata snapshot, excluding the count.
     pub fn stored_bytes(&self) -> usize {
         self.iter().map(|(_, value)| 3 + value.len()).sum()
     }
 
-    /// Makes one change.
+    /// Applies one edit.
     ///
     /// # Errors
     /// If a list would become invalid, for example too long. Nothing is changed then.
@@ -186,8 +187,8 @@ impl TopicConfigs {
     pub fn settings(&self, partitions: u32) -> TopicSettings {
         let compacts = self.has_policy("compact");
         let deletes = self.has_policy("delete");
-        // A negative retention is unlimited. 0 keeps nothing, and the log's smallest retention is 1. Without the policy
-        // delete, a retention stays in the list and has no effect.
+        // A negative retention is unlimited. 0 keeps nothing, and the log's smallest retention is 1. Without the delete
+        // policy, a retention config stays in the list but has no effect.
         let retention = |key| {
             let limit = u64::try_from(self.integer(key)).ok();
             limit.filter(|_| deletes).map(|limit| limit.max(1))
@@ -215,7 +216,7 @@ impl TopicConfigs {
         items(self.value(ConfigKey::CLEANUP_POLICY)).any(|item| item == policy)
     }
 
-    /// Sets as few configs as possible, so that these valid settings are in effect.
+    /// Sets the fewest configs needed to put these settings into effect. The settings must be valid.
     pub(crate) fn adopt(&mut self, new: TopicSettings) {
         // The policy comes first, since it decides whether a stored retention has an effect.
         let policy = new.cleanup.policy;
@@ -283,7 +284,7 @@ impl Field for ConfigEdit {
     }
 }
 
-/// Reads a key and a value. Refuses a value that is not normalized, so that each command has one encoding only.
+/// Reads a key and a value. Rejects a value that is not normalized, so that each command has exactly one encoding.
 fn read_edit(reader: &mut Reader<'_>, action: ConfigAction) -> Result<ConfigEdit, DecodeError> {
     let key = ConfigKey::with_number(reader.u8()?).ok_or(DecodeError)?;
     let value = reader.text()?;

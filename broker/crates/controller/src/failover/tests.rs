@@ -17,7 +17,7 @@ fn ms(millis: u64) -> Monotonic {
     Monotonic(0) + Nanos::from_millis(millis)
 }
 
-/// The answer of a replica that is not repairing, and has lost no files.
+/// The fence response from a replica that is not repairing and has lost no files.
 fn fence_answered(
     lane: LaneId,
     epoch: Epoch,
@@ -42,7 +42,7 @@ fn offered(lane: LaneId, candidates: Vec<BrokerId>, is_draining: bool) -> LaneRe
     LaneReport::TransferOffered { lane, epoch: Epoch(1), candidates, is_draining }
 }
 
-/// The transfer of lane 2 with this number is ready.
+/// Reports that transfer `number` of lane 2 is ready.
 fn ready(number: u64) -> LaneReport {
     LaneReport::TransferReady { lane: LaneId(2), epoch: Epoch(1), number }
 }
@@ -63,7 +63,7 @@ impl Cluster {
         Self { state, failover }
     }
 
-    /// All lanes are led by their preferred leaders, which have reported that they serve.
+    /// All lanes are led by their preferred leaders, which have reported that they are serving.
     fn led() -> Self {
         let mut cluster = Self::new();
         for lane in 1..=3 {
@@ -89,7 +89,7 @@ impl Cluster {
         self.report(from, fence_answered(lane, epoch, readable_end, acked_bound), at);
     }
 
-    /// The leader of a lane reports that it serves.
+    /// Makes a lane's leader report that it is serving.
     fn serve(&mut self, lane: u32, at: u64) {
         let record = self.state.lane(LaneId(lane)).expect("it is there");
         let (Some(leader), epoch) = (record.leader_id(), record.epoch) else { return };
@@ -106,7 +106,7 @@ impl Cluster {
         self.failover.tick(ms(at), &self.state)
     }
 
-    /// Applies proposed commands until there are none. Returns their number.
+    /// Applies proposed commands until none are left, and returns how many there were.
     fn run(&mut self, at: u64) -> u32 {
         let mut count = 0;
         loop {
@@ -159,7 +159,7 @@ fn reachable_leader_that_does_not_serve_is_replaced_with_backoff() {
         cluster.serve(3, at);
         assert_eq!(cluster.run(at), 0);
     }
-    // Broker 2 cannot begin: its disk or its shard hangs.
+    // Broker 2 cannot begin its epoch, because its disk or its shard hangs.
     cluster.hear(&[2, 3], wait);
     assert_eq!(cluster.run(wait), 1);
     assert_eq!(cluster.leaders(), [(1, 1), (2, 0), (1, 3)]);
@@ -181,7 +181,7 @@ fn reachable_leader_that_does_not_serve_is_replaced_with_backoff() {
     cluster.serve(3, again);
     assert_eq!(cluster.run(again), 1);
     assert_eq!(cluster.leaders()[1], (3, 0));
-    // A leader that serves is not replaced, and resets the limit.
+    // A serving leader is not replaced, and it resets the limit.
     for broker in 1..=3 {
         cluster.answer(broker, 2, 3, 0, again);
     }
@@ -304,7 +304,7 @@ fn step_down_counts_only_from_the_current_leader_and_epoch() {
     assert_eq!(resign(&mut cluster, 2, 1), 0);
 }
 
-/// Broker 2 reaches only the controller leader. Its log grows with each epoch that it begins, and no other log does.
+/// Broker 2 can reach only the controller leader, so only its own log grows with each epoch that it begins.
 #[test]
 fn failed_leader_is_elected_again_only_after_all_others() {
     let mut cluster = Cluster::led();
@@ -420,7 +420,7 @@ fn transfer_to_an_offered_candidate_ends_with_a_new_epoch() {
     cluster.report(2, ready(first.number), 13);
     assert_eq!(cluster.run(13), 1);
     assert_eq!(cluster.leaders()[1], (2, 0));
-    // The preferred leader answers too.
+    // The preferred leader responds too.
     for broker in [2, 3] {
         cluster.answer(broker, 2, 2, 4, 20);
     }
@@ -508,7 +508,7 @@ fn only_draining_brokers_transfer_several_lanes_at_once() {
     assert_eq!(offer(&mut cluster, 3, 3, 2, true), 0, "nor who drains");
 }
 
-/// Brokers fail and return, answers are late, and commands are lost. Each epoch still has one leader at most, and
+/// Brokers fail and return, responses are late, and commands are lost. Each epoch still has at most one leader, and
 /// once two brokers stay up, they lead all lanes.
 #[test]
 fn all_lanes_get_leaders_after_random_failures() {
@@ -590,7 +590,7 @@ fn load_of_a_lane_is_kept_until_its_next_leader_has_measured() {
     cluster.answer(2, 2, 2, 5, 30);
     cluster.answer(3, 2, 2, 5, 30);
     assert_eq!(cluster.run(30), 1);
-    // No leader has reported that it serves.
+    // No leader has reported that it is serving.
     assert_eq!(cluster.failover.replication_status(&cluster.state, ms(30)).loads, []);
     cluster.serve(2, 40);
     let status = cluster.failover.replication_status(&cluster.state, ms(40));
@@ -599,7 +599,7 @@ fn load_of_a_lane_is_kept_until_its_next_leader_has_measured() {
     // A late report from the previous epoch is ignored.
     cluster.report(2, LaneReport::Load(load(1, 900)), 60);
     assert_eq!(cluster.failover.load(lane), Some(load(2, 700)));
-    // Reports of unknown lanes are ignored. A new controller leader starts without reports.
+    // Reports for unknown lanes are ignored. A new controller leader starts without reports.
     let nowhere = LaneLoad { lane: LaneId(99), ..load(9, 1) };
     cluster.report(2, LaneReport::Load(nowhere), 60);
     assert_eq!(cluster.failover.load(LaneId(99)), None);

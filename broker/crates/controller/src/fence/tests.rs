@@ -34,7 +34,7 @@ fn answer(readable_end: Position, acked_bound: Position) -> FenceAnswer {
     }
 }
 
-/// A fence with these answers: broker, readable end, acked bound.
+/// Builds a fence from these responses: (broker, readable end, acked bound).
 fn fence(answers: &[(u32, Position, Position)]) -> Fence {
     let mut fence = Fence::new(Epoch(9), START);
     for (broker, has, perhaps) in answers {
@@ -107,7 +107,7 @@ fn previous_replica_set_counts_until_the_reassignment_is_complete() {
     lane.previous_replicas = Some(set(&[1, 2, 3]));
     let long = at(2, 50);
     let short = at(2, 40);
-    // A quorum of the new set only. Brokers 1 and 2 may have committed more.
+    // This is a quorum of the new set only, so brokers 1 and 2 may have committed more.
     let fence = |answers: &[(u32, Position)]| {
         let both = |&(broker, has): &(u32, Position)| (broker, has, has);
         super::tests::fence(&answers.iter().map(both).collect::<Vec<_>>())
@@ -128,11 +128,11 @@ fn preferred_leader_is_awaited_while_reachable_and_for_a_limited_time() {
     assert_eq!(named_at(&mut open.clone(), &lane, START, |id| id.0 != 1), Some((2, at(2, 7))));
     assert_eq!(named_at(&mut open, &lane, START, |_| true), None);
     assert_eq!(open.preferred_wait_until(), Some(START + PREFERRED_WAIT));
-    // The preferred leader qualifies and is elected at once, although broker 2 has more entries.
+    // The preferred leader qualifies and is elected immediately, although broker 2 has more entries.
     let mut with_it = open.clone();
     with_it.on_answer(BrokerId(1), &answer(at(2, 6), at(2, 6)), START);
     assert_eq!(named_at(&mut with_it, &lane, START, |_| true), Some((1, at(2, 6))));
-    // The preferred leader answers, but cannot lead before it has fetched the entries that it lacks.
+    // The preferred leader responds, but cannot lead until it has fetched its missing entries.
     let mut behind = open.clone();
     behind.on_answer(BrokerId(1), &answer(at(2, 4), at(2, 4)), START);
     assert_eq!(named_at(&mut behind, &lane, START, |_| true), None);
@@ -160,7 +160,7 @@ fn failed_leaders_are_elected_last() {
     assert_eq!(decide(&mut all, START, &[1]), Some(2));
     assert_eq!(decide(&mut all, START, &[1, 2]), Some(3));
     assert_eq!(decide(&mut all, START, &[2, 3, 1]), Some(2), "that was the longest ago");
-    // Broker 3 lacks entries, and broker 2 has not answered yet.
+    // Broker 3 is missing entries, and broker 2 has not responded yet.
     let mut some = fence(&[(1, own, own), (3, less, less)]);
     assert_eq!(decide(&mut some, START, &[1]), None);
     assert_eq!(decide(&mut some, START + PREFERRED_WAIT, &[1]), Some(1));
@@ -170,10 +170,10 @@ fn failed_leaders_are_elected_last() {
 fn earlier_answers_stay_valid_after_corruption() {
     let lane = lane(&[1, 2, 3]);
     let mut fence = fence(&[(1, at(2, 9), at(2, 9)), (2, at(2, 5), at(2, 5))]);
-    // Corruption at broker 2: it can read less, and its new bound covers entries that it had denied before.
+    // Corruption on broker 2: it can read less, and its new bound covers entries that it previously denied having.
     fence.on_answer(BrokerId(2), &answer(at(2, 3), at(2, u64::MAX)), START);
     assert_eq!(named(&fence, &lane), Some((1, at(2, 9))));
-    // Corruption at broker 1: it cannot be elected for entries that it could read before.
+    // Corruption on broker 1: it can no longer be elected on the strength of entries that it could read before.
     fence.on_answer(BrokerId(1), &answer(at(2, 4), at(2, 9)), START);
     assert_eq!(named(&fence, &lane), None);
 }
@@ -210,8 +210,9 @@ fn answers_of_other_epochs_and_repeated_answers_are_ignored() {
     assert_eq!(named(&fence, &LaneRecord { leader: Some(leader), ..lane }), None);
 }
 
-/// Rule 6 as a definition: true if an entry at position `above` may have been committed on this set, judged by these
-/// answers. A quorum has acknowledged it, and at least one copy is readable, because corruption hits a minority.
+/// A direct definition of rule 6: returns true if, given these responses, an entry at position `above` may have been
+/// committed on this replica set. Such an entry was acknowledged by a quorum, and is readable on at least one replica,
+/// because corruption affects only a minority.
 fn may_be_committed(
     set: &[LaneReplica],
     answers: &[(u32, Position, Position)],
@@ -228,7 +229,7 @@ fn may_be_committed(
     })
 }
 
-/// Compares the fence with this definition for many random answers. Returns the first contradiction.
+/// Compares the fence with that definition for many random responses. Returns the first contradiction.
 fn contradiction(seed: u64, rounds: u32) -> Option<String> {
     let mut random = Random::new(seed);
     let (mut allowed, mut refused) = (0, 0);
@@ -263,7 +264,8 @@ fn contradiction(seed: u64, rounds: u32) -> Option<String> {
             if covers && lost.is_some() {
                 return Some(format!("{lane:?} {answers:?}: {position:?} loses {lost:?}"));
             }
-            // The fence must not refuse without need either. The last position has none above it that could be lost.
+            // The fence must not refuse needlessly either. The last position is exempt, because nothing above it could
+            // be lost.
             let is_last = Some(&position) == universe.last();
             if !covers && lost.is_none() && is_odd && !is_last {
                 return Some(format!("{lane:?} {answers:?}: {position:?} would lose nothing"));

@@ -1,4 +1,4 @@
-//! The brokers and disks that are absent, and since when.
+//! Tracks which brokers and disks are absent, and since when.
 
 use std::collections::BTreeMap;
 
@@ -12,33 +12,34 @@ pub(super) struct Absences {
     brokers: BTreeMap<BrokerId, Presence>,
     /// Failed and missing disks that have replicas.
     disks: BTreeMap<(BrokerId, u16), Monotonic>,
-    /// An operator wants the brokers replaced that were absent at this time, however many they are.
+    /// When an operator asked to replace all brokers that were absent at that time, no matter how many.
     accepted_at: Option<Monotonic>,
-    /// The time at which this broker lost its link to each other broker. Also kept while this broker does not lead.
+    /// When this broker lost its link to each other broker. Tracked even while this broker is not the leader.
     link_lost_at: BTreeMap<BrokerId, Monotonic>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Presence {
-    /// `absence`: the start of the absence that ended at `since`. It goes on if the broker soon vanishes again.
+    /// `absence` is the start of the absence that ended at `since`. That absence resumes if the broker soon disappears
+    /// again.
     Present {
         since: Monotonic,
         absence: Option<Monotonic>,
     },
     AbsentSince(Monotonic),
-    /// An operator works on the broker. Its time runs only from the end of the drain.
+    /// An operator is working on the broker. Its absence is timed only from the end of the drain.
     Drained,
 }
 
-/// The differences between two looks at the brokers.
+/// The differences between two checks of the brokers.
 pub(super) struct Changes {
     pub is_any: bool,
-    /// Length of the longest absence from which a broker has returned. 0: none has.
+    /// Length of the longest absence from which a broker has returned, or 0 if none has.
     pub longest_ended: Nanos,
 }
 
 impl Absences {
-    /// Forgets all but the lost links.
+    /// Forgets everything except the lost links.
     pub fn restart(self) -> Self {
         Self { link_lost_at: self.link_lost_at, ..Self::default() }
     }
@@ -51,7 +52,8 @@ impl Absences {
         self.link_lost_at.remove(&broker);
     }
 
-    /// `proof`: a broker that is back for less than this is in a crash loop, and its absence goes on.
+    /// A broker that has been back for less than `proof` is considered to be in a crash loop, and its absence
+    /// continues.
     pub fn update(&mut self, now: Monotonic, status: &ClusterStatusReply, proof: Nanos) -> Changes {
         let before = std::mem::take(&mut self.brokers);
         let mut longest_ended = Nanos(0);
@@ -87,7 +89,7 @@ impl Absences {
             let key = (replica.broker, replica.files.disk);
             let since = before.get(&key).copied();
 
-            // A broker's report is missing for some seconds after each move, which says nothing about its disks.
+            // A broker's report is missing for a few seconds after each move, which says nothing about its disks.
             let mut disks = status.broker(replica.broker).into_iter().flat_map(|it| &it.disks);
             let is_working =
                 disks.any(|it| it.disk == replica.files.disk && it.free_bytes.is_some());
@@ -103,7 +105,7 @@ impl Absences {
         self.brokers.get(&broker)?.absent_since()
     }
 
-    /// The time from which the broker has been present without a break.
+    /// The time since which the broker has been continuously present.
     pub fn present_since(&self, broker: BrokerId) -> Option<Monotonic> {
         match self.brokers.get(&broker)? {
             Presence::Present { since, .. } => Some(*since),
@@ -111,7 +113,7 @@ impl Absences {
         }
     }
 
-    /// The brokers that are absent now no longer count as too many.
+    /// Exempts the currently absent brokers from the check for too many absences.
     pub fn accept(&mut self, now: Monotonic) {
         self.accepted_at = Some(now);
     }
@@ -131,17 +133,17 @@ impl Absences {
         absent
     }
 
-    /// Whether a third of the brokers, and at least two, have vanished within `window`.
+    /// Whether a third of the brokers, and at least two, have disappeared within `window`.
     ///
-    /// An absent broker without replicas has been healed already. It counts neither as vanished nor in the total.
+    /// An absent broker without replicas has already been healed, and counts neither as absent nor toward the total.
     pub fn are_too_many(&self, status: &ClusterStatusReply, window: Nanos) -> bool {
         let counts = |broker: &&BrokerStatus| {
             self.of_broker(broker.id).is_none()
                 || status.lanes.iter().any(|lane| lane.replica(broker.id).is_some())
         };
         let brokers: Vec<&BrokerStatus> = status.brokers.iter().filter(counts).collect();
-        // A new controller leader dates all absences from its election, so separate deaths would look simultaneous.
-        // The times at which it lost the links tell them apart.
+        // A new controller leader dates all absences from its election, so separate failures would look simultaneous.
+        // The times at which it lost the links distinguish them.
         let vanished_at = |broker: &&BrokerStatus| {
             let start = self.of_broker(broker.id)?;
             let is_accepted = self.accepted_at.is_some_and(|accepted| start <= accepted);

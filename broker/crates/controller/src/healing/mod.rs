@@ -1,12 +1,14 @@
-//! Healing: the controller leader rebuilds the replicas of dead brokers and disks, and gives a new broker its share.
-//! Pure: a status in, operations out. They pass the same preconditions as an operator's.
+//! Self-healing: the controller leader rebuilds the replicas of dead brokers and disks, and rebalances onto new
+//! brokers. This is pure logic that takes a cluster status and returns operations, which must pass the same
+//! preconditions as an operator's.
 //!
 //! ```text
 //! broker or disk absent ──30 s──► its vote moves (`votes.rs`) ──`replace_after`──► its replicas are lost, and rebuilt
 //! broker new or back ──the cluster is steady for a fifth of `replace_after`──► replicas and leaders are spread
 //! ```
 //! This file decides when to act, and `corelog_protocol::plan` where each replica goes. Healing never removes a broker,
-//! and never touches a drained one. All its clocks are in memory, so a new controller leader waits the whole time again.
+//! and never touches a drained one. All its timers are in memory, so a new controller leader restarts every wait from
+//! zero.
 
 mod absences;
 mod votes;
@@ -28,27 +30,27 @@ use crate::membership::Facts;
 use crate::raft::MemberChange;
 
 const CHECK_EVERY: Nanos = Nanos::from_secs(1);
-/// Longer than a restart. After this time an absent broker loses its vote, and the copies to it are canceled.
-/// A broker that is back for so long has recovered.
+/// Longer than a restart takes. After this time, an absent broker loses its vote, and replica copies to it are
+/// canceled. A broker that has been back for this long counts as recovered.
 const VOTE_PATIENCE: Nanos = Nanos::from_secs(30);
-/// A step that was canceled or dropped is repeated after this time. Each attempt may pause its lane.
+/// A canceled or dropped step is retried after this time. Each attempt may pause its lane.
 const RETRY_AFTER: Nanos = Nanos::from_secs(30);
-/// An operator's command that has begun no step for so long has ended.
+/// An operator's command counts as finished once it has started no step for this long.
 const OPERATOR_PATIENCE: Nanos = Nanos::from_secs(30);
 
-/// Heals the cluster, see the top of this file. Acts only while this broker is the controller leader.
+/// Heals the cluster as described in the module docs. Acts only while this broker is the controller leader.
 #[derive(Clone, Debug)]
 pub struct Healer {
     replace_after: Nanos,
     next_check: Monotonic,
     absences: Absences,
-    /// No replica moves for the sake of balance before this time. Each disturbance puts it off.
+    /// No replica is moved for rebalancing before this time. Every disruption postpones it.
     steady_at: Monotonic,
-    /// Set when a share is due, and kept until the cluster is level.
+    /// Set when a rebalance is due, and kept until the cluster is balanced.
     is_sharing: bool,
-    /// The lane in which an operator has last replaced an absent broker, and when that was last seen at work.
+    /// The lane in which an operator last replaced an absent broker, and when that replacement was last seen running.
     operator: Option<(LaneId, Monotonic)>,
-    /// The steps that are running, or were begun or running within `RETRY_AFTER`.
+    /// The steps that are running, or that were started or running within the last `RETRY_AFTER`.
     begun: Vec<(Operation, Monotonic)>,
     status: HealingStatus,
 }
@@ -57,7 +59,7 @@ pub struct Healer {
 struct Verdict {
     state: HealingState,
     steps: Vec<Operation>,
-    /// When the work begins, if it waits for a time.
+    /// When the work will begin, if it is waiting for a timer.
     begins_at: Option<Monotonic>,
 }
 
@@ -68,7 +70,7 @@ impl Verdict {
 }
 
 impl Healer {
-    /// A healer for a broker that has become the controller leader now.
+    /// Creates a healer for a broker that has just become the controller leader.
     pub fn new(replace_after: Nanos, now: Monotonic) -> Self {
         let mut healer = Self {
             replace_after,
@@ -84,13 +86,13 @@ impl Healer {
         healer
     }
 
-    /// This broker has become the controller leader. All waits begin again.
+    /// Called when this broker becomes the controller leader. Restarts all timers.
     pub fn on_elected(&mut self, now: Monotonic) {
         let absences = std::mem::take(&mut self.absences).restart();
         *self = Self { absences, ..Self::new(self.replace_after, now) };
     }
 
-    /// The link to a broker is lost. Also called on a follower, which may be the next leader.
+    /// Called when the link to a broker is lost. Also called on followers, because any of them may be the next leader.
     pub fn on_link_lost(&mut self, broker: BrokerId, now: Monotonic) {
         self.absences.on_link_lost(broker, now);
     }
@@ -108,7 +110,8 @@ impl Healer {
         self.status
     }
 
-    /// An operator's operation is about to be proposed. `present`: the replicas of the lane that it reassigns.
+    /// Called before an operator's operation is proposed. `present` holds the current replicas of the lane that it
+    /// reassigns.
     pub fn on_operation(&mut self, now: Monotonic, operation: &Operation, present: &[BrokerId]) {
         match operation {
             Operation::PauseHealing { is_paused: false } => return self.absences.accept(now),
@@ -117,7 +120,7 @@ impl Healer {
             | Operation::Erase { .. }
             | Operation::Upgrade { .. } => return,
             Operation::Replace { lane, replicas } => {
-                // The operator has taken over, and may want another layout.
+                // The operator has taken over, and may want a different layout.
                 self.is_sharing = false;
                 let mut leaving = present.iter().filter(|broker| !replicas.contains(broker));
                 if leaving.any(|broker| self.absences.of_broker(*broker).is_some()) {
@@ -129,9 +132,9 @@ impl Healer {
         self.on_disturbance(now);
     }
 
-    /// Looks at the cluster, and returns the operations to begin. `is_possible` checks the preconditions of one.
+    /// Checks the cluster, and returns the operations to start. `is_possible` checks an operation's preconditions.
     ///
-    /// While healing is paused its clocks go on, so that it acts at once when it is resumed.
+    /// The timers keep running while healing is paused, so that it acts immediately when it is resumed.
     pub fn check(
         &mut self,
         now: Monotonic,
@@ -157,7 +160,8 @@ impl Healer {
             return cancellations;
         }
 
-        // The steps of a repair are independent. Those of a share build on each other, and wait for the first one.
+        // The steps of a repair are independent. The steps of a rebalance build on each other, so they all wait for the
+        // first one.
         let is_ready = |step: &Operation| {
             self.begun.iter().all(|(begun, _)| begun != step) && is_possible(step)
         };
@@ -173,7 +177,7 @@ impl Healer {
         chosen
     }
 
-    /// The change that takes the vote from a dead broker, or spreads the votes over the racks again.
+    /// The change that takes the vote away from a dead broker, or spreads the voters over the racks again.
     pub fn next_vote_change(&self, now: Monotonic, facts: &Facts<'_>) -> Option<Vec<MemberChange>> {
         let patience = self.scaled(VOTE_PATIENCE, 2);
         let is_dead = |id| self.absences.of_broker(id).is_some_and(|since| now >= since + patience);
@@ -182,7 +186,7 @@ impl Healer {
         votes::next_change(facts, &is_dead, &has_lasted)
     }
 
-    /// The steps that cancel the copies which cannot end: their target is full, has failed, or hangs.
+    /// The steps that cancel copies that cannot finish because their target is full, has failed or is hung.
     fn cancellations(&self, now: Monotonic, status: &ClusterStatusReply) -> Vec<Operation> {
         let patience = self.scaled(VOTE_PATIENCE, 1);
         let is_stuck = |new: &ReplicaStatus| {
@@ -193,7 +197,7 @@ impl Healer {
                 || is_on_dead_disk(status, new)
                 || absence.is_some_and(|at| now >= at + patience)
         };
-        // A reassignment to the present replicas cancels the running one.
+        // A reassignment to the current replicas cancels the running one.
         let cancellation = |lane: &LaneStatus| Operation::Replace {
             lane: lane.lane,
             replicas: lane.replicas.iter().map(|replica| replica.broker).collect(),
@@ -206,7 +210,8 @@ impl Healer {
             .collect()
     }
 
-    /// Caps a delay at `replace_after / parts`, so that a short `replace_after` keeps the order of all delays.
+    /// Caps a delay at `replace_after / parts`, so that the delays keep their relative order even with a short
+    /// `replace_after`.
     fn scaled(&self, delay: Nanos, parts: u64) -> Nanos {
         delay.min(Nanos(self.replace_after.0 / parts))
     }
@@ -215,22 +220,24 @@ impl Healer {
         self.steady_at = self.steady_at.max(now + Nanos(self.replace_after.0 / 5));
     }
 
-    /// Updates the clocks.
+    /// Updates the timers.
     fn observe(&mut self, now: Monotonic, status: &ClusterStatusReply) {
         let changes = self.absences.update(now, status, self.scaled(VOTE_PATIENCE, 30));
         if changes.is_any {
             self.on_disturbance(now);
         }
-        // A broker that was given up must last as long as it was waited for. Otherwise each relapse would cost two copies.
+        // A broker that returns after being replaced must stay up for as long as we waited for it. Otherwise each
+        // relapse would cost two replica copies.
         if changes.longest_ended >= self.replace_after {
             self.steady_at = now + self.replace_after;
         }
-        // Outside a share, a running copy belongs to an operator's command or to a repair. Further steps may follow.
+        // Outside a rebalance, a running copy belongs to an operator's command or to a repair, and more steps may
+        // follow.
         if !self.is_sharing && status.lanes.iter().any(is_being_copied) {
             self.on_disturbance(now);
         }
 
-        // The delay counts from the end of a step, so that a cancellation is not undone at once.
+        // The delay counts from the end of a step, so that a cancellation is not immediately undone.
         for (step, at) in &mut self.begun {
             if let Operation::Replace { lane, replicas } = step
                 && let Some(known) = status.lane(*lane)
@@ -251,7 +258,8 @@ impl Healer {
         self.operator.take_if(|(_, seen_at)| now >= *seen_at + patience);
     }
 
-    /// `absent`: the replicas on absent brokers and disks, and since when. `lost`: those that are overdue.
+    /// `absent` holds the replicas on absent brokers and disks, with the start of each absence. `lost` holds those that
+    /// are overdue.
     fn decide(
         &mut self,
         now: Monotonic,
@@ -284,7 +292,8 @@ impl Healer {
         }
         self.is_sharing = true;
 
-        // A plan counts neither the copies that are running nor the transfers, so each round waits for the one before.
+        // A plan does not account for running copies or transfers, so each set of steps waits for the previous one to
+        // finish.
         let is_at_rest = |lane: &LaneStatus| {
             lane.is_serving && lane.moving_to.is_none() && !is_being_copied(lane)
         };

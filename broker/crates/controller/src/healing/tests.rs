@@ -1,4 +1,4 @@
-//! The healer's decisions over hours and days, in a cluster whose copies take a minute.
+//! Tests the healer's decisions over hours and days, in a cluster where copying a replica takes a minute.
 
 use corelog_protocol::ids::Incarnation;
 use corelog_protocol::message::{BrokerStatus, DiskStatus, ReplicaFiles, ReplicaStatus};
@@ -16,7 +16,7 @@ struct Rig {
     healer: Healer,
     status: ClusterStatusReply,
     seconds: u64,
-    /// The running reassignments, and when each ends.
+    /// The reassignments in progress, each with its completion time.
     running: Vec<(LaneId, Vec<BrokerId>, u64)>,
     steps: usize,
 }
@@ -31,7 +31,7 @@ fn broker_ids(text: &str) -> impl Iterator<Item = BrokerId> {
 }
 
 impl Rig {
-    /// `lanes`: the replicas of each lane, as in "123 231". `racks`: that of each broker, or `-`.
+    /// `lanes` lists the replicas of each lane, as in "123 231". `racks` gives each broker's rack, or `-`.
     fn new(lanes: &str, racks: &str) -> Self {
         let broker = |(id, rack): (u32, char)| BrokerStatus {
             id: BrokerId(id),
@@ -62,7 +62,7 @@ impl Rig {
         Self { healer, status, seconds: 0, running: Vec::new(), steps: 0 }
     }
 
-    /// Five equal brokers with their shares.
+    /// Five identical brokers, with the lanes spread evenly.
     fn of_five() -> Self {
         Self::new("123 234 345 451 512 135 241 352 413 524", "-----")
     }
@@ -105,7 +105,7 @@ impl Rig {
         }
     }
 
-    /// Ends the copies that are due, and elects leaders.
+    /// Completes the reassignments that are due, and elects leaders.
     fn advance_lanes(&mut self) {
         let seconds = self.seconds;
         let ended: Vec<_> = self.running.extract_if(.., |(.., end)| *end <= seconds).collect();
@@ -123,7 +123,7 @@ impl Rig {
         }
     }
 
-    /// Lets time pass, with a check every 5 s. Returns the healer's state.
+    /// Advances time, with a check every 5 s. Returns the healer's state.
     fn pass(&mut self, seconds: u64) -> HealingState {
         for _ in 0..seconds / 5 {
             self.seconds += 5;
@@ -173,7 +173,7 @@ fn dead_broker_is_rebuilt_several_lanes_at_once_and_gets_its_share_only_when_it_
     assert_eq!((rig.pass(5 * MINUTE), rig.steps), (HealingState::Idle, 6));
     assert_eq!(rig.copies()[1], 0);
 
-    // The broker relapses twice, before it has been back for long enough.
+    // The broker fails again twice, each time before it has been back for long enough.
     for _ in 0..2 {
         rig.set_alive(2, true);
         assert_eq!(rig.pass(14 * MINUTE), HealingState::Settling);
@@ -321,7 +321,7 @@ fn pause_is_part_of_a_snapshot() {
     }
 }
 
-/// The next change of voters by broker 1, as in "+4 -3".
+/// Returns the next voter change that broker 1 would make, as in "+4 -3".
 fn vote_change(racks: &str, voters: &str, dead: &str) -> String {
     let mut state = State::default();
     for (id, rack) in (1..).zip(racks.chars()) {

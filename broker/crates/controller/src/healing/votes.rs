@@ -1,11 +1,11 @@
-//! Takes the vote on the metadata from a dead broker, which stays a learner.
+//! Demotes a dead broker from voter to learner in the metadata group.
 //!
 //! ```text
 //! voters 1 2 (3), learner 4    ──► voters 1 2 4, learner (3)       (n): dead
 //! voters 1 2 3 4 (5)           ──► voters 1 2 3, learners 4 (5)
 //! ```
-//! Five voters with a dead one survive one more failure, and so do three. But three voters and a learner can heal
-//! again afterwards. When the dead broker returns, `membership.rs` makes five voters again.
+//! Five voters with a dead one survive one more failure, and so do three. But three voters and a learner can heal again
+//! afterwards. When the dead broker returns, `membership.rs` restores five voters.
 
 use std::cmp::Reverse;
 
@@ -14,8 +14,8 @@ use corelog_protocol::ids::BrokerId;
 use crate::membership::{Facts, broker_of, is_majority_alive, member_id};
 use crate::raft::{MemberChange, ReplicaId};
 
-/// Returns the change that demotes a dead voter, or else one that spreads the voters over the racks.
-/// `has_lasted`: the broker has been present for a while, so that a vote may move there for the sake of the racks.
+/// Returns the change that demotes a dead voter or, failing that, one that spreads the voters over the racks.
+/// `has_lasted` returns whether a broker has been present long enough to receive a vote for rack diversity.
 pub(super) fn next_change(
     facts: &Facts<'_>,
     is_dead: &dyn Fn(BrokerId) -> bool,
@@ -23,7 +23,7 @@ pub(super) fn next_change(
 ) -> Option<Vec<MemberChange>> {
     let brokers = |ids: &[ReplicaId]| ids.iter().copied().filter_map(broker_of).collect::<Vec<_>>();
     let voters = brokers(&facts.members.voters);
-    // Members that are not registered are coming or leaving, and `membership.rs` handles them first.
+    // Unregistered members are joining or leaving, and `membership.rs` handles them first.
     if facts.members.is_joint() || voters.iter().any(|id| facts.state.broker(*id).is_none()) {
         return None;
     }
@@ -99,7 +99,8 @@ impl Group<'_> {
         Some(vec![dead, second])
     }
 
-    /// A voter in a crowded rack, and a learner in an emptier one. A rack that has returned gets its votes back so.
+    /// Finds a voter in a crowded rack and a learner in an emptier one. This is how a rack that has come back regains
+    /// its votes.
     fn spread(&self) -> Option<(BrokerId, BrokerId)> {
         let may_move =
             |id: &BrokerId| *id != self.facts.leader && !self.facts.state.is_draining(*id);

@@ -1,4 +1,4 @@
-//! Given members, brokers and their condition: the next step.
+//! Tests the next membership change for given members, brokers and broker states.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use corelog_base::io::random::Random;
 use super::*;
 use crate::{BrokerRecord, Command, LaneReplica};
 
-/// Brokers 1 to `count` without the removed ones, and one lane.
+/// Brokers 1 to `count`, except those in `removed`, and one lane.
 fn state(count: u32, removed: &[u32]) -> State {
     with_racks(count, removed, |_| "")
 }
@@ -35,7 +35,7 @@ fn members(voters: &[u64], learners: &[u64]) -> Members {
     Members { voters: ids(voters), learners: ids(learners), ..Members::default() }
 }
 
-/// The next step of broker 1 as the leader.
+/// Returns the next step that broker 1 takes as leader.
 fn next(
     state: &State,
     members: &Members,
@@ -124,9 +124,10 @@ fn removed_but_reachable_voter_stays_until_a_successor_is_ready() {
     assert_eq!(next(&removed, &four, &[4], &[]), None, "1 and 2 alone survive nothing");
     assert_eq!(next(&removed, &four, &[], &[]), change(&[add(4), remove(3)]));
     assert_eq!(next(&removed, &four, &[3, 4], &[]), change(&[remove(3)]), "it was stopped");
-    // A learner that was removed as well is not awaited as a successor.
+    // The group does not wait for a successor that has itself been removed.
     assert_eq!(next(&state(4, &[3, 4]), &four, &[4], &[]), change(&[remove(3)]));
-    // The unreachable one of two leaving voters goes first. One of the remaining two decides as well alone.
+    // Of two departing voters, the unreachable one is removed first. Two voters then remain, and a single one works
+    // just as well.
     let both = state(4, &[2, 3]);
     assert_eq!(next(&both, &four, &[4], &[]), None);
     assert_eq!(next(&both, &four, &[3, 4], &[]), change(&[remove(3)]));
@@ -203,8 +204,8 @@ fn voter_removal_waits_for_its_only_successor() {
     assert_eq!(both, Some(BrokerId(6)));
 }
 
-/// Random clusters with removed, unreachable and slow brokers: the steps lead to the wanted number of voters. No step
-/// takes a group from a reachable majority to an unreachable one.
+/// In random clusters with removed, unreachable and slow brokers, the steps converge on the desired number of voters.
+/// No step turns a reachable majority into an unreachable one.
 #[test]
 fn random_steps_reach_the_wanted_voters_and_keep_a_reachable_majority() {
     let mut random = Random::new(5);

@@ -1,8 +1,7 @@
-//! Conversion between the types of this module and those of the crate `raft`, which only this module uses.
+//! Conversion between this module's types and those of the `raft` crate, which only this module uses.
 //!
-//! The steps of a change of members are in the context of an entry, in this project's format. The crate has its own
-//! copy, in protobuf, in the data of a proposal, and parses it only there. So its parser never sees a byte from a
-//! disk or a peer.
+//! The steps of a membership change are stored in an entry's context, in Corelog's format. The crate keeps its own
+//! protobuf copy in a proposal's data, and parses it only there, so its parser never sees bytes from a disk or a peer.
 
 use bytes::Bytes;
 use corelog_base::codec::{DecodeError, Reader, Writer};
@@ -16,7 +15,7 @@ use super::members::{MemberChange, Members, ReplicaId};
 use super::message::{PeerBody, PeerMessage, VoteKind};
 use super::record::{HardState, RECORD_FORMAT};
 
-/// Context with which the crate marks an election that a leadership transfer has started.
+/// The context with which the crate marks an election started by a leadership transfer.
 const TRANSFER: &[u8] = raft::CAMPAIGN_TRANSFER;
 
 const CHANGES_TAG: u8 = 4;
@@ -29,7 +28,7 @@ pub(super) fn changes_to_context(changes: &[MemberChange]) -> Vec<u8> {
 }
 
 fn changes_from_context(context: &[u8]) -> Result<Vec<MemberChange>, DecodeError> {
-    // The crate's own entry, which ends a joint majority.
+    // The crate's own entry for leaving joint consensus.
     if context.is_empty() {
         return Ok(Vec::new());
     }

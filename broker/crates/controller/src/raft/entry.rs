@@ -1,4 +1,4 @@
-//! Entries of the Raft log, and snapshots that replace its beginning. Disk and network use the same encoding.
+//! Raft log entries, and the snapshots that replace a prefix of the log. Disk and network use the same encoding.
 //!
 //! ```text
 //! entry:    index u64 | term u64 | kind u8 | body
@@ -16,11 +16,11 @@ use super::members::{MEMBERS_MAX, MemberChange, Members, NUMBER_MAX};
 /// Content of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Payload {
-    /// First entry of a leader. Its commit also commits all entries of earlier terms.
+    /// A leader's first entry. Committing it also commits all entries from earlier terms.
     Noop,
     /// A command, never empty.
     Command(Bytes),
-    /// A change of members. An empty list ends a joint majority.
+    /// A membership change. An empty list leaves joint consensus.
     Members(Vec<MemberChange>),
 }
 

@@ -1,37 +1,37 @@
-//! Checks messages against the state of this member before they reach the crate `raft`, which panics on some messages
-//! that no correct member sends.
+//! Checks messages against this member's state before they reach the `raft` crate, which panics on some messages that
+//! no correct member sends.
 
 use super::members::ReplicaId;
 use super::message::{PeerBody, PeerMessage};
 
-/// Why a message was refused. Nothing has changed.
+/// Why a message was rejected. Nothing has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    /// Addressed to another member, which the sender expects here.
+    /// The message is for a different member, which the sender expects at this address.
     #[error("the message is for member {}", to.0)]
     WrongRecipient { to: ReplicaId },
-    /// Reply from a broker that is not a member, or not any more.
+    /// A reply from a broker that is not, or is no longer, a member.
     #[error("{} is not a member", from.0)]
     UnknownSender { from: ReplicaId },
     /// The sender claims entries that this leader never had.
     #[error("member {} claims entry {index}, which this leader never had", from.0)]
     AheadOfLeader { from: ReplicaId, index: u64 },
-    /// The leader knows that this member once had entries which are missing now: its disk was lost, or is an old
-    /// copy. Its votes may be lost as well, so it must not take part until it starts again with an empty disk.
+    /// The leader knows that this member once had entries that are now missing, so its disk was lost or is an old copy.
+    /// Its votes may be lost as well, so it must not participate until it restarts with an empty disk.
     #[error(
         "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
          one; start it with an empty data directory"
     )]
     LostLog { known: u64, last: u64 },
-    /// Snapshot of a group without this member.
+    /// A snapshot of a group that does not include this member.
     #[error("a snapshot of a group without this member")]
     NotAMember,
-    /// Not ready for an election: a record that it needs is not durable yet.
+    /// Not ready for an election, because a required record is not durable yet.
     #[error("not ready for an election yet")]
     NotReady,
 }
 
-/// The state of this member that decides about messages.
+/// The parts of this member's state that determine whether a message is accepted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalState {
     pub id: ReplicaId,

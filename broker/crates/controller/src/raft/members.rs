@@ -1,14 +1,15 @@
-//! Members of the group: voters, learners, and two sets of voters during a change of several (joint consensus).
+//! Members of the group: voters, learners, and two sets of voters while several voters change at once (joint
+//! consensus).
 
 use corelog_base::codec::{DecodeError, fields, values, variants};
 
-/// Upper limit of terms, indexes and ids. They count up one by one, so a higher value is corrupt.
+/// Upper limit on terms, indexes and ids. They increase by one at a time, so a higher value indicates corruption.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 /// Upper limit of members in all roles. Twice the number of brokers, because a voter is in two sets during a change.
 pub const MEMBERS_MAX: usize = 128;
 
-/// Id of a member, never 0. A member that has lost its log takes no part until it has a new snapshot.
+/// A member's id, never 0. A member that has lost its log does not participate until it has a new snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplicaId(pub u64);
 
@@ -19,22 +20,22 @@ impl ReplicaId {
     }
 }
 
-/// The members after the entries so far. All lists are sorted.
+/// The membership as of the entries so far. All lists are sorted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// Their majority elects leaders and commits entries. Empty only on a member that has not joined yet.
+    /// A majority of these elects leaders and commits entries. Empty only on a member that has not joined yet.
     pub voters: Vec<ReplicaId>,
     /// Learners receive all entries, but do not vote or count towards commits.
     pub learners: Vec<ReplicaId>,
-    /// Voters before a change in progress. Their majority is needed as well.
+    /// The voters from before the change in progress. A majority of these is needed as well.
     pub voters_outgoing: Vec<ReplicaId>,
     /// Outgoing voters that will be learners.
     pub learners_next: Vec<ReplicaId>,
-    /// The leader ends the joint majority by itself.
+    /// Whether the leader leaves joint consensus automatically.
     pub auto_leave: bool,
 }
 
-/// One step of a change of members.
+/// One step of a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberChange {
     /// Adds a voter, or promotes a learner.
@@ -81,7 +82,7 @@ impl Members {
         self.is_only_voter(id) && self.learners.is_empty()
     }
 
-    /// False if no committed change can lead to these members.
+    /// Returns false if no committed change could lead to this membership.
     pub fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         let are_sorted = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));

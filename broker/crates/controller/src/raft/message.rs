@@ -35,14 +35,14 @@ pub struct PeerMessage {
 /// Pre-vote or vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VoteKind {
-    /// Raft's pre-vote. It binds no member, and prevents a reconnecting member from disturbing the leader.
+    /// Raft's pre-vote. It is not binding, and prevents a reconnecting member from disrupting the leader.
     PreVote,
     Vote,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerBody {
-    /// Entries behind (`previous_index`, `previous_term`), without gaps.
+    /// Consecutive entries that follow (`previous_index`, `previous_term`).
     Append {
         previous_index: u64,
         previous_term: u64,
@@ -58,7 +58,7 @@ pub enum PeerBody {
     },
     VoteRequest {
         ballot: VoteKind,
-        /// The leader has started this election by a leadership transfer.
+        /// Whether the leader triggered this election with a leadership transfer.
         is_transfer: bool,
         last_index: u64,
         last_term: u64,
@@ -78,7 +78,7 @@ pub enum PeerBody {
     HeartbeatReply {
         commit: u64,
     },
-    /// Start an election now: the leader transfers its leadership.
+    /// Asks the receiver to start an election now, because the leader is transferring leadership to it.
     TimeoutNow,
     /// The sender has lost its log. The leader forgets what the sender has acknowledged, and sends it a snapshot.
     LogLost,
@@ -86,7 +86,7 @@ pub enum PeerBody {
     ReadIndex {
         round: u64,
     },
-    /// `index`: from the leader, an index at or above every committed one. 0 from other members.
+    /// From the leader, `index` is at or above every committed index. From other members it is 0.
     ReadIndexReply {
         round: u64,
         index: u64,

@@ -6,18 +6,18 @@
 //! propose ─┼──►  RaftNode  ──►  poll()  ──────┼──► Committed, InstallSnapshot (for the state)
 //! durable ─┘                                  └──► Status, Members, Dropped, SnapshotWanted
 //! ```
-//! The published crate `raft` implements the protocol. This module connects it to disk, network and time, all of
-//! which are passed as values.
+//! The published `raft` crate implements the protocol. This module connects it to disk, network and time, all of which
+//! are passed as values.
 //!
 //! Invariants:
 //!
-//! - Nothing here knows a log, a shard or the meaning of a command.
-//! - No vote and no acknowledgment leaves before all earlier records are durable.
+//! - Nothing here knows about logs, shards or the meaning of a command.
+//! - No vote or acknowledgment is sent before all earlier records are durable.
 //! - A command is reported as committed only when it is durable on this broker too.
-//! - Two runs with the same inputs and random numbers are equal.
+//! - Two runs with the same inputs and random numbers are identical.
 //!
 //! Start at `RaftNode`. `record.rs` writes to disk and `replay.rs` reads it back. `message.rs` defines the messages
-//! between brokers, and `guard.rs` refuses some of them.
+//! between brokers, and `guard.rs` rejects invalid ones.
 
 mod convert;
 mod entry;

@@ -1,5 +1,5 @@
-//! One member of the Raft group. It wraps the node of the crate `raft` and adds what the crate leaves to its user:
-//! the order of disk and network, members, snapshots, and the origin of each proposal.
+//! One member of the Raft group. It wraps a node from the `raft` crate and adds what that crate leaves to the
+//! application: ordering disk writes before sends, membership, snapshots, and tracking where each proposal came from.
 //!
 //! ```text
 //! tick, message, proposal ─►  crate  ─► records (numbered) ─► disk ─► on_durable(n) ─┐
@@ -10,8 +10,8 @@
 //!                              └─► committed entries: durable here, and on a quorum
 //! ```
 //! Several records may be in flight to the disk, and nothing here waits for them. Time arrives as ticks. Election
-//! timeouts come from the given random numbers: the crate draws its own from the operating system, and they are
-//! replaced before the crate uses them.
+//! timeouts come from the caller's random number generator. The crate draws its own from the operating system, but
+//! those are overwritten before it uses them.
 
 mod read_index;
 mod ready;
@@ -41,14 +41,14 @@ use super::store::Store;
 pub struct RaftNodeConfig {
     pub id: ReplicaId,
     pub heartbeat_ticks: u32,
-    /// Election timeout. Each member draws 1 to 2 times this value. A leader without contact to a quorum for this
-    /// long steps down. Must exceed `heartbeat_ticks`.
+    /// Base election timeout. Each member picks a random timeout of 1 to 2 times this value. A leader that has not
+    /// heard from a quorum for this long steps down. Must exceed `heartbeat_ticks`.
     pub election_ticks: u32,
-    /// Bytes of entries per message. A larger entry is sent alone.
+    /// Maximum bytes of entries per message. A larger entry is sent alone.
     pub message_bytes_max: u64,
-    /// Messages with entries in flight to one member.
+    /// Maximum number of append messages in flight to one member.
     pub messages_in_flight_max: usize,
-    /// Bytes proposed but not committed. One proposal of any size always fits.
+    /// Limit on bytes proposed but not yet committed. A single proposal of any size is always allowed.
     pub uncommitted_bytes_max: u64,
 }
 
@@ -71,15 +71,16 @@ pub enum ProposeError {
     NotLeader {
         leader: Option<ReplicaId>,
     },
-    /// Try later: too many uncommitted bytes, a leadership transfer, or another change of members in progress.
+    /// Retry later: there are too many uncommitted bytes, or a leadership transfer or another membership change is in
+    /// progress.
     Busy,
     /// The leader cannot remove or demote itself. Transfer the leadership first.
     TransferFirst,
-    /// The change does not fit the current members.
+    /// The change is not valid for the current membership.
     Invalid,
 }
 
-/// Number of a record, consecutive from 1 in each life of a `RaftNode`.
+/// A record's sequence number. Each `RaftNode` instance counts consecutively from 1.
 pub type RecordNumber = u64;
 
 /// Work that waits until a record and all earlier ones are durable.
@@ -90,29 +91,29 @@ struct InFlight {
     snapshot: Option<Snapshot>,
 }
 
-/// Records of this member, and the work that waits for them.
+/// Tracks this member's disk writes and the work that waits for them.
 struct Disk {
     next_record: RecordNumber,
-    /// All records through this one are durable.
+    /// All records up to and including this one are durable.
     durable: RecordNumber,
     in_flight: VecDeque<InFlight>,
     /// Term and vote of the last hard state record, and the number of that record.
     vote: (u64, u64),
     vote_record: RecordNumber,
-    /// Commit index at the start. The changes of members up to it are known to be committed after any restart.
+    /// The commit index at startup. Membership changes up to this index are known to be committed after any restart.
     recovered_commit: u64,
 }
 
-/// The election timeout of this member, from the given random numbers.
+/// This member's randomized election timeout, drawn from the caller's generator.
 struct ElectionTimeout {
     random: Random,
     ticks: usize,
-    /// Term and role for which the timeout was drawn. Each new one gets another timeout.
+    /// The term and role for which the timeout was drawn. A new timeout is drawn when either changes.
     drawn_for: (u64, StateRole),
 }
 
 impl ElectionTimeout {
-    /// Draws 1 to 2 times `election_ticks`.
+    /// Draws a timeout of 1 to 2 times `election_ticks`.
     fn new(mut random: Random, election_ticks: u32, term: u64) -> Self {
         let ticks = Self::draw(&mut random, election_ticks);
         Self { random, ticks, drawn_for: (term, StateRole::Follower) }
@@ -131,10 +132,10 @@ impl ElectionTimeout {
     }
 }
 
-/// Snapshots that take too long are given up.
+/// Timers for abandoning snapshots that take too long.
 #[derive(Default)]
 struct SnapshotTimers {
-    /// Ticks since a snapshot is in flight, by member.
+    /// For each member with a snapshot in flight, the ticks since it was sent.
     in_flight: BTreeMap<u64, u32>,
     /// Ticks since a snapshot was offered.
     offer: u32,
@@ -146,7 +147,7 @@ struct Proposal {
     context: u64,
 }
 
-/// A member of the Raft group, see the top of this file.
+/// A member of the Raft group. See the module documentation.
 pub struct RaftNode {
     config: RaftNodeConfig,
     raw: RawNode<Store>,
@@ -158,22 +159,22 @@ pub struct RaftNode {
     members: Members,
     /// A proposal has been made that the crate has not processed yet.
     has_proposed: bool,
-    /// Set once this member has found that its disk is not the one it had. It then refuses all messages.
+    /// Set once this member detects that it no longer has its original disk. From then on it rejects all messages.
     lost_log: Option<Refused>,
     snapshots: SnapshotTimers,
     read: ReadRound,
 }
 
 impl RaftNode {
-    /// First start of a new group. All first members start with the same members and image. Later members use
-    /// [`Self::join`].
+    /// Creates a founding member of a new group. All founding members must start with the same membership and
+    /// serialized state. Members added later use [`Self::join`].
     pub fn bootstrap(
         config: RaftNodeConfig,
         members: Members,
         image: Bytes,
         random: Random,
     ) -> Self {
-        // The log begins with a snapshot, so that it never exists without its members.
+        // The log begins with a snapshot, so that a log never exists without a membership.
         let snapshot = Snapshot { index: 1, term: 1, members, image };
         let hard = HardState { term: 1, vote: None, commit: 1 };
         let recovered = Recovered { hard, snapshot: Some(snapshot.clone()), log: VecDeque::new() };
@@ -183,16 +184,16 @@ impl RaftNode {
         node
     }
 
-    /// First start of a member that joins an existing group. The leader sends it everything.
+    /// Creates a new member that joins an existing group. The leader sends it the entire state.
     pub fn join(config: RaftNodeConfig, random: Random) -> Self {
         Self::restart(config, Recovered::default(), random)
     }
 
-    /// Continues from the replayed records. The state starts as the image of the recovered snapshot; commands
-    /// committed after it arrive as [`Output::Committed`].
+    /// Resumes from the replayed records. The state machine starts from the recovered snapshot, and commands committed
+    /// after that snapshot arrive as [`Output::Committed`].
     ///
     /// # Panics
-    /// If the recovered members or the config are invalid.
+    /// If the recovered membership or the config is invalid.
     pub fn restart(config: RaftNodeConfig, mut recovered: Recovered, random: Random) -> Self {
         let snapshot = recovered.snapshot.take();
         let members = snapshot.as_ref().map(|snapshot| snapshot.members.clone());
@@ -263,12 +264,12 @@ impl RaftNode {
         self.status
     }
 
-    /// Members after the last committed entry that was reported.
+    /// The membership as of the last committed entry that was reported.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// All entries through this index were reported as committed, or are in the image of the state.
+    /// Every entry up to and including this index has been reported as committed or is covered by the snapshot.
     pub fn applied(&self) -> u64 {
         self.raw.raft.raft_log.applied
     }
@@ -283,7 +284,7 @@ impl RaftNode {
         self.raw.raft.raft_log.term(index).ok().filter(|&term| term > 0)
     }
 
-    /// True if this member leads and a follower has made more entries durable than this member itself.
+    /// Whether this member is the leader and some follower has more durable entries than it does.
     pub fn is_behind_followers(&self) -> bool {
         let id = self.config.id.0;
         let progress = self.raw.raft.prs();
@@ -297,8 +298,8 @@ impl RaftNode {
         self.members.voters.is_empty()
     }
 
-    /// True if the member has every committed entry, as far as this leader knows. False for non-members, and on
-    /// followers.
+    /// Whether the member has every committed entry, as far as this leader knows. Always false for non-members and when
+    /// called on a follower.
     pub fn is_caught_up(&self, id: ReplicaId) -> bool {
         let raft = &self.raw.raft;
         let progress = raft.prs().get(id.0).filter(|_| raft.state == StateRole::Leader);
@@ -312,7 +313,7 @@ impl RaftNode {
         (raft.state == StateRole::Leader).then_some((raft.raft_log.committed, members))
     }
 
-    /// False for a leader without other members: it needs no ticks.
+    /// Returns false for a leader with no other members, which needs no ticks.
     pub fn wants_ticks(&self) -> bool {
         self.status.role != Role::Leader || !self.members.is_alone(self.config.id)
     }
@@ -323,7 +324,7 @@ impl RaftNode {
         self.outputs.pop_front()
     }
 
-    /// One tick has passed. Ticks have a fixed length.
+    /// Advances time by one tick. Ticks have a fixed length.
     pub fn tick(&mut self) {
         self.flush_proposals();
         let is_leader = self.raw.raft.state == StateRole::Leader;
@@ -338,19 +339,20 @@ impl RaftNode {
         self.pump();
     }
 
-    /// Starts an election now. The only voter of a group wins at once.
+    /// Starts an election now. A sole voter wins immediately.
     pub fn campaign(&mut self) {
         self.flush_proposals();
         if self.lost_log.is_none() && self.may_campaign() && self.raw.raft.promotable() {
-            // Refused only during a change of members. A later tick tries again.
+            // This fails only during a membership change. A later tick retries.
             _ = self.raw.campaign();
         }
         self.pump();
     }
 
-    /// The process of a member has exited. If it led, the first of the remaining voters starts an election, as after
-    /// a leadership transfer: voters grant that even if they had contact with a leader recently. The other voters
-    /// keep their timeouts, so there is no competition, and one of them takes over if the first cannot lead.
+    /// Called when a member's process has exited. If that member was the leader, the first remaining voter starts an
+    /// election as it would in a leadership transfer, so voters grant their votes even if they recently heard from a
+    /// leader. The other voters keep their normal timeouts: they do not compete, but one of them takes over if the
+    /// first cannot win.
     pub fn on_peer_exited(&mut self, peer: ReplicaId) {
         self.flush_proposals();
         let first = self.members.voters.iter().find(|voter| **voter != peer);
@@ -358,13 +360,13 @@ impl RaftNode {
         if is_due && self.lost_log.is_none() && self.may_campaign() {
             let (to, term) = (self.config.id, self.raw.raft.term);
             let message = PeerMessage { from: peer, to, term, body: PeerBody::TimeoutNow };
-            // Refused only on members that may not vote.
+            // This fails only on non-voting members.
             _ = self.raw.step(convert::message_to_crate(&message));
         }
         self.pump();
     }
 
-    /// Proposes a non-empty command. `context` returns with its output.
+    /// Proposes a non-empty command. `context` is returned in the resulting output.
     pub fn propose(&mut self, command: Vec<u8>, context: u64) -> Result<(), ProposeError> {
         assert!(!command.is_empty());
         self.check_leads()?;
@@ -373,8 +375,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Changes the members: one step directly, several through a joint majority. `context` returns with the output,
-    /// as for a command.
+    /// Proposes a membership change. A single change is applied directly, while several go through joint consensus.
+    /// `context` is returned in the resulting output, as for a command.
     pub fn change_members(
         &mut self,
         changes: &[MemberChange],
@@ -394,7 +396,7 @@ impl RaftNode {
             return Err(ProposeError::TransferFirst);
         }
 
-        // The change is tried here first. Once it is committed, every member has to apply it.
+        // Do a dry run first, because every member must be able to apply the change once it is committed.
         let conf_change = convert::changes_to_crate(changes);
         let mut changer = raft::Changer::new(raft.prs());
         let changed = match conf_change.enter_joint() {
@@ -412,7 +414,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Transfers the leadership to a voter. Gives up after one election timeout.
+    /// Transfers leadership to a voter. The attempt times out after one election timeout.
     pub fn transfer_leader(&mut self, to: ReplicaId) -> Result<(), ProposeError> {
         self.check_leads()?;
         if !self.members.is_voter(to) || to == self.config.id {
@@ -424,8 +426,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Handles a message of another member. A refused message changes nothing. After `Refused::LostLog` all messages
-    /// are refused.
+    /// Handles a message from another member. A rejected message changes nothing. After `Refused::LostLog`, all
+    /// messages are rejected.
     pub fn on_message(&mut self, message: &PeerMessage) -> Result<(), Refused> {
         if let Some(lost_log) = self.lost_log {
             return Err(lost_log);
@@ -464,8 +466,8 @@ impl RaftNode {
         stepped.map_err(|_| Refused::UnknownSender { from: message.from })
     }
 
-    /// Forgets the progress of a member, so that it gets a snapshot of the present state. Every log begins with a
-    /// snapshot, so no leader has the entry with index 1.
+    /// Resets a member's progress so that it is sent a snapshot of the current state. This works because every log
+    /// begins with a snapshot, so no leader has an entry at index 1.
     fn on_log_lost(&mut self, member: ReplicaId) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -481,14 +483,15 @@ impl RaftNode {
         self.pump();
     }
 
-    /// A message could not be sent. The receiver is probed for its log end before it gets more entries.
+    /// Called when a message could not be sent. The peer is probed for the end of its log before it is sent more
+    /// entries.
     pub fn on_unreachable(&mut self, peer: ReplicaId) {
         self.flush_proposals();
         self.raw.report_unreachable(peer.0);
         self.pump();
     }
 
-    /// Reports whether a snapshot has arrived. Without a report it counts as lost after a while.
+    /// Reports whether a snapshot was delivered. Without a report, the snapshot eventually counts as lost.
     pub fn on_snapshot_sent(&mut self, peer: ReplicaId, has_arrived: bool) {
         self.flush_proposals();
         self.snapshots.in_flight.remove(&peer.0);
@@ -497,7 +500,7 @@ impl RaftNode {
         self.pump();
     }
 
-    /// All records through this number are durable.
+    /// Called when all records up to and including this number are durable.
     pub fn on_durable(&mut self, through: RecordNumber) {
         assert!(through < self.disk.next_record);
         self.flush_proposals();
@@ -505,10 +508,10 @@ impl RaftNode {
         self.pump();
     }
 
-    /// Provides an image of the state as of [`Self::applied`], in response to [`Output::SnapshotWanted`].
+    /// Provides the serialized state as of [`Self::applied`], in response to [`Output::SnapshotWanted`].
     ///
     /// # Panics
-    /// If outputs have not been polled: the image would be too old.
+    /// If there are unpolled outputs, because the state would be stale.
     pub fn offer_snapshot(&mut self, image: Bytes) {
         assert!(self.outputs.is_empty() && !self.has_proposed);
         if let Some(snapshot) = self.snapshot_of(image) {
@@ -517,18 +520,18 @@ impl RaftNode {
         }
     }
 
-    /// Size of the first record of a [`Self::checkpoint`] with an image of so many bytes.
+    /// The size of the first record of a [`Self::checkpoint`], given the size of the serialized state in bytes.
     pub fn snapshot_record_bytes(&self, image: usize) -> usize {
         let snapshot = self.snapshot_of(Bytes::new());
         snapshot.map_or(0, |snapshot| Record::Snapshot(snapshot).encode().len()) + image
     }
 
-    /// Writes a checkpoint: a snapshot with this image as of [`Self::applied`], then all entries behind it. Returns
-    /// the first and the last of its records. Once the last one is durable, records before the first are no longer
-    /// needed. `None`: not possible now.
+    /// Writes a checkpoint: a snapshot of the given state as of [`Self::applied`], followed by all later entries.
+    /// Returns the numbers of its first and last records, or `None` if a checkpoint is not possible right now. Once the
+    /// last record is durable, the records before the first are no longer needed.
     ///
     /// # Panics
-    /// If outputs have not been polled: the image would be too old.
+    /// If there are unpolled outputs, because the state would be stale.
     pub fn checkpoint(&mut self, image: Bytes) -> Option<(RecordNumber, RecordNumber)> {
         assert!(self.outputs.is_empty() && !self.has_proposed);
         if self.is_installing() {
@@ -576,8 +579,8 @@ impl RaftNode {
         self.has_proposed = true;
     }
 
-    /// This member must not start an election while its own log is uncertain: a snapshot is not durable yet, or, if
-    /// it is the only voter, any record.
+    /// A member must not start an election while its own log is uncertain, that is, while a snapshot is not yet
+    /// durable. A sole voter must wait until all of its records are durable.
     fn may_campaign(&self) -> bool {
         let alone = [self.config.id];
         let decides_alone = self.members.voters == alone
@@ -590,8 +593,8 @@ impl RaftNode {
     }
 
     fn tick_leader(&mut self) {
-        // The crate ends a joint majority when the change is applied. If the leader has changed before, the new one
-        // has to do it.
+        // The crate leaves joint consensus when it applies the change. If the leader changed before that, the new
+        // leader has to do it.
         if self.members.is_joint() && !self.raw.raft.has_pending_conf() {
             let leave = convert::changes_to_crate(&[]);
             _ = self.raw.propose_conf_change(convert::changes_to_context(&[]), leave);
@@ -613,7 +616,8 @@ impl RaftNode {
             }
         }
 
-        // A member that has lost its log answers no heartbeats, which would make the crate send the snapshot.
+        // The crate normally sends the snapshot on a heartbeat reply, but a member that has lost its log does not reply
+        // to heartbeats.
         let is_empty = |(_, progress): &(&u64, &raft::Progress)| progress.next_idx == 1;
         let empty: Vec<u64> =
             self.raw.raft.prs().iter().filter(is_empty).map(|(id, _)| *id).collect();

@@ -1,4 +1,4 @@
-//! Orders and reports of a member of the group.
+//! The actions and events that a Raft member outputs.
 
 use bytes::Bytes;
 
@@ -31,7 +31,7 @@ pub enum Output {
     },
     /// Send this message now. It may be lost, delayed or duplicated.
     Send(PeerMessage),
-    /// Apply this command. Indexes increase, with gaps, because not every entry is a command.
+    /// Apply this command. Indexes increase but are not consecutive, because not every entry is a command.
     Committed {
         index: u64,
         term: u64,
@@ -39,21 +39,21 @@ pub enum Output {
         context: Option<u64>,
         command: Bytes,
     },
-    /// Replace the state by this image. Commands committed after it follow.
+    /// Replace the state with this snapshot. Commands committed after it follow.
     InstallSnapshot(Snapshot),
-    /// The members of the group have changed.
+    /// The group's membership has changed.
     Members {
         index: u64,
         context: Option<u64>,
         members: Members,
     },
-    /// The proposal with this context will not be reported as committed. `is_lost`: another leader has overwritten
-    /// it. Otherwise its outcome is unknown.
+    /// The proposal with this context will not be reported as committed. If `is_lost` is set, another leader has
+    /// overwritten it. Otherwise its outcome is unknown.
     Dropped {
         context: u64,
         is_lost: bool,
     },
-    /// A follower needs a snapshot: offer an image of the state.
+    /// A follower needs a snapshot, so the caller should offer the serialized state.
     SnapshotWanted,
     Status(Status),
 }

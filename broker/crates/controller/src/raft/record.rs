@@ -34,12 +34,12 @@ pub enum Record {
 }
 
 impl Record {
-    /// Encodes the body of an entry of lane 0.
+    /// Encodes the record as the body of a lane 0 entry.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(RECORD_FORMAT, &(), self)
     }
 
-    /// Size of the record for a command of so many bytes.
+    /// The size of the record for a command of the given size in bytes.
     pub const fn command_bytes(command: usize) -> usize {
         // Checksum and tag, commit, index, term, kind, length.
         8 + 8 + 8 + 8 + 1 + 4 + command

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //! records   S(1)  H  E2  E3  E4  E3'  E4'   S(3)  H  E4'
-//! log                [2, 3,  4]→[2,  3',4']→[4']        a checkpoint repeats the entries behind its snapshot
+//! log                [2, 3,  4]→[2,  3',4']→[4']        a checkpoint repeats the entries after its snapshot
 //! ```
-//! An entry replaces the entry at its index, and everything behind it, if its term differs. An entry with the same
-//! term is a repetition, and the entries behind it stay: a checkpoint interrupted by a crash must not truncate
-//! acknowledged entries. A snapshot keeps the entries behind it if the log matches it, and replaces the whole log
-//! otherwise.
+//! If an entry's term differs from that of the existing entry at its index, it replaces that entry and everything after
+//! it. An entry with the same term is a duplicate and leaves later entries alone, because a checkpoint interrupted by a
+//! crash must not truncate acknowledged entries. A snapshot keeps the entries after it if the log matches it, and
+//! replaces the whole log otherwise.
 //!
-//! Old segments are deleted from the front, so the first records may be entries without their predecessors. A
-//! complete checkpoint always follows.
+//! Old segments are deleted from the front, so the first records may be entries without their predecessors. A complete
+//! checkpoint always follows.
 
 use std::collections::VecDeque;
 
@@ -19,20 +19,20 @@ use corelog_base::codec::DecodeError;
 use super::entry::{LogEntry, Snapshot};
 use super::record::{HardState, Record};
 
-/// State of a member when it stopped.
+/// A member's state at the time it stopped.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     pub hard: HardState,
     /// `None` on a member that has not joined yet.
     pub snapshot: Option<Snapshot>,
-    /// Entries behind the snapshot, without gaps.
+    /// The consecutive entries after the snapshot.
     pub log: VecDeque<LogEntry>,
 }
 
-/// Why the records cannot have been written by this member.
+/// An inconsistency that shows that this member cannot have written the records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// Not a record, or one of a newer version.
+    /// The record is malformed or was written by a newer version.
     #[error("corrupt record, or one of a newer version")]
     BadRecord,
     /// The predecessor of an entry is missing.
@@ -71,8 +71,8 @@ impl LogReplay {
         !self.has_records
     }
 
-    /// The readable part of a log that [`Self::finish`] refuses: the last snapshot, and the entries behind it in
-    /// order, perhaps with gaps. Good for reading only: a member must not continue from it.
+    /// Returns the readable part of a log that [`Self::finish`] rejects: the last snapshot and the entries after it, in
+    /// order but possibly with some missing. This is for inspection only, and a member must not resume from it.
     pub fn salvage(&self) -> (Option<&Snapshot>, impl Iterator<Item = &LogEntry>) {
         (self.recovered.snapshot.as_ref(), self.recovered.log.iter())
     }
@@ -95,7 +95,7 @@ impl LogReplay {
         let last = recovered.log.back().map_or(base, |entry| (entry.index, entry.term));
         let hard = &mut recovered.hard;
         if hard.term < last.1 {
-            // The first start was interrupted after its first record. No other member can have asked for a vote yet.
+            // The first startup was interrupted after its first record. No other member can have asked for a vote yet.
             *hard = HardState { term: last.1, vote: None, commit: hard.commit };
         }
         // Entries committed beyond the end of this log are on other members and will arrive again.

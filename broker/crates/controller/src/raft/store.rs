@@ -1,6 +1,7 @@
-//! The Raft log in memory, as the crate `raft` reads it: all entries behind the last checkpoint, and some before it.
+//! The in-memory Raft log that the `raft` crate reads. It holds all entries after the last checkpoint and some from
+//! before it.
 //!
-//! Entries here may not be durable yet. The crate learns that separately.
+//! Entries here may not be durable yet. The crate is notified of durability separately.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -32,7 +33,7 @@ impl Store {
         self.base.0 + self.entries.len() as u64
     }
 
-    /// Replaces the entries from the first of these indexes on.
+    /// Appends the entries, replacing any existing ones at or after the first one's index.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0 && first.index <= self.last() + 1);
@@ -71,7 +72,7 @@ impl Store {
         self.outgoing.is_some()
     }
 
-    /// True once after the crate has asked for a snapshot that did not exist.
+    /// Returns whether the crate has asked for a snapshot that did not exist, and clears that flag.
     pub fn take_wanted(&self) -> bool {
         self.is_snapshot_wanted.take()
     }

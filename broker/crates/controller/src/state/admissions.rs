@@ -1,6 +1,6 @@
-//! Which incarnation of its data directories stands for a broker, if that is not the first one.
+//! Tracks a broker's current incarnation after its original data directories have been replaced.
 //!
-//! The controller leader decides when empty directories are admitted: see `admission.rs` in the folder above.
+//! The controller leader decides when empty directories are admitted. See `admission.rs` in the parent directory.
 
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ use corelog_protocol::ids::{BrokerId, Incarnation, LaneId};
 use super::{Outcome, State};
 use crate::broker::BrokerRecord;
 
-/// Empty data directories that have taken the place of a broker's former ones.
+/// Records that empty data directories have replaced a broker's previous ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admission {
     broker: BrokerId,
     incarnation: Incarnation,
-    /// Version of the state that first had this admission.
+    /// The state version at which this admission was applied.
     version: u64,
-    /// Lanes of which the former directories had a replica, and which have stayed on this broker.
+    /// Lanes that had a replica in the previous directories and have remained on this broker since.
     inherited: Vec<LaneId>,
 }
 
@@ -28,26 +28,26 @@ impl State {
         self.admissions.iter().find(|admission| admission.broker == id)
     }
 
-    /// The only incarnation that may take part as this broker. The broker's record has the former one until the new one
-    /// registers. `None` if the broker is unknown or removed.
+    /// The only incarnation that may act as this broker, or `None` if the broker is unknown or removed. The broker's
+    /// record keeps the previous incarnation until the new one registers.
     pub fn incarnation_of(&self, id: BrokerId) -> Option<Incarnation> {
         let admitted = self.admission(id).map(|admission| admission.incarnation);
         admitted.or_else(|| Some(self.broker(id)?.incarnation))
     }
 
-    /// The version at which this incarnation took the place of another one. `None` for a first or a retired one.
+    /// The version at which this incarnation replaced another. Returns `None` for an original or retired incarnation.
     pub fn admitted_at(&self, id: BrokerId, incarnation: Incarnation) -> Option<u64> {
         let admission = self.admission(id).filter(|admission| admission.incarnation == incarnation);
         admission.map(|admission| admission.version)
     }
 
-    /// True if former directories of this broker had a replica of the lane. A replica without files then stands for one
-    /// that may have promised and acknowledged anything.
+    /// Whether this broker's previous directories held a replica of the lane. If so, a replica without files is the
+    /// successor of one that may have promised any epoch and acknowledged any entry.
     pub fn is_inherited(&self, id: BrokerId, lane: LaneId) -> bool {
         self.admission(id).is_some_and(|admission| admission.inherited.contains(&lane))
     }
 
-    /// Retires the broker's incarnation in favor of this one. The number of a removed broker is in use again.
+    /// Retires the broker's incarnation in favor of this one. If the broker was removed, its id comes back into use.
     pub(super) fn admit(&mut self, id: BrokerId, incarnation: Incarnation) -> Outcome {
         let known = self.incarnation_of(id);
         if known == Some(incarnation) {
@@ -71,7 +71,8 @@ impl State {
         Outcome::Applied
     }
 
-    /// A new incarnation registers for the first time. It numbers its directories anew, and may have fewer.
+    /// Called when a new incarnation first registers. It numbers its directories from scratch and may have fewer of
+    /// them.
     pub(super) fn place_on_new_directories(&mut self, record: &BrokerRecord) {
         let mut directories = record.directories.iter().cycle();
         for lane in Arc::make_mut(&mut self.lanes) {
@@ -85,7 +86,8 @@ impl State {
         }
     }
 
-    /// The lane has changed. If it has left a broker, a later replica there is a new one.
+    /// Called when the lane has changed. Once the lane has moved off a broker, any later replica there is new and
+    /// inherits nothing.
     pub(super) fn end_inheritance_of_former_replicas(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.iter().find(|lane| lane.id == id) else { return };
         for admission in &mut self.admissions {

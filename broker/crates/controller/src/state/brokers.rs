@@ -1,5 +1,5 @@
-//! Registration, draining and removal of brokers. A broker without a cluster never registers: no other broker needs
-//! its address.
+//! Broker registration, draining and removal. A standalone broker never registers, because no other broker needs its
+//! address.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl State {
             return Err(Outcome::Invalid);
         }
 
-        // A disk that is retired, not admitted yet, or an old copy lacks promises that the broker has made.
+        // A disk that is retired, not yet admitted or a stale copy is missing promises that the broker has made.
         let is_other_disk =
             self.incarnation_of(record.id).is_some_and(|known| known != record.incarnation);
         let is_old_copy = |known: &BrokerRecord| {
@@ -68,11 +68,11 @@ impl State {
         }
     }
 
-    /// Checks that this broker can be removed, as far as the metadata tells: it is known and not the last one, and no
-    /// lane has a replica there in its current, previous or target set.
+    /// Checks that the metadata allows removing this broker: it is known, it is not the last one, and it is not in any
+    /// lane's current, previous or target replica set.
     ///
     /// # Errors
-    /// The precondition that fails.
+    /// Returns the precondition that failed.
     pub fn check_removal(&self, id: BrokerId) -> Result<(), FailedPrecondition> {
         if self.broker_at(id).is_err() {
             return Err(FailedPrecondition::UnknownBroker { broker: id });
@@ -111,7 +111,7 @@ impl State {
         lanes.find(|lane| lane.replicas.iter().all(drains)).map(|lane| lane.id)
     }
 
-    /// The precondition is checked here as well: another drain may have been committed since this one was proposed.
+    /// Rechecks the precondition, because another drain may have been committed since this one was proposed.
     pub(super) fn set_draining(&mut self, id: BrokerId, is_draining: bool) -> Outcome {
         if is_draining
             && !self.is_draining(id)
@@ -139,12 +139,12 @@ impl State {
         self.settings.version >= CLUSTER_VERSION_MIN
     }
 
-    /// Whether a release before 0.4.0 has founded the cluster, and its upgrade is not finished.
+    /// Whether the cluster was created by a release before 0.4.0 and has not finished upgrading.
     pub fn is_too_old(&self) -> bool {
         !self.lanes.is_empty() && !self.has_minimum_version()
     }
 
-    /// Whether there is one broker only, with or without a cluster around it.
+    /// Whether there is only one broker, either standalone or as a single-broker cluster.
     pub fn has_lone_broker(&self) -> bool {
         self.brokers().nth(1).is_none() && self.new_topic_replicas() <= 1
     }
@@ -152,12 +152,12 @@ impl State {
     /// Checks that all registered brokers support this cluster version.
     ///
     /// # Errors
-    /// The precondition that fails.
+    /// Returns the precondition that failed.
     pub fn check_upgrade(&self, version: u16) -> Result<(), FailedPrecondition> {
         self.brokers.iter().try_for_each(|broker| broker.check_supports(version))
     }
 
-    /// The precondition is checked here as well: a broker may have gone back to an older program meanwhile.
+    /// Rechecks the precondition, because a broker may have been downgraded in the meantime.
     pub(super) fn upgrade(&mut self, version: u16) -> Outcome {
         if let Err(failed) = self.check_upgrade(version) {
             return Outcome::PreconditionFailed(failed);
@@ -270,7 +270,7 @@ pub(super) mod tests {
         assert_eq!(State::from_image(&state.image()), Ok(state));
     }
 
-    /// Both drains passed the check of the proposer before either was applied.
+    /// Both drains passed the proposer's check before either was applied.
     #[test]
     fn last_possible_leader_of_a_lane_cannot_be_drained() {
         let mut state = cluster(3);
@@ -291,7 +291,7 @@ pub(super) mod tests {
         let mut state = cluster(3);
         let newer = |id| BrokerRecord { cluster_version: 2, ..broker(id) };
         let upgrade = |version| Command::Upgrade { version };
-        // Broker 2 is upgraded, and taken back.
+        // Broker 2 is upgraded and then rolled back.
         for record in [newer(1), newer(2), newer(3), broker(2)] {
             assert_eq!(register(&mut state, record), Outcome::Applied);
         }

@@ -1,4 +1,4 @@
-//! The quota of partitions. A topic's partitions count for its creator, also those that another principal adds.
+//! The partition quota. A topic's partitions count against its creator, even those added by another principal.
 
 use corelog_protocol::access::{Principal, QuotaKind};
 use corelog_protocol::ids::{LaneId, TopicId};
@@ -34,7 +34,7 @@ impl State {
         Outcome::Done(topic)
     }
 
-    /// Whether the quota of a topic's creator allows more partitions.
+    /// Whether the topic creator's quota allows more partitions.
     pub(super) fn may_grow(&self, topic: TopicId, added: usize) -> bool {
         let creator = || self.access.creator_of(topic);
         added == 0 || creator().is_none_or(|creator| self.has_quota_for(creator, added))

@@ -1,5 +1,5 @@
-//! The files of replicas: moves between the disks of one broker, erasure, and the recovery of brokers' files as a
-//! new cluster.
+//! State changes that concern replica files: moves between a broker's disks, erasure, and recovering brokers' files
+//! into a new cluster.
 
 use std::sync::Arc;
 
@@ -28,17 +28,17 @@ impl State {
         self.change(id, |lane| lane.disk_move = disk_move)
     }
 
-    /// The move that a report of the process `life` may end.
+    /// Returns the disk move that a report from the process `life` is allowed to finish.
     ///
-    /// A process opens a moving replica only after its registration. So a late report of an earlier process is refused
-    /// before the old files get entries that the copy lacks.
+    /// A process registers before it opens a moving replica. A late report from an earlier process is therefore
+    /// rejected before the old files can gain entries that the new copy lacks.
     fn reported_disk_move(&self, id: LaneId, number: u64, life: u64) -> Option<DiskMove> {
         let disk_move = self.lane(id)?.disk_move.filter(|disk_move| disk_move.number == number)?;
-        // A broker without a cluster is not registered, and its commands are never late.
+        // A standalone broker is not registered, and its commands are never late.
         self.broker(disk_move.broker).is_none_or(|broker| broker.life == life).then_some(disk_move)
     }
 
-    /// Builds the command that ends a move. `None` if the report is outdated.
+    /// Builds the command that finishes a disk move. Returns `None` if the report is stale.
     pub fn disk_move_ended(
         &self,
         lane: LaneId,
@@ -92,16 +92,17 @@ impl State {
         }
     }
 
-    /// The state of a new cluster that is made from the files of this one. Topics, users and rules stay.
+    /// Returns the state for a new cluster built from this cluster's files. Topics, users and ACL rules are kept.
     ///
-    /// `brokers` are sorted, and empty for a single broker. `replicas` has the one copy of each lane, in their order.
+    /// `brokers` is sorted, and is empty for a standalone broker. `replicas` yields the single replica of each lane, in
+    /// lane order.
     pub fn recovered(
         &self,
         brokers: Vec<BrokerRecord>,
         replicas: impl Iterator<Item = LaneReplica>,
     ) -> Self {
         let with_one_copy = |(lane, replica): (&LaneRecord, LaneReplica)| LaneRecord {
-            // The files of the other copies may serve a later reassignment, and have promised this epoch.
+            // The other replicas' files may be reused in a later reassignment, and they have promised this epoch.
             epoch: lane.epoch,
             erasure: lane.erasure,
             class: lane.class,
@@ -116,22 +117,23 @@ impl State {
         state.admissions.clear();
         state.first_lanes = 0;
 
-        // The old cluster may still run, and each would delete the objects of the other.
+        // The old cluster may still be running, and the two clusters would delete each other's objects.
         if let Some(bucket) = state.bucket.as_mut() {
             Arc::make_mut(bucket).give_up("this cluster was made from a copy of its owner");
         }
         state
     }
 
-    /// Tells recovered metadata where its restore point came from. With the `generation` of a claim, the cluster owns that bucket.
+    /// Records in recovered metadata which bucket its restore point came from. If a claim's `generation` is given, the
+    /// cluster owns that bucket.
     pub fn set_restored_bucket(&mut self, url: &str, generation: Option<u64>, now: Wall) {
         if let Some(bucket) = &mut self.bucket {
             Arc::make_mut(bucket).on_restored(url, generation, now);
         }
     }
 
-    /// Marks the unassigned partition ids below `end` as deleted. Lanes may have records of partitions that are newer than
-    /// recovered metadata. A new topic with such an id would serve them.
+    /// Marks the unassigned partition ids below `end` as deleted. Lanes may hold records for partitions that are newer
+    /// than the recovered metadata, and a new topic that reused such an id would serve them.
     pub fn give_up_partitions_below(&mut self, end: PartitionId) {
         let first = PartitionId(self.next_partition.max(1));
         if end > first {

@@ -1,4 +1,4 @@
-//! Encodes the state as the image of a Raft snapshot, and decodes it.
+//! Serializes and deserializes the state for Raft snapshots.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket, 64 pools | 0 u16
@@ -38,23 +38,23 @@ use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
 
 const IMAGE_FORMAT: u8 = 10;
 const IMAGE_TAG: u8 = 0x49;
-/// Added to the tag by a cluster that has had a key or a quota. A version without access control refuses it, and so
-/// cannot serve protected data.
+/// Added to the tag if the cluster has ever had a cluster key or a quota. A release without access control rejects this
+/// tag, so it cannot serve protected data.
 const WITH_ACCESS: u8 = 1;
 /// Added to the tag if a group has configs.
 const WITH_GROUPS: u8 = 2;
-/// Added to the tag if a topic or a group counts for an account.
+/// Added to the tag if a topic or group is charged to an account.
 const WITH_HOLDERS: u8 = 4;
-/// Added to the tag while healing is paused.
+/// Added to the tag while self-healing is paused.
 const HEALING_PAUSED: u8 = 8;
-/// Added to the tag if empty data directories have taken the place of a broker's former ones.
+/// Added to the tag if empty data directories have replaced a broker's previous ones.
 const WITH_ADMISSIONS: u8 = 16;
 /// Added to the tag if the cluster has a bucket.
 const WITH_BUCKET: u8 = 32;
 /// Added to the tag if a lane belongs to a pool.
 const WITH_POOLS: u8 = 64;
 
-/// Upper limit of the version. Commands are counted one by one, so a higher value is corrupt.
+/// Upper limit on the version. The version grows by one per command, so a higher value indicates corruption.
 const VERSION_MAX: u64 = 1 << 62;
 
 impl State {
@@ -132,7 +132,7 @@ impl State {
         writer.finish()
     }
 
-    /// Decodes an image. Returns an error for any state that [`State::apply`] cannot have produced.
+    /// Decodes a serialized state. Returns an error for any state that [`State::apply`] cannot have produced.
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
@@ -177,7 +177,7 @@ impl State {
             return Err(DecodeError);
         }
 
-        // The image has no indexes and no counts. They are built again from the topics.
+        // Indexes and counts are not serialized, so rebuild them from the topics.
         state.partition_counts = vec![0; state.lanes.len()];
         let topics = reader.list(read_topic)?;
         let mut last = TopicId(0);
@@ -243,8 +243,8 @@ impl State {
         Ok(())
     }
 
-    /// True if the deleted ranges have assigned ids only, are sorted, and are not adjacent: adjacent ones would have
-    /// been merged.
+    /// Whether the deleted ranges contain only assigned ids, are sorted, and are not adjacent. Adjacent ranges would
+    /// have been merged.
     fn are_deleted_ranges_valid(&self) -> bool {
         let was_given_out = |range: &PartitionRange| {
             let end = range.end().is_some_and(|end| end <= self.next_partition);
@@ -257,7 +257,7 @@ impl State {
                 .all(|pair| pair[0].end().is_some_and(|end| end < pair[1].first.0))
     }
 
-    /// True if no partition belongs to two topics, or to a topic and the deleted ones.
+    /// Whether no partition belongs to two topics, or to both a topic and a deleted range.
     fn are_ranges_disjoint(&self) -> bool {
         let living = self.topics.values().flat_map(|topic| &topic.ranges);
         let mut ranges: Vec<_> = living.chain(&self.deleted).collect();
@@ -268,7 +268,7 @@ impl State {
 
 fields!(PartitionRange { first, count });
 
-/// The 0 was meant for partitions that change their lanes. It stays, since every release has written it.
+/// The 0 was reserved for partitions that move between lanes. It stays because every release has written it.
 impl Field for LaneAssignment {
     fn write(&self, writer: &mut Writer) {
         writer.put(&(self.lane, 0u64));

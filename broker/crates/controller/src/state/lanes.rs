@@ -1,7 +1,7 @@
-//! Leaders and replica sets of lanes: rules 5 to 7 of `model/README.md`.
+//! Lane leaders and replica sets, which implement rules 5 to 7 of `model/README.md`.
 //!
-//! A command was built from an earlier state. Each function here checks whether it still fits the state to which it
-//! is applied, and refuses it otherwise.
+//! A command is built from an earlier state, so each function here checks that the command is still valid for the
+//! current state and rejects it otherwise.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ impl State {
         Outcome::Applied
     }
 
-    /// True if all replicas are on registered brokers. A broker without a cluster is not registered; its lanes have one
+    /// Whether all replicas are on registered brokers. A standalone broker is not registered, and its lanes have one
     /// replica.
     pub(super) fn are_on_known_brokers(&self, replicas: &[LaneReplica]) -> bool {
         if self.brokers.is_empty() {
@@ -68,7 +68,7 @@ impl State {
         replicas.iter().all(|replica| self.broker(replica.broker).is_some())
     }
 
-    /// The lane, if it is replicated. A lane with one copy never changes its leader.
+    /// Returns the lane if it is replicated. A single-replica lane never changes its leader.
     fn replicated(&self, id: LaneId) -> Option<&LaneRecord> {
         self.lane(id).filter(|lane| lane.is_replicated())
     }
@@ -85,8 +85,8 @@ impl State {
             Some(lane) if epoch > lane.epoch => self.change(id, |lane| {
                 lane.epoch = epoch;
                 if lane.is_leaving_one_copy() {
-                    // Without a leader, the metadata only skips the epochs that the log has had. If the leader has failed,
-                    // there is no other replica to elect.
+                    // If there is no leader, this fence only skips the epochs that the log has already used. If there
+                    // is one, it has failed, and there is no other replica to elect.
                     if lane.leader.is_some() {
                         lane.cancel_transfer();
                     }
@@ -130,10 +130,10 @@ impl State {
         }
     }
 
-    /// Checks that this broker can become the leader of the lane by a transfer, as far as the metadata tells.
+    /// Checks that the metadata allows transferring the lane's leadership to this broker.
     ///
     /// # Errors
-    /// The precondition that fails.
+    /// Returns the precondition that failed.
     pub fn check_transfer(&self, id: LaneId, to: BrokerId) -> Result<(), FailedPrecondition> {
         let lane = self.lane(id).ok_or(FailedPrecondition::UnknownLane { lane: id })?;
         if !lane.is_replicated() {
@@ -154,8 +154,8 @@ impl State {
         Ok(())
     }
 
-    /// Makes a broker the preferred leader: at once if it leads already, otherwise by a transfer that has to succeed
-    /// first.
+    /// Makes a broker the preferred leader. This takes effect immediately if it is already the leader, and otherwise
+    /// only after a successful leadership transfer.
     pub(super) fn prefer_leader(&mut self, id: LaneId, epoch: Epoch, to: BrokerId) -> Outcome {
         if let Err(failed) = self.check_transfer(id, to) {
             return Outcome::PreconditionFailed(failed);
@@ -174,8 +174,8 @@ impl State {
         }
     }
 
-    /// Begins the next epoch after the leader has paused appends and its successor has every entry. Rule 5. Refused
-    /// if the transfer was cancelled: then the leader takes appends again.
+    /// Begins the next epoch once the leader has paused appends and its successor has every entry (rule 5). Rejected if
+    /// the transfer was cancelled, because the leader then accepts appends again.
     pub(super) fn finish_transfer(&mut self, id: LaneId, epoch: Epoch, number: u64) -> Outcome {
         let is_it = |lane: &&LaneRecord| {
             let is_moving = lane.transfer.is_some_and(|transfer| transfer.number == number);
@@ -192,10 +192,10 @@ impl State {
         }
     }
 
-    /// Checks that the replicas of the lane can be reassigned to these brokers, as far as the metadata tells.
+    /// Checks that the metadata allows reassigning the lane's replicas to these brokers.
     ///
     /// # Errors
-    /// The precondition that fails.
+    /// Returns the precondition that failed.
     pub fn check_reassignment(
         &self,
         id: LaneId,
@@ -230,7 +230,7 @@ impl State {
         Ok(())
     }
 
-    /// Starts a reassignment: a transfer of the leader to itself, with another replica set.
+    /// Starts a reassignment, which is modeled as a transfer from the leader to itself with a different replica set.
     pub(super) fn reassign_replicas(
         &mut self,
         id: LaneId,
@@ -255,8 +255,8 @@ impl State {
         }
     }
 
-    /// Appoints the leader of an epoch. Rule 6: an election is valid only for the epoch in which its replicas
-    /// answered, and only while that epoch has no leader.
+    /// Appoints the leader of an epoch. Rule 6: an election is valid only for the epoch in which its replicas replied,
+    /// and only while that epoch has no leader.
     pub(super) fn appoint_leader(
         &mut self,
         id: LaneId,
@@ -295,7 +295,7 @@ impl State {
         self.lane(id).filter(is_due).map(|_| Command::LaneReassigned { lane: id, epoch })
     }
 
-    /// Ends the vote of the previous replica set. Rule 7.
+    /// Removes the previous replica set from voting (rule 7).
     pub(super) fn finish_reassignment(&mut self, id: LaneId, epoch: Epoch) -> Outcome {
         match self.replicated(id) {
             Some(lane)
@@ -309,8 +309,8 @@ impl State {
         }
     }
 
-    /// Replaces the replica set at once, without waiting for the leader, and begins a new epoch. Rule 5: refused
-    /// while the previous set still counts.
+    /// Replaces the replica set immediately, without waiting for the leader, and begins a new epoch. Rejected while the
+    /// previous set still counts toward quorums (rule 5).
     pub(super) fn force_replicas(
         &mut self,
         id: LaneId,

@@ -1,9 +1,10 @@
-//! When the `tls.principal` of the brokers comes into force, and which rules can match under it.
+//! Decides when the brokers' `tls.principal` setting takes effect, and which ACL rules can match under it.
 //!
-//! The controller stores the setting as soon as all brokers with `tls.client_ca` have the same, unless that would void a Deny.
-//! So a rolling restart renames all certificates in one moment, with its last broker.
+//! The controller stores the setting as soon as all brokers with `tls.client_ca` agree on it, unless that would make a
+//! Deny rule ineffective. In a rolling restart, all certificates therefore switch to their new principals together,
+//! when the last broker restarts.
 //!
-//! `own` is always the setting of this broker, or `None` if it has no `tls.client_ca`.
+//! `own` is always this broker's setting, or `None` if it has no `tls.client_ca`.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,18 @@ use super::{Outcome, State};
 use crate::access::{AccessError, CertificateNaming};
 use crate::{BrokerRecord, Command};
 
-/// Why a broker's `tls.principal` is not in force.
+/// Why a broker's `tls.principal` is not in effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NamingRefusal {
-    /// This broker has another setting.
+    /// This broker has a different setting.
     Disagreement(BrokerId),
-    /// A Deny holds for this principal, and its certificates might get another one.
+    /// A Deny rule applies to this principal, and its certificates might be mapped to a different principal.
     VoidsDeny(Principal),
 }
 
 impl State {
-    /// The naming by which clients log in. `None`: mapping rules are configured, but have never been in force.
+    /// The certificate naming used for client logins. Returns `None` if mapping rules are configured but have never
+    /// taken effect.
     pub fn certificate_naming<'a>(
         &'a self,
         own: Option<&'a CertificateNaming>,
@@ -36,14 +38,15 @@ impl State {
         })
     }
 
-    /// Whether a rule for this principal can match a client. The setting of this broker counts even before it is in force,
-    /// so that an operator can add the new rules first.
+    /// Whether an ACL rule for this principal can match a client. This broker's setting counts even before it takes
+    /// effect, so that an operator can add the new ACL rules first.
     pub fn can_match(&self, principal: &Principal, own: Option<&CertificateNaming>) -> bool {
         let mut namings = self.certificate_naming(own).into_iter().chain(own);
         principal.certificate_name().is_none() || namings.any(|naming| naming.may_yield(principal))
     }
 
-    /// Builds the command that brings the brokers' setting into force, if that is due. `single`: a broker without a cluster.
+    /// Builds the command that puts the brokers' setting into effect, if one is due. `single` is the record of a
+    /// standalone broker.
     pub fn naming_command(&self, single: Option<&BrokerRecord>) -> Option<Command> {
         let mut brokers = single.into_iter().chain(self.brokers());
         let naming = brokers.find_map(|broker| broker.options.naming.as_ref())?;
@@ -58,7 +61,7 @@ impl State {
     /// Checks that all registered brokers with `tls.client_ca` have this setting.
     ///
     /// # Errors
-    /// The first broker with another one.
+    /// Returns the first broker with a different setting.
     pub fn check_agreement(&self, naming: &CertificateNaming) -> Result<(), NamingRefusal> {
         let differs = |broker: &&BrokerRecord| {
             broker.options.naming.as_ref().is_some_and(|own| own != naming)
@@ -68,14 +71,14 @@ impl State {
             .map_or(Ok(()), |broker| Err(NamingRefusal::Disagreement(broker.id)))
     }
 
-    /// Checks that this naming may replace the present one.
+    /// Checks that this naming may replace the current one.
     ///
     /// # Errors
-    /// A Deny would be void.
+    /// If a Deny rule would become ineffective.
     pub fn check_naming(&self, next: &CertificateNaming) -> Result<(), NamingRefusal> {
         let former = match (self.access.naming(), next) {
             (Some(stored), _) => vec![stored],
-            // The metadata does not tell which of the two the brokers have used so far.
+            // The metadata does not record which of the two the brokers have used so far.
             (None, CertificateNaming::Subject(_)) => {
                 vec![&CertificateNaming::CommonName, &CertificateNaming::Uri]
             }
@@ -92,7 +95,7 @@ impl State {
         voided.map_or(Ok(()), |principal| Err(NamingRefusal::VoidsDeny(principal)))
     }
 
-    /// The check is repeated here: a Deny may have been committed since the proposal.
+    /// Repeats the check, because a Deny rule may have been committed since the proposal.
     pub(super) fn set_naming(&mut self, naming: &CertificateNaming) -> Outcome {
         if !self.access.is_initialized() || self.check_naming(naming).is_err() {
             return Outcome::AccessRefused(AccessError::Invalid);

@@ -1,4 +1,4 @@
-//! The purposes of lanes. `crate::pools` decides when they change.
+//! Tracks each lane's purpose, that is, which pool it serves. `crate::pools` decides when that changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use super::{Outcome, State};
 use crate::{LaneRecord, Topic};
 
 impl State {
-    /// The lanes that take new partitions of a pool's topics, or with `None` of all other topics.
+    /// The lanes that accept new partitions for the given pool's topics or, if `pool` is `None`, for all other topics.
     pub fn lanes_for(&self, pool: Option<PoolName>) -> impl Iterator<Item = &LaneRecord> {
         let purpose = LanePurpose::of_topic(pool);
         self.lanes.iter().filter(move |lane| lane.class.purpose == purpose)
     }
 
-    /// Whether any partition of the topic is in a lane of a pool.
+    /// Whether any of the topic's partitions is in a lane that belongs to a pool.
     pub fn reaches_pool(&self, topic: &Topic) -> bool {
         topic
             .assignments
@@ -32,7 +32,7 @@ impl State {
     }
 
     pub(super) fn give_lane(&mut self, id: LaneId, pool: Option<PoolName>) -> Outcome {
-        // The shard of a lane depends on the pool for which it was made, so that must never change.
+        // A lane's shard depends on the pool that the lane was created for, so that pool must never change.
         let may_change = self.lane(id).is_some_and(|lane| lane.class.purpose.made_for().is_none());
         let leaves_ordinary_lane = pool.is_none() || self.lanes_for(None).any(|lane| lane.id != id);
         if !may_change || !leaves_ordinary_lane {
@@ -47,7 +47,7 @@ impl State {
         self.lanes.iter().any(|lane| lane.pool().is_some())
     }
 
-    /// Reads the purpose of each lane from an image, and derives the rest of its class.
+    /// Reads each lane's purpose from a snapshot, and derives the rest of its class.
     pub(super) fn read_lane_classes(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let mut counts: BTreeMap<Option<PoolName>, u32> = BTreeMap::new();
         for (earlier, lane) in (0..).zip(Arc::make_mut(&mut self.lanes)) {

@@ -1,7 +1,8 @@
 //! Keeps one account from using up the cluster's topics, partitions or configs.
 //!
-//! A topic, or the configs of a group, count for the first account that creates or enlarges them: their *holder*. Changes of
-//! admins and brokers name no account. No share limits them, and the last 64th of each limit is theirs alone.
+//! A topic, or a group's configs, are charged to the first account that creates or enlarges them, called the holder.
+//! Changes made by admins and brokers carry no account. They are not limited by any share, and the last 64th of each
+//! limit is reserved for them.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,12 @@ use super::{Outcome, State};
 use crate::access::encoded_bytes;
 use crate::command::{Command, read_group};
 
-/// A bounded part of the metadata.
+/// A limited resource in the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Resource {
     Topics,
     Partitions,
-    /// Includes the list of holders, so that the largest image does not grow by it.
+    /// Includes the list of holders, so that the list does not increase the maximum snapshot size.
     ConfigBytes,
 }
 
@@ -46,7 +47,7 @@ impl Resource {
     }
 }
 
-/// The part of one resource that an account holds, and may hold.
+/// How much of one resource an account holds, and how much it may hold.
 #[derive(Clone, Copy, Debug)]
 pub struct Share<'a> {
     pub account: &'a Account,
@@ -65,7 +66,7 @@ pub(super) enum Item {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Holders {
     items: RedBlackTreeMapSync<Item, Held>,
-    /// The sum over the items of each holder.
+    /// Each holder's totals across its items.
     accounts: RedBlackTreeMapSync<Account, Amounts>,
 }
 
@@ -83,7 +84,7 @@ struct Amounts {
 }
 
 impl State {
-    /// Applies a command, unless it takes the holder of its topic or group beyond a share.
+    /// Applies a command, unless it would push the holder of its topic or group over a share.
     pub(super) fn apply_charged(&mut self, sender: &Account, command: &Command) -> Outcome {
         let mut next = self.clone();
         let outcome = next.apply(command);
@@ -105,7 +106,8 @@ impl State {
             next.add_holder(item.clone(), sender);
         }
 
-        // Only growth is refused. Other accounts may have lowered a ceiling, and the holder must be able to shrink.
+        // Only growth is rejected, because other accounts may have lowered the ceiling and the holder must still be
+        // able to shrink.
         if let Some(held) = next.holders.items.get(&item)
             && next
                 .shares_of(&held.account)
@@ -118,7 +120,8 @@ impl State {
         outcome
     }
 
-    /// Builds the command that stores the digest of a topic's queues, or the marks that were left out beside it.
+    /// Builds the command that stores the digest of a topic's queues, or adds the marks if the digest was stored
+    /// without them.
     pub(crate) fn topic_set_queues(
         &self,
         topic: TopicId,
@@ -127,7 +130,7 @@ impl State {
     ) -> Result<Command, Outcome> {
         let found = self.topic_with_id(topic).ok_or(Outcome::UnknownTopic)?;
 
-        // The sender repeats its request while the marks are missing, and commands without effect would fill the log.
+        // The sender retries for as long as the marks are missing, and no-op commands would fill the log.
         let gains_marks = || {
             let mut next = self.clone();
             next.set_queues(topic, digest, marks);
@@ -144,7 +147,8 @@ impl State {
         })
     }
 
-    /// Stores the digest of a topic's queues. Their marks count as its configs, and are left out if they have no room.
+    /// Stores the digest of a topic's queues. The queue marks count toward the topic's config bytes, and are omitted if
+    /// they do not fit.
     pub(super) fn set_queues(&mut self, id: TopicId, digest: u32, marks: &[u64]) -> Outcome {
         let outcome = self.replace_queues(id, digest, marks);
 
@@ -211,7 +215,7 @@ impl State {
         Some(amounts)
     }
 
-    /// Gives an item without a holder to this account, if the item exists.
+    /// Assigns an item that has no holder to this account, if the item exists.
     fn add_holder(&mut self, item: Item, account: &Account) {
         let Some(amounts) = self.amounts_of(&item) else { return };
         let sum = self.holders.accounts.get(account).copied();
@@ -224,7 +228,7 @@ impl State {
         self.holders.items.insert_mut(item, Held { account: account.clone(), amounts });
     }
 
-    /// Counts an item again for its holder. Must follow each change or deletion of the item.
+    /// Recomputes what an item costs its holder. Must be called after every change to the item, including deletion.
     pub(super) fn recount(&mut self, item: Item) {
         let Some(Held { account, amounts }) = self.holders.items.get(&item).cloned() else {
             return;
@@ -242,7 +246,7 @@ impl State {
         self.add_holder(item, &account);
     }
 
-    /// Reads the holders of an image. Its topics and the configs of its groups must be read already.
+    /// Reads the holders from a snapshot. The snapshot's topics and group configs must have been read first.
     pub(super) fn read_holders(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         let holders =
             reader.list(|reader| Ok((reader.get::<Account>()?, reader.list(Item::read)?)))?;
@@ -265,7 +269,7 @@ impl State {
     }
 }
 
-/// Size of an account in an image, with the number of its items.
+/// The serialized size of an account, including its item count.
 fn holder_bytes(account: &Account) -> usize {
     encoded_bytes(account) + size_of::<u32>()
 }
@@ -290,7 +294,7 @@ impl Holders {
     }
 }
 
-/// No topic has the id 0, so that announces the name of a group.
+/// No topic has id 0, so the encoding uses 0 to indicate that a group name follows.
 impl Item {
     fn write(&self, writer: &mut Writer) {
         match self {

@@ -255,7 +255,7 @@ fn contradictory_image_is_refused_without_a_panic() {
     create(&mut state, "b", 2);
     alter(&mut state, "b", grow(3));
     assert!(refused_forgeries(&state) > 50);
-    // Also for a cluster, whose state has more relations to check.
+    // Repeat for a cluster, whose state has more relationships to check.
     assert!(refused_forgeries(&cluster(4)) > 200);
 }
 
@@ -267,7 +267,7 @@ fn refused_forgeries(state: &State) -> u32 {
         for value in [0, 1, 0x7f, 0xff] {
             match State::from_image(&forged(state, |image| image[at] = value)) {
                 Err(DecodeError) => refused += 1,
-                // If it is accepted, it must be a complete other state.
+                // If the snapshot is accepted, it must be a different but complete state.
                 Ok(other) => assert_eq!(State::from_image(&other.image()), Ok(other)),
             }
         }
@@ -275,7 +275,7 @@ fn refused_forgeries(state: &State) -> u32 {
     refused
 }
 
-/// An image with a change and a correct checksum.
+/// Returns a modified snapshot with a correct checksum.
 fn forged(state: &State, change: impl Fn(&mut [u8])) -> Vec<u8> {
     let mut image = state.image();
     change(&mut image);
@@ -304,7 +304,7 @@ fn image_with_invalid_deleted_ranges_is_refused() {
     assert_eq!(State::from_image(&state.image()), Ok(state));
 }
 
-/// Every partition was added separately, with a deleted one between each two.
+/// Every partition was added separately, with a deleted partition between each pair.
 #[test]
 fn image_of_the_largest_state_fits_into_one_entry() {
     let mut state = booted(LANES_MAX as u32);
@@ -419,14 +419,14 @@ fn configs_of_all_topics_are_bounded_and_a_deletion_frees_their_room() {
     assert_eq!(state.apply(&alteration), Outcome::Done(TopicId(1)));
 }
 
-/// Applies a command for the application at this host, as a follower reads it.
+/// Applies a command on behalf of the application on `host`, decoding it as a follower would.
 fn apply_for(state: &mut State, host: u8, command: Command) -> Outcome {
     let account = Account::of_client([10, 0, 0, host].into(), "shop");
     let charged = Command::Charged { account, command: Box::new(command) };
     state.apply(&Command::decode(&charged.encode()).unwrap())
 }
 
-/// Creates such topics for a host until its share is used up. Returns their number.
+/// Creates topics for `host` until its share is used up, and returns how many were created.
 fn fill_share(state: &mut State, host: u8, partitions: u32, configs: &TopicConfigs) -> usize {
     let mut count = 0;
     loop {

@@ -1,4 +1,4 @@
-//! Computes the target assignment of a group. In the order of priority:
+//! Computes the target assignment of a group. The goals, in priority order:
 //!
 //! 1. Balance: no member has two partitions more than another member that could take one of them.
 //! 2. Stickiness: a partition stays with its owner.
@@ -9,24 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_protocol::ids::{PartitionId, TopicId};
 
-/// A member, as the assignment sees it.
+/// A member, as input to the assignor.
 #[derive(Debug)]
 pub struct Candidate<'a> {
     pub topics: &'a BTreeSet<TopicId>,
     pub rack: &'a str,
     pub assigned: Vec<PartitionId>,
-    /// False for a member that may be dead. It keeps its share, and gets nothing new.
+    /// False for a member that may be dead. Such a member keeps its partitions but gets no new ones.
     pub may_gain: bool,
 }
 
 /// Partitions by topic. No list is empty.
 type Pool = BTreeMap<TopicId, Vec<PartitionId>>;
 
-/// Topics, and partitions of each, that are compared for one move.
+/// How many topics, and how many partitions of each, are considered for one move.
 const SEARCHED_MAX: usize = 16;
-/// Bounds the searches of one balancing. A huge group of very different subscriptions may stay uneven.
+/// Limits the searches in one balancing run. A huge group with very different subscriptions may stay unbalanced.
 const BALANCE_SEARCHES_MAX: usize = 1 << 20;
-/// Bounds them too: a search may pass thousands of topics if the subscriptions of two members interleave.
+/// Also limits the searches, because a single search may skip thousands of topics when two members' subscriptions
+/// interleave.
 const BALANCE_JUMPS_MAX: usize = 1 << 18;
 
 /// A partition in a pool: its topic, and its index in that topic's list.
@@ -36,11 +37,11 @@ struct Choice {
     index: usize,
 }
 
-/// An assignment in the making. A member is named by its index, and its *load* is its number of partitions.
+/// An assignment under construction. Members are identified by index, and a member's load is its partition count.
 struct Plan<'a, F> {
     members: &'a [Candidate<'a>],
     is_in_rack: F,
-    /// The target of each member, and last the free partitions.
+    /// Each member's target, followed by the unassigned partitions as the last element.
     pools: Vec<Pool>,
     loads: Vec<usize>,
     /// Load and index of each member that may gain partitions.
@@ -48,13 +49,14 @@ struct Plan<'a, F> {
     searches: RefCell<Searches>,
 }
 
-/// Returns the partitions of each member, ascending. `is_in_rack`: whether a partition has a replica in a rack.
+/// Returns each member's partitions in ascending order. `is_in_rack` reports whether a partition has a replica in a
+/// rack.
 pub fn assign(
     members: &[Candidate<'_>],
     partitions: &BTreeMap<PartitionId, TopicId>,
     is_in_rack: impl Fn(PartitionId, &str) -> bool,
 ) -> Vec<Vec<PartitionId>> {
-    // The pool of the free partitions lies behind those of the members.
+    // The unassigned partitions come after the members' lists.
     let free = members.len();
     let owners: BTreeMap<_, _> =
         (0..free).flat_map(|at| members[at].assigned.iter().map(move |id| (id, at))).collect();
@@ -73,7 +75,7 @@ pub fn assign(
 }
 
 impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
-    /// Lets the member with the fewest partitions choose a free one, until none is left.
+    /// Repeatedly lets the member with the fewest partitions pick an unassigned one, until none are left.
     fn place(&mut self, free: usize) {
         let mut choosing = self.takers.clone();
         while let Some((load, taker)) = choosing.pop_first() {
@@ -84,7 +86,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// Moves partitions from the fullest members to the emptiest.
+    /// Moves partitions from the most loaded members to the least loaded.
     fn balance(&mut self) {
         self.searches.get_mut().jumps = 0;
         let (mut has_moved, mut searches) = (true, 0..BALANCE_SEARCHES_MAX);
@@ -108,7 +110,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// Returns the donor's partition that suits the taker best: in its rack, and of a topic that it lacks.
+    /// Returns the donor's partition that best suits the taker: one in its rack, and from a topic that it is short of.
     fn choose(&self, donor: usize, taker: usize) -> Option<Choice> {
         let Candidate { topics, rack, .. } = self.members[taker];
         let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
@@ -120,7 +122,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
             let owned = self.pools[taker].get(&topic).map_or(0, Vec::len);
             let imbalance = offered.len() / (owned + 1);
             let choice = Choice { topic, index: in_rack.unwrap_or(offered.len() - 1) };
-            // The rack counts first, then the imbalance.
+            // Rack locality takes priority over imbalance.
             best = best.max(Some((in_rack.is_some(), imbalance, choice)));
         }
         best.map(|(_, _, choice)| choice)
@@ -146,15 +148,16 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 /// Finds the topics that a donor has and a taker wants.
 #[derive(Default)]
 struct Searches {
-    /// For a donor, and the address of a set of wanted topics: they have nothing in common below this topic.
-    /// Without this, each move would pass all the topics that earlier moves have passed.
+    /// For each donor and each set of wanted topics (keyed by address), the topic below which the two have nothing in
+    /// common. Without this, every move would rescan the topics that earlier moves had skipped.
     starts: BTreeMap<usize, BTreeMap<*const BTreeSet<TopicId>, TopicId>>,
-    /// Topics at which searches have looked in vain.
+    /// The number of topics that searches have visited without finding a match.
     jumps: usize,
 }
 
 impl Searches {
-    /// Returns the first wanted topic of a pool, and a few that follow closely. Jumps over the runs that only one side has.
+    /// Returns the first wanted topic in the donor's list, plus a few that follow closely. Skips over runs of topics
+    /// that only one side has.
     fn common(&mut self, donor: usize, pool: &Pool, wanted: &BTreeSet<TopicId>) -> Vec<TopicId> {
         let starts = self.starts.entry(donor).or_default();
         let key = std::ptr::from_ref(wanted);

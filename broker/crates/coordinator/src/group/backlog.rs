@@ -1,6 +1,6 @@
-//! [`Backlog`]: decides whose requests wait while a home's journal is long.
+//! [`Backlog`] decides whose requests must wait while a coordinator partition's journal is long.
 //!
-//! One commit may write a thousand records. Its account then waits for the log, and the other accounts go on.
+//! One offset commit may write a thousand records. Its account then waits for the log, while other accounts continue.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use corelog_base::account::Account;
 
 use super::Journal;
 
-/// A journal with so many records is long. They make one batch.
+/// A journal counts as long at this many records, which make up one batch.
 const LONG_RECORDS: usize = 1_024;
 /// Records that each account may add to a long journal.
 const RECORDS_PER_ACCOUNT: usize = 256;
-/// No account adds to a journal with so many records. The log has stalled then.
+/// At this many records the log has stalled, and no account may add more.
 const RECORDS_MAX: usize = 131_072;
 
 /// The records that each account has written since the journal was last short.
@@ -30,7 +30,7 @@ impl Backlog {
         own < RECORDS_PER_ACCOUNT && journal.backlog() < RECORDS_MAX
     }
 
-    /// Counts the records of a request, which has found `before` records in the journal.
+    /// Counts the records that a request wrote. `before` is the journal's length before the request.
     pub fn on_request(&mut self, journal: &Journal, account: Account, before: usize) {
         if before < LONG_RECORDS {
             self.records.clear();

@@ -1,16 +1,16 @@
-//! [`WorkBudget`]: the groups' part of the counted work of a shard (I25).
+//! [`WorkBudget`] is the groups' portion of a shard's metered work (I25).
 //!
-//! A client chooses its pattern and the size of its subscription, but not how long a step takes. A group that finds the
-//! budget spent continues in a later turn of the shard, and its members keep their partitions meanwhile.
+//! A client chooses its pattern and the size of its subscription, but must not control how long a step takes. A group
+//! that finds the budget spent continues in a later turn of the shard, and its members keep their partitions meanwhile.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use corelog_base::limits::{GROUP_SLICE_WORK, SLICE_WORK};
 
-/// Cost of looking up one topic or partition, with its rights.
+/// Cost of looking up one topic or partition, including the permission check.
 pub const ITEM_UNITS: usize = 500;
-/// Cost of passing one entry of a table in memory.
+/// Cost of scanning one entry of an in-memory table.
 pub const CHECK_UNITS: usize = 50;
 
 /// Clones draw on the same budget.
@@ -31,20 +31,21 @@ pub struct Work {
     pub units: u64,
     /// Topic names that were matched against a pattern.
     pub matches: u64,
-    /// Times that the targets of a group were computed.
+    /// How many times a group's target assignment was computed.
     pub assignments: u64,
 }
 
 impl WorkBudget {
-    /// A piece of work may begin unless this holds. So a slice exceeds the budget by one piece at most.
+    /// A piece of work may start as long as this is false, so a time slice exceeds the budget by at most one piece.
     #[inline]
     pub fn is_spent(&self) -> bool {
-        // A long slice lets most joins finish at once. But a backlog fills every slice, and would delay each record.
+        // A long slice lets most joins finish immediately. With a backlog, however, every slice is full, and long
+        // slices would delay every record.
         let units_max = if self.has_backlog() { SLICE_WORK } else { GROUP_SLICE_WORK };
         self.spent_units() >= units_max
     }
 
-    /// Whether the last turn has left groups waiting.
+    /// Whether the last turn left groups waiting.
     #[inline]
     pub fn has_backlog(&self) -> bool {
         self.0.has_backlog.get()
@@ -59,7 +60,7 @@ impl WorkBudget {
         self.0.slice_units.set(0);
     }
 
-    /// Returns the work since the last call. The slice goes on.
+    /// Returns the work done since the last call, without ending the slice.
     pub fn take_work(&self) -> Work {
         self.0.uncounted.take()
     }

@@ -1,14 +1,14 @@
-//! Members that speak Kafka's consumer protocol, KIP-848. They move to their targets like native members (`heartbeat`), and
-//! may share a group with those. The differences:
+//! Members that use Kafka's KIP-848 consumer protocol. They converge on their target assignments like native members
+//! (see `heartbeat`), and the two kinds can share a group. The differences are:
 //!
 //! | | native | KIP-848 |
 //! | --- | --- | --- |
-//! | a closed connection | shortens the session | means nothing |
+//! | a closed connection | shortens the session | has no effect |
 //! | a join with the instance id of a running member | replaces that member | is refused |
 //! | a new epoch | when the member gains partitions | also when it has released all revoked ones |
 //! | rack, rebalance timeout, assignor | fixed at the join | may change with any heartbeat |
 //!
-//! The epoch at a release fences the commits that the member has sent before it. Kafka checks no ownership otherwise.
+//! The epoch bump on release fences commits that the member sent earlier. Kafka does not otherwise check ownership.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ use super::state::{Group, Rebalance};
 use super::subscriptions::{self, INVALID_PATTERN};
 use super::{Context, GroupError, topics};
 
-/// A description repeats for each member the topics that the group stores once. All those lists together have this size at most.
+/// Limit on the total size of the topic lists in a group description, which repeats for every member the topics that
+/// the group stores only once.
 const DESCRIBED_BYTES_MAX: usize = 12 << 20;
 
 const INSTANCE_IN_USE: GroupError = GroupError::new(
@@ -48,7 +49,7 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerReply, GroupError> {
         match request {
             ConsumerRequest::Share(request) => self.on_share_request(request),
-            // Kafka's clients know only this error for a group of another type.
+            // This is the only error that Kafka clients recognize for a group of another type.
             _ if self.group.is_share_group() => {
                 Err(GroupError { code: ErrorCode::UnknownGroup, ..IS_SHARE_GROUP })
             }
@@ -69,8 +70,8 @@ impl GroupHandler<'_> {
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let is_join = request.epoch == GroupHeartbeat::JOIN;
-        // A group without offsets ends with its last member's session. That member must join again, and clients do so only
-        // after this error.
+        // A group without offsets disappears when its last member's session expires. That member must rejoin, and
+        // clients do so only after this error.
         if self.group.is_void() && !is_join {
             return Err(UNKNOWN_MEMBER);
         }
@@ -101,7 +102,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// An instance id passes to a new member only after the old one has left for its restart, or has expired.
+    /// An instance id passes to a new member only after the previous member has left to restart or has expired.
     fn check_instance(&self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
         let Some(instance) = &request.instance else { return Ok(()) };
         let members = &self.group.members;
@@ -129,7 +130,7 @@ impl GroupHandler<'_> {
         Ok(self.consumer_reply(&id, false))
     }
 
-    /// Registers the sender of a join.
+    /// Registers the sender of a join request.
     pub fn add_consumer(&mut self, request: &ConsumerHeartbeat) -> Result<Arc<str>, GroupError> {
         let instance = request.instance.clone().unwrap_or_default();
         let join = GroupHeartbeat {
@@ -141,7 +142,8 @@ impl GroupHandler<'_> {
             assigner: self.group.header.assigner,
             ..GroupHeartbeat::default()
         };
-        // The id may be that of a member which is away. It hands over its partitions only to its own instance.
+        // The id may belong to a static member that has left to restart. Its partitions may be handed over only to the
+        // same instance.
         if let Some((id, away)) = self.group.members.get_key_value(&*request.member)
             && away.registration.instance != join.instance
         {
@@ -163,7 +165,8 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let metadata = self.cx.metadata;
         let owned: Vec<_> = self.member(id).owned.keys().copied().collect();
-        // The member's report could not be read, and would seem to release the partitions that are unknown here.
+        // The member owns partitions that our metadata does not know yet. We could not resolve them in its report,
+        // which would therefore appear to release them.
         if owned.last().is_some_and(|last| *last >= metadata.next_partition()) {
             return Err(METADATA_BEHIND);
         }
@@ -173,10 +176,11 @@ impl GroupHandler<'_> {
         if !(is_current || is_recent && self.may_catch_up(id)) {
             return Err(FENCED_EPOCH);
         }
-        // A client sends a change only once, so it counts in an outdated epoch too.
+        // A client sends each change only once, so apply it even if the epoch is stale.
         self.update_consumer(id, registration, request)?;
         if !is_current {
-            // The member has missed an answer. If it joins again, it has given up all partitions, and may never say so again.
+            // The member missed a response. If it is rejoining, it has released all its partitions and may never report
+            // that again.
             if request.epoch == GroupHeartbeat::JOIN {
                 self.release(id, &[]);
             }
@@ -197,7 +201,7 @@ impl GroupHandler<'_> {
             self.raise_epoch(id);
         }
 
-        // A client repeats all its fields after an error, and then expects its assignment.
+        // After an error, a client resends all its fields and expects its assignment in response.
         let is_full = request.rebalance_timeout_ms.is_some() && request.owned.is_some();
         let member = self.member(id);
         let is_known = !is_full
@@ -251,7 +255,7 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// `is_known`: the member needs no assignment.
+    /// `is_known` means that the member already has its assignment, so the reply omits it.
     fn consumer_reply(&mut self, id: &str, is_known: bool) -> ConsumerHeartbeatReply {
         let (interval_ms, cx) = (self.schedule_heartbeat(id), self.cx);
         let member = self.member(id);
@@ -262,7 +266,7 @@ impl GroupHandler<'_> {
 }
 
 impl Group {
-    /// Whether the coordinator assigns the group's partitions. Kafka calls a group that has only ever had offsets classic.
+    /// Whether the group uses server-side assignment. Kafka treats a group that has only ever had offsets as classic.
     pub fn is_consumer_group(&self) -> bool {
         self.header.epoch != 0 && !self.classic.is_in_use()
     }
@@ -279,7 +283,7 @@ impl Group {
         }
     }
 
-    /// Kafka's name for the state of a group whose coordinator assigns.
+    /// Kafka's name for the state of a group with server-side assignment.
     pub fn consumer_state(&self) -> &'static str {
         match self.rebalance {
             _ if self.members.is_empty() => "Empty",
@@ -296,7 +300,7 @@ impl Group {
         Ok(self.describe_members(cx))
     }
 
-    /// The size at which a description cuts a member's list of topics.
+    /// The size at which a description truncates a member's topic list.
     pub fn described_bytes_per_member(&self) -> usize {
         DESCRIBED_BYTES_MAX / self.members.len().max(1)
     }
@@ -339,7 +343,7 @@ fn changed_subscription(
         topics: request.topics.as_ref().unwrap_or(&old.topics).clone(),
         pattern: request.pattern.as_ref().unwrap_or(&old.pattern).clone(),
     };
-    // Kafka accepts any name. One that no topic can have is left out, since native descriptions must not contain it.
+    // Kafka accepts any name. We drop invalid topic names, because native descriptions must not contain them.
     new.topics.retain(|name| corelog_controller::topic::is_valid_name(name));
     match new.check() {
         Ok(()) => Ok(subscriptions::sorted(new)),

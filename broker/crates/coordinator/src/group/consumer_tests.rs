@@ -1,4 +1,4 @@
-//! Members of KIP-848 and Kafka's commits, alone and beside native members.
+//! Tests for KIP-848 members and Kafka offset commits, both alone and mixed with native members.
 
 use corelog_api::kafka_group::{
     Assignor, ConsumerHeartbeat, ConsumerHeartbeatReply, ConsumerReply, ConsumerRequest,
@@ -16,7 +16,7 @@ use super::tests::{Scene, member, owned};
 use super::*;
 use crate::journal::JournalRecord;
 
-/// A client that sends each value once, as Kafka's do.
+/// A client that sends each value only once, as Kafka clients do.
 #[derive(Clone)]
 struct Consumer {
     next: ConsumerHeartbeat,
@@ -60,7 +60,7 @@ impl Scene {
         }
     }
 
-    /// Sends a heartbeat, and adopts the answer for the next one.
+    /// Sends a heartbeat and applies the response, ready for the next heartbeat.
     fn consume(&mut self, consumer: &mut Consumer) -> Result<ConsumerHeartbeatReply, ErrorCode> {
         let request = ConsumerRequest::Heartbeat(consumer.next.clone());
         let ConsumerReply::Heartbeat(reply) = self.ask_consumer(request)? else { panic!() };

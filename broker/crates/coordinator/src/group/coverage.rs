@@ -1,7 +1,8 @@
-//! Finds the partitions that members have subscribed to, and that no member owns.
+//! Finds partitions that members have subscribed to but that no member owns.
 //!
-//! Every rebalance has some for a moment. They remain if the shard lacks memory, if a client cannot take more, or if the
-//! leader of a classic group has left them out. After a session timeout they are a problem for the health.
+//! Every rebalance leaves some partitions unowned briefly. They stay unowned if the shard is out of memory, if a client
+//! cannot take more, or if a classic group's leader has omitted them. After a session timeout, the health checks report
+//! them as a problem.
 
 use std::ops::Range;
 
@@ -13,12 +14,13 @@ use super::budget::ITEM_UNITS;
 use super::state::Group;
 use super::{Context, topics};
 
-/// Counting decodes the data of all members of a classic group. So changes of the metadata cause at most one count in this time.
+/// Counting decodes the data of every member of a classic group, so metadata changes trigger at most one count per
+/// interval.
 const RECOUNT_INTERVAL: Nanos = Nanos::from_secs(10);
-/// The default of `metadata.max.age.ms`. The leader of a classic group may need so long to notice new partitions.
+/// The default of `metadata.max.age.ms`. A classic group's leader may take this long to notice new partitions.
 const CLIENT_REFRESH: Nanos = Nanos::from_secs(300);
 
-/// All partitions of some topics.
+/// All partitions of a set of topics.
 #[derive(Debug, Default)]
 pub struct Subscribed {
     /// Ascending ids.
@@ -46,28 +48,28 @@ impl Subscribed {
         ranges.flat_map(move |range| range.start.max(first.0)..range.end).map(PartitionId)
     }
 
-    /// Heap bytes.
+    /// Heap usage in bytes.
     pub fn bytes(&self) -> usize {
         size_of_val(&*self.ranges)
     }
 }
 
-/// The result of the sweeps of one group.
+/// What the periodic sweeps have found for one group.
 #[derive(Debug, Default)]
 pub struct Coverage {
-    /// The time since which every sweep has found partitions without an owner.
+    /// The time since which every sweep has found unowned partitions.
     incomplete_since: Option<Monotonic>,
     classic: Option<ClassicCount>,
 }
 
-/// The number of partitions without an owner in one generation of a classic group.
+/// The number of unowned partitions in one generation of a classic group.
 #[derive(Clone, Copy, Debug)]
 struct ClassicCount {
     generation: i32,
     metadata_version: u64,
     counted_at: Monotonic,
     unowned: usize,
-    /// The generation has once had owners for all its partitions, so those without one are new.
+    /// All partitions had owners at some point in this generation, so any unowned ones are new.
     was_complete: bool,
 }
 
@@ -84,7 +86,7 @@ impl Group {
         }
     }
 
-    /// The number of partitions without an owner, if there have been some for a session timeout.
+    /// The number of unowned partitions, if some have been unowned for a full session timeout.
     pub fn long_unowned(&self, cx: &Context<'_>) -> Option<usize> {
         let since = self.coverage.incomplete_since?;
         let are_new = self.classic_count().is_some_and(|count| count.was_complete);

@@ -1,4 +1,4 @@
-//! Answers the requests that only read a group.
+//! Handles read-only group requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +37,8 @@ impl GroupHandler<'_> {
 
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
-        // A classic member may name any topic. So unowned partitions must not show in its group's state, which would tell
-        // it that a hidden topic exists (I20).
+        // A classic member may subscribe to any topic name. Unowned partitions must therefore not affect the reported
+        // group state, which would reveal that a hidden topic exists (I20).
         if self.classic.has_members() {
             return self.classic.state(cx);
         }
@@ -121,7 +121,7 @@ impl Group {
         }
     }
 
-    /// The group's problems, for the health.
+    /// The group's problems, for the health checks.
     pub fn problems(&self, cx: &Context<'_>) -> impl Iterator<Item = Problem> + use<> {
         let stuck = match self.setbacks.standstill(cx.metadata) {
             Some(standstill) => Some(Problem::Standstill(standstill)),
@@ -138,7 +138,7 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        // Unknown partitions stay, for the check below.
+        // Keep unknown partitions for the check below.
         let is_hidden =
             |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let is_shown =
@@ -163,7 +163,8 @@ impl Group {
         owners
             .extend(self.classic.owners_from(first).filter(|(id, _)| is_shown(*id)).take(PAGE + 1));
 
-        // An earlier coordinator may have had newer metadata. Without a partition's offset, the answer would be wrong.
+        // An earlier coordinator may have had newer metadata. A response that omitted a partition's offset would be
+        // wrong.
         let mut newer = owners.range(cx.metadata.next_partition()..);
         if newer.any(|(id, _)| cx.metadata.topic_of(*id).is_none()) {
             return Err(METADATA_BEHIND);
@@ -173,7 +174,7 @@ impl Group {
             owners.into_iter().filter(|(id, _)| !is_hidden(*id)).filter_map(|(id, owner)| {
                 let committed = self.offsets.get(&id).map(|offset| CommittedOffset::clone(offset));
                 let named = topics::name_partition(cx.metadata, id)?;
-                // An owner that is not among these members has the classic protocol.
+                // An owner that is not among these members uses the classic protocol.
                 let owner_is_kafka = !owner.is_empty()
                     && self
                         .members

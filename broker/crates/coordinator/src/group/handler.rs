@@ -1,4 +1,4 @@
-//! Changes one group: deadlines, targets and offsets. Heartbeats are in `heartbeat`.
+//! Applies changes to one group: deadlines, target assignments and offsets. Heartbeats are handled in `heartbeat`.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, topics};
 
-/// The targets may grow by so many partitions even while groups may not grow.
+/// The target assignments may grow by this many partitions even while group growth is blocked.
 const SMALL_GROWTH_PARTITIONS: usize = 256;
 
 pub const UNKNOWN_GROUP: GroupError =
@@ -33,7 +33,7 @@ pub const STALE_EPOCH: GroupError =
 pub const NOT_EMPTY: GroupError =
     GroupError::new(ErrorCode::GroupNotEmpty, "the group has members: stop or remove them first");
 
-/// Borrows what a request about one group may change.
+/// Borrows everything that a request for one group may change.
 pub struct GroupHandler<'a> {
     pub group: &'a mut Group,
     pub journal: &'a mut Journal,
@@ -41,25 +41,28 @@ pub struct GroupHandler<'a> {
 }
 
 impl GroupHandler<'_> {
-    /// Applies a record, and queues it for the log. A crash may keep any prefix of the records, so each must leave a
-    /// safe state.
+    /// Applies a record and queues it for the log. Any prefix of the records may survive a crash, so each record must
+    /// leave a safe state.
     pub fn write(&mut self, record: Record) {
         self.group.apply(&record);
         self.journal.push(&self.group.name, record);
     }
 
-    /// Makes the current answer wait for a new commit, which a deposed coordinator cannot get (I19). Changes nothing.
+    /// Makes the current response wait for a new commit, which a deposed coordinator cannot obtain (I19). Changes no
+    /// state.
     pub fn write_barrier(&mut self) {
-        // A record that is not appended yet serves as well. So barriers never pile up while the log refuses them.
+        // Any pending record already acts as a barrier, so barriers never pile up while the log is rejecting appends.
         if self.journal.backlog() == 0 {
             self.write(Record::Header(self.group.header));
         }
     }
 
-    /// Catches up with the time and the metadata. Runs before each request, and for idle groups now and then.
+    /// Brings the group up to date with the clock and the metadata. Runs before each request, and periodically for idle
+    /// groups.
     pub fn refresh(&mut self) {
         let metadata = self.cx.metadata;
-        // Heartbeats are timed by the earliest deadline, so its lower bound must be exact within the next interval.
+        // Heartbeats are scheduled based on the earliest deadline, so its lower bound must be exact if it falls within
+        // the next interval.
         let next_heartbeat = self.cx.now.monotonic + self.cx.interval;
         if self.group.deadline_min.is_some_and(|deadline| deadline <= next_heartbeat) {
             self.expire_members();
@@ -84,7 +87,7 @@ impl GroupHandler<'_> {
         let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
         let is_expired = self.cx.is_wall_trusted
             && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
-        // Queues never expire, and tools find those of a share group only through the group.
+        // Queues never expire, and tools can find a share group's queues only through the group.
         let is_in_use = self.group.has_members()
             || !self.group.share_topics.is_empty()
             || !self.group.staged.is_empty();
@@ -111,7 +114,7 @@ impl GroupHandler<'_> {
         self.group.deadline_min = deadlines.min();
     }
 
-    /// An operator removes the member with this id or instance id.
+    /// Removes the member with this id or instance id on behalf of an operator.
     pub fn remove_by_name(&mut self, name: &str) -> Result<(), GroupError> {
         if self.classic().remove_by_name(name) {
             return Ok(());
@@ -131,7 +134,7 @@ impl GroupHandler<'_> {
         self.remove_member_at(id, removal, None);
     }
 
-    /// `in_progress`: the record that the member's application was working on, if the member has named it.
+    /// `in_progress` is the record that the member's application was processing, if the member reported it.
     pub fn remove_member_at(
         &mut self,
         id: Arc<str>,
@@ -159,7 +162,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Counts a failure at the record in progress, or else at the committed offsets of all the member's partitions.
+    /// Attributes a failure to the record in progress or, failing that, to the committed offsets of all the member's
+    /// partitions.
     fn count_failure(&mut self, id: &str, removal: Removal, in_progress: Option<&CommittedOffset>) {
         let Group { members, offsets, setbacks, .. } = &mut *self.group;
         let Some(member) = members.get(id) else { return };
@@ -179,12 +183,12 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Restarts the time after which the offsets of an empty group expire.
+    /// Restarts the expiry timer for an empty group's offsets.
     pub fn mark_used(&mut self) {
         self.write_header(self.group.header.epoch);
     }
 
-    /// Writes the header with this epoch. The first header of a group fixes its beginning.
+    /// Writes the header with this epoch. A group's first header fixes the point at which the group began.
     pub fn write_header(&mut self, epoch: i32) {
         // A clock that is behind must not make the group look idle.
         let used_at = self.cx.now.wall.max(self.group.header.used_at);
@@ -199,11 +203,11 @@ impl GroupHandler<'_> {
         self.write(Record::Header(header));
     }
 
-    /// Computes new targets if they are due, and notes when all members have reached them. The targets stay due if that
-    /// work has to pause.
+    /// Computes new target assignments if they are due, and notes when all members have reached them. They stay due if
+    /// the computation has to pause.
     pub fn rebalance(&mut self) {
         let now = self.cx.now.monotonic;
-        // A group that waits for its turn must not get ahead by its requests.
+        // A group that is queued for a time slice must not jump the queue by sending requests.
         if self.group.pause != Some(Pause::BudgetSpent) || self.group.members.is_empty() {
             self.group.pause = self.update_targets().err();
         }
@@ -227,12 +231,12 @@ impl GroupHandler<'_> {
         let Group { selections, members, rebalance, .. } = &mut *self.group;
         if *rebalance == Rebalance::Due || !selections.is_current(self.cx.metadata) {
             let has_changed = selections.update(self.cx, members, room_bytes);
-            // A topic that lacks memory has no owner, so the group must not count as stable.
+            // A topic that was skipped for lack of memory has no owner, so the group must not count as stable.
             if matches!(has_changed, Ok(true) | Err(Pause::NoMemory)) {
                 *rebalance = Rebalance::Due;
             }
             if has_changed? {
-                // An earlier refusal for lack of memory was about other partitions.
+                // Any earlier out-of-memory pause concerned different partitions.
                 self.group.pause = None;
             }
             self.note_late_members();
@@ -245,7 +249,7 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// During a rebalance, free partitions do not wait for a member whose heartbeat is overdue.
+    /// During a rebalance, unassigned partitions are not held for a member whose heartbeat is overdue.
     fn note_late_members(&mut self) {
         if self.group.rebalance == Rebalance::Done {
             return;
@@ -269,10 +273,10 @@ impl GroupHandler<'_> {
         let metadata = self.cx.metadata;
         let Group { members, selections, subscribed, target_bytes, .. } = &mut *self.group;
 
-        // The targets may be computed long after the join that has asked for memory.
+        // The targets may be computed long after the memory check made at join time.
         let present: usize =
             members.values().map(|member| member.target.len().max(member.owned.len())).sum();
-        // Handing on the partitions of a member that has left is no growth.
+        // Reassigning the partitions of a member that has left does not count as growth.
         let present = present.max(*target_bytes / size_of::<PartitionId>());
         let lacks_room = |wanted: &Subscribed| wanted.count() > present + growth_max;
         if was_refused && !members.is_empty() && lacks_room(subscribed) {
@@ -321,7 +325,8 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// I11: in the native protocol only the owner commits, in its current epoch, and only forwards.
+    /// I11: in the native protocol, only the owner may commit, only in its current epoch, and only to move the offset
+    /// forward.
     pub fn commit(&mut self, mut commit: GroupCommit) -> Result<(), GroupError> {
         let memory = if self.may_store(&commit.offsets) { Ok(()) } else { Err(NO_MEMORY) };
         if commit.member.is_empty() {
@@ -410,7 +415,7 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// Checks a change of offsets by a client that is no member.
+    /// Checks an offset change from a client that is not a member.
     fn admit_outsider(&mut self, offsets: &[CommittedOffset]) -> Result<(), GroupError> {
         if self.group.has_members() {
             return Err(NOT_EMPTY);

@@ -1,11 +1,11 @@
-//! The life of a member. Each member moves to its target by itself, one heartbeat at a time:
+//! The member lifecycle. Each member converges on its target assignment independently, one heartbeat at a time:
 //!
-//! 1. Partitions outside its target become *revoking*, and the answer omits them.
+//! 1. Partitions outside its target are marked as revoking, and the response omits them.
 //! 2. A later heartbeat no longer reports them, which releases them.
-//! 3. The member gains the partitions of its target that have no owner, together with a new epoch.
+//! 3. The member gains the unowned partitions in its target, together with a new epoch.
 //!
-//! A report counts only in the member's current epoch. So a delayed heartbeat cannot release a partition that the member
-//! has gained since.
+//! A member's report of its partitions counts only in its current epoch, so a delayed heartbeat cannot release a
+//! partition that the member has gained since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,17 +29,19 @@ use super::state::{Contact, MEMBER_BYTES, Member, OWNERSHIP_BYTES, Rebalance};
 use super::timing::Timing;
 use super::{GroupError, subscriptions, topics};
 
-/// Heartbeats come this many times as often during a rebalance.
+/// The factor by which heartbeats speed up during a rebalance.
 const REBALANCE_SPEEDUP: u64 = 4;
-/// Time that a heartbeat may be overdue before free partitions go to other members.
+/// How long a heartbeat may be overdue before unassigned partitions go to other members.
 const LATE_AFTER: Nanos = Nanos::from_millis(500);
-/// Partitions that a member gains with one heartbeat. Each takes a record, and the answer waits for their commit.
+/// The most partitions that a member can gain in one heartbeat. Each needs a record, and the response waits for those
+/// records to commit.
 const GAINED_PARTITIONS_MAX: usize = 16_384;
 
 pub const FENCED_EPOCH: GroupError =
     GroupError::new(ErrorCode::FencedMemberEpoch, "the epoch is outdated: join again");
 
-/// Clients join again after this code, so a member that returns as another user gets in when its old session ends.
+/// Clients rejoin after this error code, so a member that returns as a different user is admitted once its old session
+/// expires.
 const OTHER_PRINCIPAL: GroupError = GroupError::new(
     ErrorCode::UnknownMember,
     "another user's member has this id or instance id: use another, or wait until its session ends",
@@ -78,7 +80,7 @@ impl GroupHandler<'_> {
             {
                 return Err(FENCED_EPOCH);
             }
-            // The member has missed an answer.
+            // The member missed a response.
             self.renew_session(&id);
             return Ok(self.reply(&id, None));
         }
@@ -97,24 +99,26 @@ impl GroupHandler<'_> {
             self.group.rebalance = Rebalance::Due;
         }
 
-        // A heartbeat without a report releases nothing.
+        // A heartbeat that does not report its partitions releases nothing.
         let reported =
             request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());
         self.reconcile(&id, &reported);
         Ok(self.reply(&id, Some(&reported)))
     }
 
-    /// Refuses a request under the id of another principal's member. A member from before the cluster key has no principal yet.
+    /// Rejects a request that uses the id of another principal's member. A member that predates the cluster key has no
+    /// principal yet.
     pub fn check_sender(&self, id: &str) -> Result<(), GroupError> {
         let Some(member) = self.group.members.get(id) else { return Ok(()) };
         let owner = &member.registration.subject;
         let is_own =
             *owner == Subject::UNSECURED || owner.principal() == self.cx.subject.principal();
-        // A cluster whose key was removed has no principals to tell apart.
+        // If the cluster key was removed, there are no principals to distinguish.
         if is_own || *self.cx.subject == Subject::UNSECURED { Ok(()) } else { Err(OTHER_PRINCIPAL) }
     }
 
-    /// A member has the rights of the sender of its heartbeats, whose address may change with a connection.
+    /// A member has the permissions of whoever sends its heartbeats, and the sender's address may change on a new
+    /// connection.
     pub fn adopt_subject(&mut self, id: &Arc<str>) -> Result<(), GroupError> {
         let subject = self.cx.subject;
         if self.member(id).registration.subject == *subject {
@@ -128,7 +132,7 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// A member with an outdated epoch releases nothing, so it may renew its session for one session timeout only.
+    /// A member with a stale epoch releases nothing, so it may keep renewing its session for only one session timeout.
     pub fn may_catch_up(&mut self, id: &str) -> bool {
         let now = self.cx.now.monotonic;
         let since = *self.member(id).outdated_since.get_or_insert(now);
@@ -141,7 +145,8 @@ impl GroupHandler<'_> {
         Ok(self.reply(&id, None))
     }
 
-    /// Registers a new member. It replaces a member with its instance id, and inherits that one's partitions.
+    /// Registers a new member. If an existing member has the same instance id, the new one replaces it and inherits its
+    /// partitions.
     pub fn add_member(
         &mut self,
         request: GroupHeartbeat,
@@ -185,7 +190,7 @@ impl GroupHandler<'_> {
         match members.find(|(_, member)| member.registration.instance == instance) {
             Some((id, old)) => {
                 self.check_sender(id)?;
-                // A member that was replaced joins again as soon as it notices, and must not take the instance back.
+                // A replaced member rejoins as soon as it notices, and must not take the instance id back.
                 let may_replace =
                     request.previous_member.is_empty() || request.previous_member == **id;
                 if !may_replace {
@@ -243,7 +248,7 @@ impl GroupHandler<'_> {
             self.amend(&id, |registration| registration.is_away = true);
             self.release(&id, &[]);
             self.renew_session(&id);
-            // The process is about to end, and its connection with it.
+            // The process is about to exit, which will close its connection.
             self.member(&id).contact = Contact::None;
         }
     }
@@ -275,12 +280,12 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Moves a member towards its target. `reported`: the partitions that it has not released.
+    /// Moves a member toward its target. `reported` lists the partitions that it has not released.
     pub fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
         self.renew_session(id);
         self.rebalance();
         if self.group.rebalance == Rebalance::Due {
-            // The targets are out of date, and empty after a replay. So the member neither gains nor loses partitions.
+            // The targets are stale (and empty after a replay), so the member neither gains nor loses partitions.
             return self.release(id, reported);
         }
 
@@ -293,7 +298,8 @@ impl GroupHandler<'_> {
             assigned.filter(|partition| member.target.binary_search(partition).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, reported);
-        // A member gains only after it has released everything, since a new epoch would void its pending report.
+        // A member gains partitions only after it has released all revoked ones, because a new epoch would invalidate
+        // its pending report.
         if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
             self.assign_free_partitions(id);
         }
@@ -308,14 +314,14 @@ impl GroupHandler<'_> {
         let (kept, released): (Vec<_>, Vec<_>) = member
             .partitions(Ownership::Revoking)
             .partition(|partition| reported.binary_search(partition).is_ok());
-        // At least a session: a member that gets no answers may go on reading for so long.
+        // Allow at least one session timeout, because a member that gets no responses may keep reading for that long.
         let timeout = Nanos::from_millis(member.registration.rebalance_timeout_ms.into());
         let deadline = member.revoke_deadline.unwrap_or(now + timeout.max(session));
         member.revoke_deadline = (!kept.is_empty()).then_some(deadline);
         self.set_ownership(id, released, None);
     }
 
-    /// Gives a member the partitions of its target that have no owner.
+    /// Gives a member the unowned partitions in its target.
     fn assign_free_partitions(&mut self, id: &Arc<str>) {
         let Some(member) = self.group.members.get(id) else { return };
         let room = self
@@ -337,7 +343,7 @@ impl GroupHandler<'_> {
         self.set_ownership(id, free.into_iter().take(room).collect(), Some(Ownership::Assigned));
     }
 
-    /// The number of partitions that a member can own, if they are among `wanted`.
+    /// How many of the partitions in `wanted` a member is able to own.
     fn partitions_max(&self, id: &str, wanted: &[PartitionId]) -> usize {
         let Some(member) = self.group.members.get(id) else { return 0 };
         if wanted.len() <= SMALL_ASSIGNMENT_PARTITIONS_MAX {
@@ -347,7 +353,7 @@ impl GroupHandler<'_> {
             return MEMBER_PARTITIONS_MAX;
         }
 
-        // A native assignment travels in one frame, and names the topic of each partition.
+        // A native assignment must fit in one frame, and includes each partition's topic name.
         let topics = wanted.iter().filter_map(|partition| self.cx.metadata.topic_of(*partition));
         let name_bytes_max = topics.map(|topic| topic.name.len()).max().unwrap_or(0);
         let fitting =
@@ -355,7 +361,8 @@ impl GroupHandler<'_> {
         fitting.clamp(SMALL_ASSIGNMENT_PARTITIONS_MAX, MEMBER_PARTITIONS_MAX)
     }
 
-    /// Gives a member a new epoch. At most once per heartbeat, since the member must know its previous epoch.
+    /// Gives a member a new epoch. Call this at most once per heartbeat, because the member must know its previous
+    /// epoch.
     pub fn raise_epoch(&mut self, id: &Arc<str>) {
         let epoch = self.next_epoch();
         self.amend(id, |registration| {
@@ -381,7 +388,7 @@ impl GroupHandler<'_> {
         interval.0.div_ceil(1_000_000) as u32
     }
 
-    /// Builds the answer. It has the assignment unless the member has reported exactly that.
+    /// Builds the response. It includes the assignment unless the member reported exactly that assignment.
     fn reply(&mut self, id: &str, reported: Option<&[PartitionId]>) -> GroupHeartbeatReply {
         let now = self.cx.now.monotonic;
         let timing = self.timing(id);
@@ -430,7 +437,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Epochs are only compared for equality, so they may start again after 2^31.
+    /// Epochs are only compared for equality, so they can wrap around after 2^31.
     fn next_epoch(&mut self) -> i32 {
         let epoch = self.group.header.epoch.checked_add(1).unwrap_or(1);
         self.write_header(epoch);

@@ -1,4 +1,4 @@
-//! Executes the requests that only Kafka's protocol can make.
+//! Executes the requests that exist only in the Kafka protocol.
 
 use corelog_api::Caller;
 use corelog_api::kafka_group::classic::{ClassicError, ClassicReply, ClassicRequest};
@@ -39,19 +39,19 @@ impl Coordinator {
         })
     }
 
-    /// Takes the answers to parked requests. Any call that changes a group may have made some.
+    /// Takes the responses to parked requests. Any call that changes a group may produce some.
     pub fn take_answers(&mut self) -> Vec<Answer> {
         std::mem::take(&mut self.answers)
     }
 
-    /// Ends the coordinator. Returns the callers that still wait for an answer.
+    /// Shuts down the coordinator, and returns the callers that are still waiting for a response.
     pub fn into_parked(self) -> Vec<Caller> {
         let active = self.active.iter().filter_map(|name| self.groups.get(name));
         let parked = active.flat_map(|group| group.classic.parked());
         parked.chain(self.answers.iter().map(|answer| answer.caller)).collect()
     }
 
-    /// Executes a request. The answer may be sent only once the journal is committed, even if it is an error.
+    /// Executes a request. The response must not be sent until the journal is committed, even if it is an error.
     pub fn handle_kafka(
         &mut self,
         cx: &Context<'_>,
@@ -92,7 +92,7 @@ impl Coordinator {
     }
 }
 
-/// Whether this result depends on the group's state, and ends a Kafka client's application.
+/// Whether this result depends on the group's state and is fatal to a Kafka client's application.
 fn is_fatal(result: &Result<ConsumerReply, GroupError>) -> bool {
     match result {
         Ok(reply) => matches!(reply, ConsumerReply::CommitRefused(ClassicError::FencedInstance)),

@@ -1,11 +1,11 @@
-//! Offsets as Kafka's clients commit, fetch and delete them. The last commit wins, also if its offset is lower (I11).
+//! Offset commit, fetch and delete for Kafka clients. The last commit wins, even if its offset is lower (I11).
 //!
 //! | The client is | It may commit |
 //! | --- | --- |
-//! | no member | any partition, while the group has no members |
+//! | not a member | any partition, while the group has no members |
 //! | a classic member | any partition, in the current generation |
-//! | a member of KIP-848, in its current epoch | any partition |
-//! | a member of KIP-848, in its previous epoch | the partitions that it has owned since then |
+//! | a KIP-848 member in its current epoch | any partition |
+//! | a KIP-848 member in its previous epoch | the partitions that it has owned since then |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use super::record::Record;
 use super::state::{Group, Member};
 use super::{Context, GroupError};
 
-/// So many subscribed topics are collected although the budget is spent. That costs as much as a few requests.
+/// Up to this many subscribed topics are collected even if the work budget is spent. That costs about as much as a few
+/// requests.
 const CHEAP_TOPICS_MAX: usize = 256;
 
 /// A page of offsets ends when it has reached this size.
@@ -51,7 +52,7 @@ impl GroupHandler<'_> {
         }
         changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
 
-        // Decided before the first record, after which a new group would count as an existing one.
+        // Decide this before writing the first record, after which a new group would count as an existing one.
         let may_grow = self.may_store(changes.iter().filter_map(|change| match change {
             OffsetChange::Set(offset) => Some(offset),
             OffsetChange::Remove(_) => None,
@@ -64,7 +65,8 @@ impl GroupHandler<'_> {
         if is_outsider && !accepted.is_empty() {
             self.mark_used();
         }
-        // An unchanged offset is written too. Otherwise a deposed coordinator could confirm an offset that is replaced by now.
+        // Write unchanged offsets too. Otherwise a deposed coordinator could acknowledge an offset that has since been
+        // replaced.
         for change in accepted {
             match change {
                 OffsetChange::Set(offset) => self.replace_offset(offset),
@@ -118,7 +120,7 @@ impl GroupHandler<'_> {
         Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
     }
 
-    /// Fails for classic members whose data names no topics: they may be using any offset.
+    /// Fails if classic members' data does not list their topics, because they may be using any offset.
     pub(super) fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
         if self.group.classic.has_members() {
             let names = self.group.classic.subscribed_topics().ok_or(NOT_EMPTY)?;
@@ -142,7 +144,7 @@ impl Group {
         cx: &Context<'_>,
         fetch: &OffsetFetch,
     ) -> Result<ConsumerReply, GroupError> {
-        // Kafka checks no member in a group that is classic or unknown.
+        // Kafka does not validate the member if the group is classic or unknown.
         if let Some(claim) = &fetch.member
             && self.is_consumer_group()
             && self.kafka_member(&claim.id)?.registration.epoch != claim.epoch
@@ -172,14 +174,15 @@ impl Group {
         changes: &[OffsetChange],
     ) -> Result<(), GroupError> {
         let member = self.kafka_member(&claim.id)?;
-        // A commit that was sent just before the member got its new epoch is as good as before, for partitions that stay.
+        // A commit sent just before the member got its new epoch is still valid for the partitions that the member
+        // kept.
         let is_allowed = claim.epoch == member.registration.epoch
             || claim.epoch == member.registration.previous_epoch
                 && changes.iter().all(|change| member.has_kept(change.partition()));
         if is_allowed { Ok(()) } else { Err(STALE_EPOCH) }
     }
 
-    /// The member of KIP-848 with this id, unless it is away.
+    /// The KIP-848 member with this id, unless it has left to restart.
     fn kafka_member(&self, id: &str) -> Result<&Member, GroupError> {
         let member = self.members.get(id).ok_or(UNKNOWN_MEMBER)?;
         let is_present = member.registration.kafka.is_some() && !member.registration.is_away;
@@ -192,7 +195,8 @@ fn page_of<'a>(
     all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
     unstable: Vec<PartitionId>,
 ) -> ConsumerReply {
-    // An unknown partition stays, since the sender's view may be newer. The sender asks the rules for its name.
+    // Keep unknown partitions, because the sender's view may be newer. The sender checks their topic names against the
+    // ACL rules itself.
     let is_unknown = |partition| cx.metadata.topic_of(partition).is_none();
     let mut all =
         all.filter(|offset| cx.may_see_partition(offset.partition) || is_unknown(offset.partition));

@@ -1,6 +1,8 @@
-//! Expires the offsets of topics that a live group no longer reads, as Kafka does. Its lag there would grow forever.
+//! Expires the offsets of topics that a live group no longer reads, as Kafka does. Otherwise the group's lag on those
+//! topics would grow forever.
 //!
-//! An offset has no stored time. So the time runs in the coordinator's memory, and begins again with each coordinator.
+//! Offsets have no stored timestamp, so the timer lives in the coordinator's memory and restarts with each new
+//! coordinator.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +13,12 @@ use super::budget::CHECK_UNITS;
 use super::handler::GroupHandler;
 use super::record::Record;
 
-/// Longest time between two looks at a group's subscriptions, in ms.
+/// The longest interval between two checks of a group's subscriptions, in ms.
 const LOOK_MS_MAX: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub struct LeftTopics {
-    /// The time since which each look has found an offset without a subscriber and without a new commit.
+    /// For each offset, the time since which every check has found it with no subscriber and no new commit.
     unused_since: BTreeMap<PartitionId, Monotonic>,
     next_look: Monotonic,
 }

@@ -1,34 +1,26 @@
 //! Consumer groups: members, their partitions, and committed offsets.
 //!
-//! A group lives in one partition of an internal topic, its *home*. The leader of that partition runs a [`Coordinator`],
-//! whose state is a fold over the partition's records. The coordinator knows neither log nor connection: the shard
-//! replays the partition, appends the [`Journal`], and holds each answer back until the journal is committed.
-//!
-//! | Word | Meaning |
-//! | --- | --- |
-//! | target | The partitions that a member will own after the rebalance. |
-//! | revoking | A partition that its owner has to release before another member gets it. |
-//! | away | A static member that has left for a restart. It keeps its partitions for one session. |
-//! | lease | Time for which a heartbeat lets its member read. A member whose connection closes is removed after it. |
-//! | void | A group without durable state: it was deleted, or never written. |
-//! | sweep | A periodic look at groups without requests, which expires their members and offsets. |
+//! Each group lives in one partition of an internal topic, its coordinator partition. That partition's leader runs a
+//! [`Coordinator`], whose state is a fold over the partition's records. The coordinator knows nothing about logs or
+//! connections: the shard replays the partition, appends the [`Journal`], and holds back each response until the
+//! journal is committed. A periodic sweep expires the members and offsets of groups that get no requests.
 //!
 //! | To read about | see |
 //! | --- | --- |
 //! | the state and its records | `state`, `record` |
-//! | joining, leaving, moving partitions | `heartbeat`; `assign` and `range` for the targets |
-//! | subscriptions, and their topics | `subscriptions`, `selection`, `pattern`; `budget` for the work of one step |
-//! | partitions without an owner | `coverage` |
-//! | members of KIP-848; Kafka's commits | `consumer`; `kafka_offsets` |
-//! | deadlines, commits, resets | `handler`; `timing` for the times of a member |
-//! | Kafka's classic protocol, in which a member assigns | `classic` |
+//! | joining, leaving, moving partitions | `heartbeat`; `assign` and `range` for the target assignments |
+//! | subscriptions and their topics | `subscriptions`, `selection`, `pattern`; `budget` for the work limit of one step |
+//! | unowned partitions | `coverage` |
+//! | KIP-848 members; Kafka offset commits | `consumer`; `kafka_offsets` |
+//! | deadlines, commits, resets | `handler`; `timing` for member timeouts |
+//! | Kafka's classic protocol, with client-side assignment | `classic` |
 //! | Kafka's share groups | `share` |
-//! | offsets within transactions | `staging` |
+//! | transactional offset commits | `staging` |
 //! | failing members and lost records | `setbacks` |
-//! | accounts, and their shares | `room` for the memory, `backlog` for the journal |
-//! | the removal of dead groups | `prune` |
+//! | accounts and their shares | `room` for memory, `backlog` for the journal |
+//! | removing dead groups | `prune` |
 //! | groups in a restore point | `restore` |
-//! | keeping the replay short | `snapshot` |
+//! | keeping replay short | `snapshot` |
 
 mod assign;
 mod backlog;
@@ -101,21 +93,21 @@ use state::Group;
 use timing::Timing;
 pub use wall_watch::WallWatch;
 
-/// Groups or partitions in one answer. With the longest texts that is about 1 MiB.
+/// The number of groups or partitions per response. With maximum-length strings, that is about 1 MiB.
 const PAGE: usize = 200;
-/// Idle groups that one sweep looks at.
+/// The number of idle groups that one sweep checks.
 const SWEPT_GROUPS: usize = 16;
-/// Classic groups with a passed deadline that one sweep looks at.
+/// The most classic groups with an expired deadline that one sweep handles.
 const DUE_GROUPS_MAX: usize = 64;
 
 // One member may read the whole cluster.
 const _: () = assert!(SUBSCRIPTION_TOPICS_MAX >= TOPICS_MAX);
 const _: () = assert!(MEMBER_PARTITIONS_MAX >= PARTITIONS_MAX as usize);
 
-/// The changes that a coordinator has not appended to its home yet.
+/// The changes that a coordinator has not yet appended to its coordinator partition.
 pub type Journal = crate::journal::Journal<Record>;
 
-/// Why a request was refused, with an explanation for people.
+/// Why a request was rejected, with a human-readable explanation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupError {
     pub code: ErrorCode,
@@ -128,7 +120,7 @@ impl GroupError {
     }
 }
 
-/// The surroundings of a coordinator during one call.
+/// The coordinator's environment for one call.
 #[derive(Clone, Debug)]
 pub struct Context<'a> {
     pub now: Now,
@@ -138,16 +130,16 @@ pub struct Context<'a> {
     pub interval: Nanos,
     /// The shard's memory for stored state.
     pub stored: Ledger,
-    /// False during a shortage that will pass. Members then keep their sessions, and gain nothing.
+    /// False during a temporary resource shortage. Members then keep their sessions but gain no partitions.
     pub may_grow: bool,
-    /// Limit for the subscriptions of all members of a classic group.
+    /// Limit on the total size of all members' subscriptions in a classic group.
     pub classic_bytes_max: usize,
     pub budget: WorkBudget,
     /// Whether offsets may expire, see [`WallWatch`].
     pub is_wall_trusted: bool,
-    /// The connection on which the current request has arrived.
+    /// The connection on which the current request arrived.
     pub connection: Option<ConnectionId>,
-    /// The sender of the current request. Its answer names only the groups and topics that this subject may describe.
+    /// The sender of the current request. The response includes only groups and topics that this subject may describe.
     pub subject: &'a Subject,
 }
 
@@ -165,14 +157,14 @@ impl Context<'_> {
     }
 }
 
-/// A client's connection to a shard of this broker. The coordinator only compares it.
+/// Identifies a client's connection to a shard of this broker. It is opaque to the coordinator, which only compares it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConnectionId {
     pub shard: ShardId,
     pub conn: Conn,
 }
 
-/// A reason for which a group needs its operator.
+/// A condition in a group that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Problem {
     /// A rebalance has made no progress for a session timeout.
@@ -190,32 +182,34 @@ pub enum Problem {
 pub struct Usage {
     pub groups: usize,
     pub members: usize,
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub bytes: usize,
 }
 
-/// The groups of one home.
+/// The groups of one coordinator partition.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     groups: BTreeMap<Arc<str>, Group>,
     usage: Usage,
-    /// Name of the last group that the sweep has looked at.
+    /// The name of the last group that the sweep checked.
     swept: Arc<str>,
     snapshot: SnapshotCursor,
     backlog: Backlog,
-    /// The groups that have members, or a part of their image. Dead groups may be far more, and no step walks them all.
+    /// The groups that have members or a partially replayed classic state. There may be far more dead groups, and no
+    /// step scans all of those.
     active: BTreeSet<Arc<str>>,
-    /// The earliest deadline of each classic group that has one. Its members wait, so no request makes it act in time.
+    /// The earliest deadline of each classic group that has one. Its members may all be waiting, so we cannot rely on a
+    /// request to trigger the deadline in time.
     deadlines: BTreeSet<(Monotonic, Arc<str>)>,
     answers: Vec<Answer>,
     /// The groups with staged offsets.
     staging: BTreeSet<Arc<str>>,
-    /// The groups that have found the budget spent.
+    /// The groups that are waiting because the work budget was spent.
     waiting: FairQueue<Arc<str>>,
 }
 
 impl Coordinator {
-    /// Applies a record of the group with this name during the replay. Its account pays, whether it has room or not.
+    /// Applies a record for the named group during replay. The group's account is charged even if it is over its share.
     pub fn apply_committed(&mut self, stored: &Ledger, name: &str, record: &Record) {
         match record {
             Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
@@ -228,7 +222,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends the replay. Every member gets a whole session and `grace` to find its new coordinator.
+    /// Finishes replay. Every member gets a full session timeout plus `grace` to find its new coordinator.
     pub fn start(&mut self, cx: &Context<'_>, grace: Nanos) {
         let now = cx.now.monotonic;
         for name in self.active.clone() {
@@ -243,7 +237,8 @@ impl Coordinator {
         }
     }
 
-    /// Starts the grace of the members whose last heartbeat came on one of these connections. Walks all members.
+    /// Starts the reconnect grace period for members whose last heartbeat came on one of these connections. Scans all
+    /// members.
     pub fn on_connections_closed(&mut self, cx: &Context<'_>, closed: &BTreeSet<ConnectionId>) {
         for name in &self.active {
             if let Some(group) = self.groups.get_mut(name) {
@@ -252,12 +247,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether a request of this account may add records to the journal now.
+    /// Whether a request from this account may add records to the journal now.
     pub fn admits(&self, journal: &Journal, account: &Account) -> bool {
         self.backlog.admits(journal, account)
     }
 
-    /// The replay has skipped lost records, so two members may seem to own one partition. All members must join again.
+    /// Called when replay has skipped lost records, so two members may appear to own the same partition. All members
+    /// must rejoin.
     pub fn recover_from_loss(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         for name in self.names_after("", usize::MAX) {
             self.change(&name, |group| {
@@ -270,7 +266,7 @@ impl Coordinator {
         }
     }
 
-    /// Executes a request. The answer may be sent only once the journal is committed, even if it is an error.
+    /// Executes a request. The response must not be sent until the journal is committed, even if it is an error.
     pub fn handle(
         &mut self,
         cx: &Context<'_>,
@@ -326,7 +322,8 @@ impl Coordinator {
             self.sweep_group(cx, journal, &name);
         }
 
-        // A spent budget ends the sweep, but only after one group. So every group is reached, however busy the shard is.
+        // A spent budget stops the sweep, but only after at least one group, so every group is reached however busy the
+        // shard is.
         let names = self.names_after(&self.swept, SWEPT_GROUPS + 1);
         for (count, name) in names.into_iter().enumerate() {
             if count == SWEPT_GROUPS || count > 0 && cx.budget.is_spent() {
@@ -349,13 +346,13 @@ impl Coordinator {
         cx.budget.spend((journal.backlog() - backlog_before) * ITEM_UNITS);
     }
 
-    /// Whether a group waits for [`Self::continue_waiting`].
+    /// Whether any group is waiting for [`Self::continue_waiting`].
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Lets the groups continue that have found the budget spent, until it is spent again. Writes no records.
-    /// `on_work` gets the account of each group, and the units that it has spent.
+    /// Resumes the groups that ran out of work budget, until the budget is spent again. Writes no records. `on_work` is
+    /// called with each group's account and the units that the group spent.
     pub fn continue_waiting(
         &mut self,
         cx: &Context<'_>,
@@ -378,7 +375,7 @@ impl Coordinator {
         }
     }
 
-    /// The groups behind this name, each with its problems.
+    /// The groups after this name, each with its problems.
     pub fn reports_after(
         &self,
         cx: &Context<'_>,
@@ -392,7 +389,8 @@ impl Coordinator {
         Usage { groups: self.groups.len(), ..self.usage }
     }
 
-    /// The names for one page of a list, and one more if there is one. Hidden groups take no place in a page.
+    /// The names for one page of a listing, plus the next name if there is one. Hidden groups do not count toward the
+    /// page size.
     fn visible_names_after(&self, cx: &Context<'_>, name: &str) -> Vec<Arc<str>> {
         let after = self.groups.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let visible = after.filter(|(name, _)| cx.rights().on_group(Operation::Describe, name));
@@ -404,7 +402,7 @@ impl Coordinator {
         after.take(count).map(|(name, _)| Arc::clone(name)).collect()
     }
 
-    /// Lets a client's request work on a group.
+    /// Runs a client request against a group.
     fn serve<R>(
         &mut self,
         cx: &Context<'_>,
@@ -428,10 +426,11 @@ impl Coordinator {
         result
     }
 
-    /// Changes a group, which is void if it does not exist, and keeps its charge, the usage and the indexes up to date.
+    /// Applies a change to a group, using a blank one if it does not exist, and keeps its charge, the usage totals and
+    /// the indexes up to date.
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
-        // The group leaves the totals here, and enters them again with its new size. So no change has to count for
-        // itself.
+        // Remove the group from the totals here and add it back with its new size afterwards, so that individual
+        // changes need no accounting of their own.
         let group = match self.groups.get_mut(name) {
             Some(group) => {
                 self.usage.members -= group.member_count();

@@ -1,24 +1,24 @@
-//! [`Pattern`]: a regular expression for whole topic names that knows its cost.
+//! [`Pattern`] is a regular expression that matches whole topic names and knows its own cost.
 
 use regex_lite::{Regex, RegexBuilder};
 
 use super::budget::WorkBudget;
 
-/// The library does not tell the size of a program, so these limits are tried in turn. The last allows about 8,000
-/// characters or 4,000 classes, where `x{64}` counts 64 times.
+/// The library does not expose a compiled program's size, so these limits are tried in order. The last allows about
+/// 8,000 characters or 4,000 classes, where `x{64}` counts 64 times.
 const PROGRAM_BYTES_LIMITS: [usize; 6] =
     [1 << 10, 3 << 10, 12 << 10, 32 << 10, 96 << 10, 256 << 10];
-/// The largest program that is compiled although the budget of the step is spent.
+/// The largest program that is compiled even if the step's work budget is spent.
 const SMALL_PROGRAM_BYTES_MAX: usize = 12 << 10;
 const HEAP_BYTES_MAX: usize = 2 << 20;
-/// Cost of compiling, for each byte of the program and of the text.
+/// The cost of compiling, per byte of program and of pattern text.
 const PROGRAM_BYTE_UNITS: usize = 4;
 const TEXT_BYTE_UNITS: usize = 100;
 
 #[derive(Debug)]
 pub struct Pattern {
     regex: Regex,
-    /// Upper bound of the size of the program.
+    /// An upper bound on the program size.
     program_bytes: usize,
 }
 
@@ -54,7 +54,7 @@ impl Pattern {
 
 fn build(text: &str, program_bytes_max: usize) -> Option<Regex> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(program_bytes_max).build().ok();
-    // The brackets would make `a)(b` valid, so the text is also compiled by itself.
+    // The enclosing parentheses would make `a)(b` valid, so the text is also compiled by itself.
     build(text).and_then(|_| build(&format!("^(?:{text})$")))
 }
 

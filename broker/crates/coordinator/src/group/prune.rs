@@ -1,4 +1,4 @@
-//! Removes a dead group, or a group's offsets of one topic, for an operator.
+//! Removes a dead group, or a group's offsets for one topic, on behalf of an operator.
 
 use corelog_api::kafka_group::ConsumerReply;
 use corelog_protocol::ErrorCode;

@@ -1,21 +1,21 @@
-//! Kafka's assignor `range`. It cuts each topic into consecutive ranges, one for each subscriber.
+//! Kafka's `range` assignor, which splits each topic into consecutive ranges, one per subscriber.
 //!
-//! The subscribers have the same order in every topic. So topics with equal sizes and subscribers are *co-partitioned*: one
-//! member gets partition n of all of them. Owners and racks play no part.
+//! Subscribers are in the same order for every topic, so topics with the same partition count and subscribers are
+//! co-partitioned: one member gets partition n of all of them. Current owners and racks are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_protocol::ids::{PartitionId, TopicId};
 
-/// A member, as the assignment sees it.
+/// A member, as input to the assignor.
 #[derive(Debug)]
 pub struct Subscriber<'a> {
     pub topics: &'a BTreeSet<TopicId>,
-    /// The instance id of a static member, which so keeps its place after a restart. Else the member id.
+    /// The instance id for a static member, so that it keeps its position after a restart. Otherwise the member id.
     pub name: &'a str,
 }
 
-/// Returns the partitions of each member, ascending. The ids of a topic's partitions ascend with their numbers.
+/// Returns each member's partitions in ascending order. Within a topic, partition ids increase with partition numbers.
 pub fn assign(
     members: &[Subscriber<'_>],
     partitions: &BTreeMap<PartitionId, TopicId>,
@@ -37,7 +37,7 @@ pub fn assign(
     for (topic, subscribers) in subscribers {
         let mut rest = topics.get(&topic).map_or(&[][..], Vec::as_slice);
         for (served, &member) in subscribers.iter().enumerate() {
-            // Rounding up gives the first subscribers one partition more.
+            // Rounding up gives the first subscribers one extra partition.
             let share = rest.len().div_ceil(subscribers.len() - served);
             let (range, after) = rest.split_at(share);
             targets[member].extend_from_slice(range);
@@ -52,7 +52,7 @@ pub fn assign(
 mod tests {
     use super::*;
 
-    /// Topic 0 has the partitions 0 to 4, topic 1 has 10 to 14.
+    /// Topic 0 has partitions 0 to 4, and topic 1 has 10 to 14.
     fn targets(members: &[Subscriber<'_>]) -> Vec<Vec<u32>> {
         let partitions = (0..5).chain(10..15).map(|id| (PartitionId(id), TopicId(id / 10)));
         let targets = assign(members, &partitions.collect());

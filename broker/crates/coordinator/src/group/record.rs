@@ -1,4 +1,4 @@
-//! The records of a home partition. Each sets or removes one item of one group, so replaying one twice does no harm.
+//! The records in a coordinator partition. Each sets or removes one item of one group, so replay is idempotent.
 //!
 //! ```text
 //! key:   name of the group
@@ -42,7 +42,7 @@ use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 2;
 
-/// One change of a group.
+/// One change to a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     Header(Header),
@@ -50,14 +50,15 @@ pub enum Record {
     Account(Account),
     /// Removes the group with its members and offsets.
     Deleted,
-    /// Adds a member, or changes it. Its partitions stay.
+    /// Adds or updates a member, leaving its partitions unchanged.
     Member(Arc<str>, Arc<Registration>),
-    /// The bytes from `position` of a large subscription.
+    /// The bytes of a large subscription, starting at `position`.
     SubscriptionPart {
         position: u32,
         bytes: Box<[u8]>,
     },
-    /// As [`Self::Member`], with the subscription of the member `like`, or else that of the parts before this record.
+    /// Like [`Self::Member`], but the subscription is taken from the member `like` or, failing that, from the parts
+    /// that precede this record.
     LargeMember {
         id: Arc<str>,
         rest: Arc<Registration>,
@@ -79,13 +80,14 @@ pub enum Record {
     Classic(ClassicRecord),
 }
 
-/// The durable values of a group itself.
+/// The durable group-level fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Header {
     /// The latest epoch that a member was given.
     pub epoch: i32,
     pub assigner: Assigner,
-    /// Last leave, reset, or commit without a member. The offsets of an empty group expire from here.
+    /// The time of the last leave, reset, or commit by a non-member. An empty group's offsets expire relative to this
+    /// time.
     pub used_at: Wall,
     pub beginning: Beginning,
 }
@@ -93,24 +95,24 @@ pub struct Header {
 /// When a group began. A group that starts at the end skips only the records that existed then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Beginning {
-    /// Lowest append time of the records that are new to the group.
+    /// Records appended at or after this time are new to the group.
     pub at: Wall,
-    /// Lowest id of the partitions that are new to the group. For these no clock has to be right.
+    /// Partitions with this id or higher are new to the group. For these, we do not depend on any clock being correct.
     pub first_new_partition: PartitionId,
 }
 
-/// The durable values of a member, besides its partitions.
+/// A member's durable fields, apart from its partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Registration {
     pub epoch: i32,
-    /// A member that missed an answer still sends this epoch.
+    /// A member that missed a response still sends this epoch.
     pub previous_epoch: i32,
-    /// The static member has left for a restart.
+    /// The static member has left to restart. It keeps its partitions for one session timeout.
     pub is_away: bool,
     pub instance: String,
     pub rack: String,
     pub rebalance_timeout_ms: u32,
-    /// The member's choices, or 0. [`Timing`](super::timing::Timing) has the times that apply.
+    /// The timeouts that the member requested, or 0. [`Timing`](super::timing::Timing) has the effective values.
     pub session_timeout_ms: u32,
     pub reconnect_grace_ms: u32,
     pub subscription: Arc<Subscription>,
@@ -120,11 +122,11 @@ pub struct Registration {
     pub subject: Subject,
 }
 
-/// The values that only a member of KIP-848 has.
+/// The fields that only a KIP-848 member has.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KafkaClient {
     pub client_id: String,
-    /// Address from which the member has joined.
+    /// The address that the member joined from.
     pub host: String,
     /// The member's vote for the group's assignor.
     pub assignor: Option<Assignor>,
@@ -281,7 +283,7 @@ impl JournalRecord for Record {
     }
 }
 
-/// Writes all but the subject.
+/// Writes every field except the subject.
 fn write_member(out: &mut Writer, id: &str, member: &Registration) {
     out.text(id);
     out.u32(member.epoch.cast_unsigned());
@@ -297,7 +299,7 @@ fn write_member(out: &mut Writer, id: &str, member: &Registration) {
     member.kafka.iter().for_each(|client| client.encode(out));
 }
 
-/// Reads all but the subject.
+/// Reads every field except the subject.
 fn read_registration(fields: &mut Reader<'_>) -> Result<Registration, DecodeError> {
     Ok(Registration {
         epoch: fields.u32()?.cast_signed(),

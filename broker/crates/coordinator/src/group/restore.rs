@@ -1,4 +1,4 @@
-//! The changes that a restore makes to the groups of its point. `restore/src/journals.rs` has the reasons.
+//! The changes that a restore makes to the groups in its restore point. See `restore/src/journals.rs` for the reasons.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use corelog_protocol::message::CommittedOffset;
 use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
-    /// Removes all members, and moves each offset that has reached its partition's end to the first new record.
-    /// `gap_of` gives the range from that end to the first new record, if the end is known.
-    /// Returns the number of offsets that were beyond the end.
+    /// Removes all members, and moves each offset that is at or past its partition's end to the first new record.
+    /// `gap_of` returns the offset jump from that end to the first new record, if the end is known. Returns the number
+    /// of offsets that were beyond the end.
     ///
-    /// The groups count as used at `now`, so that the time since the point expires no offsets.
+    /// The groups count as used at `now`, so that the time elapsed since the restore point does not expire any offsets.
     pub fn mend_restored(
         &mut self,
         metadata: &State,

@@ -1,14 +1,14 @@
 //! Charges each group to an account, and decides whether a group may grow.
 //!
-//! A careless application and its victim may share an account, for example on one host with a default client id. So the
-//! end of an account's share is kept for the growth that matters most:
+//! A careless application and its victim may share an account, for example when they run on one host with a default
+//! client id. The last part of an account's share is therefore reserved for the growth that matters most:
 //!
 //! ```text
 //! 0 ─── any growth ───┤ 7/8 ├─ offsets of small groups, new groups ─┤ 15/16 ├─ members of existing groups ─┤
 //! ```
 //!
-//! A group with offsets also pays in advance for a few members. These can return even if the whole ledger is full.
-//! An offset that replaces one of the same size needs no room, and no offset is ever dropped to make room.
+//! A group with offsets also prepays for a few members, so they can rejoin even if the whole ledger is full. An offset
+//! that replaces one of the same size needs no extra space, and no offset is ever dropped to free memory.
 
 use corelog_base::account::{Account, Charge, Ledger, Use};
 use corelog_protocol::ErrorCode;
@@ -21,7 +21,7 @@ use super::state::{GROUP_BYTES, Group, OFFSET_BYTES, offset_bytes};
 
 /// A group is small while its offsets take at most this much. That is about 130 partitions.
 const SMALL_OFFSETS_BYTES: usize = 16 << 10;
-/// A group with offsets pays this much for members that it may not have at the moment: once, and for each offset.
+/// A group with offsets prepays for members that it may not currently have: a fixed amount, plus an amount per offset.
 const PREPAID_BYTES: usize = 3 << 10;
 const PREPAID_BYTES_PER_OFFSET: usize = 40;
 
@@ -31,10 +31,10 @@ pub const NO_MEMORY: GroupError = GroupError::new(
      `corelog group list`, and remove them with `corelog group prune`",
 );
 
-/// The part that the sender of a request plays in its group.
+/// The role of a request's sender in the group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sender {
-    /// The sender joins, stays or commits. It may take the group over.
+    /// The sender is joining, heartbeating or committing. Its account may take over paying for the group.
     Consumer,
     /// The sender describes or changes the group from outside. It pays only for a group that it creates.
     Tool,
@@ -80,7 +80,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// A group follows its application to a new address or user. It never stays with an account that no share limits.
+    /// A group follows its application to a new address or user. It never stays with an account that has no share
+    /// limit.
     fn may_take_over(&self, account: &Account) -> bool {
         let is_client = |account: &Account| !matches!(account, Account::Unknown | Account::Reserve);
         if !is_client(account) || account == self.group.account() {
@@ -101,7 +102,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Whether members, their subscriptions and their partitions may take so many more bytes.
+    /// Whether members, their subscriptions and their partitions may use this many more bytes.
     pub fn may_grow(&self, bytes: usize) -> bool {
         self.cx.may_grow && bytes <= self.room_for_members()
     }
@@ -111,8 +112,8 @@ impl GroupHandler<'_> {
         self.bytes_max(growth).saturating_sub(self.group.total_bytes())
     }
 
-    /// Whether there is room for all of these offsets. Taking some of them would let a flood of large groups fill the
-    /// room of small ones.
+    /// Whether there is space for all of these offsets. Accepting only some would let a flood of large groups fill the
+    /// space reserved for small ones.
     pub fn may_store<'o>(&self, offsets: impl IntoIterator<Item = &'o CommittedOffset>) -> bool {
         let mut added_bytes = 0;
         for new in offsets {
@@ -130,9 +131,11 @@ impl GroupHandler<'_> {
         self.group.charged_bytes() + added_bytes + prepaid_max <= self.bytes_max(growth)
     }
 
-    /// Whether a transaction may stage these offsets. They need room as copies now, and as offsets after the commit.
+    /// Whether a transaction may stage these offsets. They need space as staged copies now, and as committed offsets
+    /// later.
     pub fn may_stage(&self, offsets: &[CommittedOffset]) -> bool {
-        // Other accounts may have taken all room. A modest account still gets one transaction at a time in each group.
+        // Other accounts may have taken all the space. An account that holds little memory is still allowed one
+        // transaction at a time per group.
         let held = self.group.charge.as_ref().map_or(0, Charge::held_by_account);
         let is_modest = self.group.staged.is_empty() && held <= self.cx.stored.capacity() / 16;
 
@@ -153,7 +156,8 @@ impl GroupHandler<'_> {
         let share = charge.held_by_account() + charge.room();
         let capacity = self.cx.stored.capacity();
 
-        // An application that gets a new address at each start has many accounts. So the ledger's end is kept too.
+        // An application that gets a new address on every start has many accounts, so the last part of the ledger is
+        // reserved too.
         let (kept_of_share, kept_of_ledger) = match growth {
             Growth::LargeOffsets => (share / 8, capacity / 32),
             Growth::SmallGroup => (share / 16, capacity / 64),

@@ -1,16 +1,16 @@
-//! Keeps the topics that members have subscribed to and may read, and follows the changes of the metadata.
+//! Tracks the topics that members have subscribed to and may read, and keeps them up to date as the metadata changes.
 //!
-//! Members with the same subscription and the same rights share a *selection*. Its work follows the change:
+//! Members with the same subscription and permissions share one `Selection`. Updates are incremental:
 //!
-//! | Change | The selection looks at |
+//! | Change | The selection rechecks |
 //! | --- | --- |
-//! | a topic is created, or grows | that topic |
+//! | a topic is created or gains partitions | that topic |
 //! | a topic is deleted | its own topics and names |
-//! | users or rules | its names, and the rights on each topic that may match |
-//! | any other | nothing |
+//! | users or ACL rules | its names, and the permissions on each topic that may match |
+//! | anything else | nothing |
 //!
-//! Rights are checked before the pattern, and a topic that has failed the pattern is never matched again. The work
-//! pauses whenever the shard's budget is spent, see `budget`.
+//! Permissions are checked before the pattern, and a topic that failed to match the pattern is never tested again. The
+//! work pauses whenever the shard's budget is spent; see `budget`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -30,11 +30,11 @@ use super::record::Registration;
 use super::share::AssignmentDigest;
 use super::state::Member;
 
-/// Estimates of heap bytes: of an empty selection, of a number in a set, and of a word of [`TopicBits`].
+/// Estimated heap bytes for an empty selection, for a number in a set, and for a word of [`TopicBits`].
 const SELECTION_BYTES: usize = 384;
 const NUMBER_BYTES: usize = 12;
 const WORD_BYTES: usize = 32;
-/// A selection may reach this size even while groups may not grow, so that small groups can still rebalance.
+/// A selection may reach this size even while group growth is blocked, so that small groups can still rebalance.
 const SMALL_SELECTION_BYTES: usize = 8 << 10;
 
 static NO_TOPICS: BTreeSet<TopicId> = BTreeSet::new();
@@ -44,20 +44,20 @@ static NO_TOPICS: BTreeSet<TopicId> = BTreeSet::new();
 pub struct Selections {
     all: BTreeMap<SelectionId, Box<Selection>>,
     next_id: SelectionId,
-    /// Version of the metadata when the latest update began.
+    /// The metadata version when the latest update began.
     metadata_version: u64,
     /// The selection at which a paused update continues.
     paused_at: Option<SelectionId>,
-    /// The update in progress has found other topics or partitions.
+    /// The update in progress has found a change in topics or partitions.
     has_changed: bool,
     bytes: usize,
 }
 
-/// Names a selection within its group. Later selections have higher ids.
+/// Identifies a selection within its group. Later selections have higher ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct SelectionId(u64);
 
-/// The reason for which work has paused.
+/// Why the work has paused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pause {
     /// The group continues in a later turn.
@@ -71,9 +71,11 @@ impl Selections {
         self.paused_at.is_none() && self.metadata_version == metadata.version()
     }
 
-    /// Catches up with the members and the metadata. Returns whether the partitions of a selection have changed.
+    /// Brings the selections up to date with the members and the metadata. Returns whether any selection's partitions
+    /// have changed.
     ///
-    /// A paused update never starts again, so it ends however often the metadata changes. The next one sees those changes.
+    /// A paused update resumes instead of restarting, so it finishes no matter how often the metadata changes. The next
+    /// update picks up those changes.
     pub fn update(
         &mut self,
         cx: &Context<'_>,
@@ -149,12 +151,12 @@ impl Selections {
         self.of(member).map_or(&NO_TOPICS, |selection| &selection.topics)
     }
 
-    /// Stands for all partitions of [`Self::topics_of`]. `None` while they are changing.
+    /// A digest of all partitions of [`Self::topics_of`]. Returns `None` while they are changing.
     pub fn digest_of(&self, member: &Member) -> Option<AssignmentDigest> {
         self.of(member)?.digest
     }
 
-    /// The names that a member lists, and that no topic has.
+    /// The topic names that a member subscribes to but that do not exist.
     pub fn missing_of<'a>(&'a self, member: &Member) -> impl Iterator<Item = &'a String> + use<'a> {
         self.of(member).into_iter().flat_map(|selection| {
             let names = &selection.subscription.topics;
@@ -177,13 +179,14 @@ impl Selections {
         topics
     }
 
-    /// Estimate of the heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-/// The member's subject, without its address unless a rule depends on addresses. So one user's hosts share a selection.
+/// The member's subject, without its address unless an ACL rule depends on addresses. This lets one user's hosts share
+/// a selection.
 fn deciding_subject(metadata: &State, registration: &Registration) -> Subject {
     match &registration.subject {
         Subject::User { principal, .. } if !metadata.access().has_host_rules() => {
@@ -208,18 +211,19 @@ struct Selection {
     subject: Subject,
     program: Program,
     topics: BTreeSet<TopicId>,
-    /// `None` from a change of the topics or their partitions until the end of that update.
+    /// Reset to `None` when the topics or their partitions change, until that update finishes.
     digest: Option<AssignmentDigest>,
-    /// Positions of the listed names that no topic has.
+    /// The positions of the subscribed names for which no topic exists.
     missing: BTreeSet<u32>,
-    /// The topics that have failed the pattern.
+    /// The topics that did not match the pattern.
     mismatches: TopicBits,
-    /// These values of the metadata tell whether rules have changed, and whether topics were deleted.
+    /// Metadata counters used to detect ACL rule changes and topic deletions.
     security_version: u64,
     deleted_topics: usize,
     /// Partitions from this id on were created after the last complete update.
     first_new_partition: PartitionId,
-    /// The work that is left: to look for deleted topics, at the listed names, and at the topics by their partitions.
+    /// Cursors for the remaining work: checking for deleted topics, checking the subscribed names, and scanning topics
+    /// in partition id order.
     next_kept_topic: Option<TopicId>,
     next_name: u32,
     next_partition: PartitionId,
@@ -231,7 +235,7 @@ struct Selection {
 enum Program {
     /// The subscription has no pattern, or none that this broker can compile.
     None,
-    /// The member has had no right to any topic so far.
+    /// The member has not had permission for any topic so far.
     NotCompiled,
     Compiled(Pattern),
 }
@@ -292,7 +296,7 @@ impl Selection {
             self.next_name += 1;
         }
 
-        // Ids of partitions only grow, so this finds both new topics and grown ones.
+        // Partition ids only increase, so this finds both new topics and topics that gained partitions.
         for (first, topic) in metadata.partition_ranges_from(self.next_partition) {
             self.next_partition = first;
             spend(cx, ITEM_UNITS)?;
@@ -374,7 +378,7 @@ impl Selection {
         Ok(pattern.matches(name, &cx.budget))
     }
 
-    /// A selection grows long after its member was admitted, so it has to ask for memory itself.
+    /// A selection can grow long after its member was admitted, so it needs its own memory check.
     fn require_room(&self, more_bytes: usize) -> Result<(), Pause> {
         let has_room = self.bytes() + more_bytes <= self.bytes_max.max(SMALL_SELECTION_BYTES);
         if has_room { Ok(()) } else { Err(Pause::NoMemory) }
@@ -393,7 +397,7 @@ impl Selection {
     }
 }
 
-/// A set of topics with one bit for each. 10,000 consecutive ids take 5 KB.
+/// A bitset of topics. 10,000 consecutive ids take 5 KB.
 #[derive(Debug, Default)]
 struct TopicBits {
     words: BTreeMap<u32, u64>,
@@ -410,7 +414,7 @@ impl TopicBits {
             .is_some_and(|word| word & (1 << (id.0 % u64::BITS)) != 0)
     }
 
-    /// Drops the words whose topics are all deleted. Ids are never used again, so the other bits do no harm.
+    /// Drops the words whose topics are all deleted. Ids are never reused, so the remaining stale bits are harmless.
     fn remove_deleted(&mut self, cx: &Context<'_>) {
         cx.budget.spend(self.words.len() * ITEM_UNITS);
         self.words.retain(|number, _| {

@@ -1,6 +1,8 @@
-//! The recent failures of a group, for its description and the health. A new coordinator starts without it.
+//! A group's recent failures, for its description and the health checks. They are not durable, so a new coordinator
+//! starts with none.
 //!
-//! A *standstill* is an offset at which the owners of a partition keep getting removed. It ends when a commit passes it.
+//! A standstill is an offset at which a partition's owners keep getting removed. It ends when a commit moves past that
+//! offset.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +13,11 @@ use corelog_protocol::message::{GroupLoss, GroupStandstill};
 
 use super::topics;
 
-/// A setback is forgotten after this time without another one.
+/// A failure is forgotten after this long without another one.
 const REMEMBERED: Nanos = Nanos::from_secs(600);
-/// Time between two searches for old setbacks. A group may have one for each of its partitions.
+/// The interval between scans for old failures. A group may have one for each of its partitions.
 const FORGET_INTERVAL: Nanos = Nanos::from_secs(1);
-/// Estimate of the heap bytes for the failures in one partition.
+/// Estimated heap bytes for the failures in one partition.
 const FAILURES_BYTES: usize = 64;
 
 /// Why a member is removed from its group.
@@ -27,17 +29,17 @@ pub enum Removal {
     SessionTimeout,
     ConnectionClosed,
     RebalanceTimeout,
-    /// A static member has left, and its instance has returned.
+    /// A static member left, and its instance has returned.
     Restarted,
-    /// A static member has left, and its instance has not returned in time.
+    /// A static member left, and its instance did not return in time.
     NotRestarted,
-    /// A static member has not left, and its instance has joined again.
+    /// A static member's instance joined again without having left.
     Replaced,
-    /// A classic member has missed the rebalance timeout before the new generation, or after its beginning.
+    /// A classic member missed the rebalance timeout, either before or after the new generation began.
     NotRejoined,
     NotSynced,
     ByOperator,
-    /// Records of the group's home are corrupt.
+    /// Records in the group's coordinator partition are corrupt.
     StateLost,
 }
 
@@ -59,7 +61,7 @@ impl Removal {
         }
     }
 
-    /// Whether the member has failed, so that a record may be the cause.
+    /// Whether the removal indicates a member failure, which a record may have caused.
     pub fn is_failure(self) -> bool {
         matches!(
             self,
@@ -71,7 +73,8 @@ impl Removal {
         )
     }
 
-    /// Removals at one offset that make a standstill. A stalled member names its record, while a crash may have any cause.
+    /// How many removals at one offset count as a standstill. A stalled member reports which record it was on, whereas
+    /// a crash may have any cause.
     fn standstill_after(self) -> u32 {
         if self == Self::Stalled { 2 } else { 3 }
     }
@@ -101,12 +104,13 @@ struct Loss {
 }
 
 impl Setbacks {
-    /// Estimate of the heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.failures.len() * FAILURES_BYTES
     }
 
-    /// The owner of a partition has failed at this offset. The next owner may work for `processing_max` before it fails too.
+    /// Called when a partition's owner has failed at this offset. The next owner may work for `processing_max` before
+    /// it fails too.
     pub fn on_failure(
         &mut self,
         now: Monotonic,
@@ -127,12 +131,14 @@ impl Setbacks {
         }
     }
 
-    /// The group's offset was lowered or removed, so earlier failures say nothing about its position.
+    /// Called when the group's offset was lowered or removed, after which earlier failures say nothing about its
+    /// position.
     pub fn on_reset(&mut self, partition: PartitionId) {
         self.failures.remove(&partition);
     }
 
-    /// A member has lived for a whole session. That ends the crashes in its partitions, even if they have no record to commit.
+    /// Called when a member has survived a full session. This clears the crash counts of its partitions, even if they
+    /// have no record to commit.
     pub fn on_survived(&mut self, owned: impl Iterator<Item = PartitionId>) {
         if self.failures.is_empty() {
             return;
@@ -170,7 +176,7 @@ impl Setbacks {
             .failures
             .iter()
             .filter(|(_, failures)| failures.count >= failures.latest.standstill_after());
-        // Among equals, the last one wins: the lowest partition.
+        // On a tie the last element wins, which is the lowest partition.
         let (partition, failures) = repeated.rev().max_by_key(|(_, failures)| failures.count)?;
         let named = topics::name_partition(metadata, *partition)?;
         Some(GroupStandstill {

@@ -3,30 +3,32 @@
 use corelog_base::io::time::Nanos;
 use serde::{Deserialize, Serialize};
 
-/// Heartbeats per second that a shard wants at most. More members get a longer interval.
+/// The target maximum of heartbeats per second on a shard. With more members, the interval gets longer.
 const HEARTBEATS_PER_SECOND: u64 = 2_000;
 
-/// Settings of consumer groups. They should be equal on all brokers of a cluster.
+/// Consumer group settings. They should be the same on all brokers in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GroupSettings {
-    /// Time between two heartbeats of a member. Brokers lower it to a third of the session timeout.
+    /// The interval between a member's heartbeats. Brokers cap it at a third of the session timeout.
     pub heartbeat_interval_ms: u32,
-    /// A member is removed after this time without a heartbeat, unless it has chosen another.
+    /// A member is removed after this long without a heartbeat, unless it has chosen its own timeout.
     pub session_timeout_ms: u32,
-    /// A member whose connection has closed is removed after this time, unless it has chosen another or is static.
+    /// A member whose connection has closed is removed after this long, unless it has chosen its own grace period or is
+    /// static.
     pub reconnect_grace_ms: u32,
-    /// Bounds of the session timeout and the reconnect grace that a member may choose.
+    /// Bounds on the session timeout and reconnect grace period that a member may choose.
     pub member_timeout_ms_min: u32,
     pub member_timeout_ms_max: u32,
-    /// An empty classic group waits so long after each new member for further ones, before its first generation begins.
+    /// How long a previously empty classic group waits after each new member for more to join, before its first
+    /// generation begins.
     pub first_rebalance_delay_ms: u32,
-    /// A group is deleted with its offsets after this time without members and commits.
+    /// A group and its offsets are deleted after this long with no members and no commits.
     pub offsets_retention_ms: u64,
     /// A transactional id without a transaction for this long is forgotten.
     pub transactional_id_retention_ms: u64,
-    /// A home gets a new snapshot after this many bytes of changes, or after the size of its groups if that is more.
-    /// Also applies to the queues of a partition.
+    /// A coordinator partition is snapshotted after this many bytes of changes, or after the total size of its groups
+    /// if that is larger. Also applies to a partition's queues.
     pub snapshot_bytes: u32,
 }
 
@@ -51,12 +53,12 @@ impl GroupSettings {
         Nanos::from_millis(self.session_timeout_ms.into())
     }
 
-    /// Whether a member may choose this timeout. 0 stands for the default.
+    /// Whether a member may choose this timeout. 0 means the default.
     pub fn allows_timeout(&self, ms: u32) -> bool {
         ms == 0 || (self.member_timeout_ms_min..=self.member_timeout_ms_max).contains(&ms)
     }
 
-    /// Heartbeat interval on a shard that coordinates so many members.
+    /// The heartbeat interval on a shard that coordinates this many members.
     pub fn interval(&self, members: usize) -> Nanos {
         let wanted = members as u64 * 1_000 / HEARTBEATS_PER_SECOND;
         let longest = u64::from(self.session_timeout_ms) / 3;

@@ -1,7 +1,8 @@
-//! Kafka's share groups (KIP-932). Their records are delivered by the queues with the group's name, see `crate::queue`.
+//! Kafka's share groups (KIP-932). Their records are delivered by queues named after the group; see `crate::queue`.
 //!
-//! Every member gets all partitions of its topics, so no partition has an owner and nothing is rebalanced. The group only
-//! tells its members these partitions, and tells tools its members and the topics on which it has queues.
+//! Every member gets all partitions of its topics, so partitions have no owners and nothing is rebalanced. The group
+//! only reports those partitions to its members, and reports its members and the topics on which it has queues to
+//! tools.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ const NO_SHARE_GROUP: GroupError = GroupError::new(
     "the group is no share group: use another name, or delete the group",
 );
 
-/// The partitions that a member was told last, as a hash over each topic's id and number of partitions.
+/// The assignment last sent to a member, as a hash of each topic's id and partition count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AssignmentDigest(u64);
 
@@ -83,7 +84,7 @@ impl GroupHandler<'_> {
         Ok(ConsumerReply::ShareTopics(self.group.share_topics.iter().copied().collect()))
     }
 
-    /// Makes a void group a share group.
+    /// Turns a group that does not exist yet into a share group.
     fn become_share_group(&mut self) {
         if self.group.is_void() {
             let header = Header {
@@ -164,9 +165,10 @@ impl GroupHandler<'_> {
         })
     }
 
-    /// Returns the member's partitions, unless it knows them.
+    /// Returns the member's partitions, unless it already knows them.
     ///
-    /// Other partitions come with a new epoch. So a member that has missed the answer shows that by its next heartbeat.
+    /// A changed assignment comes with a new epoch, so if a member misses the response, its next heartbeat reveals
+    /// that.
     fn share_assignment(
         &mut self,
         id: &Arc<str>,
@@ -176,7 +178,8 @@ impl GroupHandler<'_> {
         let is_current = request.epoch == member.registration.epoch;
         let digest = self.group.selections.digest_of(member);
         let Some(digest) = digest.filter(|_| self.group.rebalance != Rebalance::Due) else {
-            // The member's topics are still being looked up. If it expects them now, a later heartbeat gets them.
+            // The member's topics are still being looked up. If it expects its assignment now, arrange to send it with
+            // a later heartbeat.
             if !is_current || request.topics.is_some() {
                 self.member(id).assignment_digest = None;
             }
@@ -184,7 +187,7 @@ impl GroupHandler<'_> {
         };
 
         let is_changed = self.member(id).assignment_digest != Some(digest);
-        // A client repeats its topics after an error, and then expects its assignment.
+        // After an error, a client resends its topics and expects its assignment in response.
         if is_current && !is_changed && request.topics.is_none() {
             return Ok(None);
         }

@@ -1,7 +1,9 @@
-//! Writes all groups again, a few records at a time. Once they are committed, the records before them are not needed.
+//! Snapshots all groups by rewriting their records a few at a time. Once the snapshot is committed, the records before
+//! it are no longer needed.
 //!
-//! A group may change between two slices. That is safe: each record has the value of its moment, and every later change
-//! has a later record. Only a group's *head* is written at once, since its records refer to each other.
+//! A group may change between two slices. That is safe because each record holds the value at the time it was written,
+//! and every later change has a later record. Only the first part of each group (`Part::Head`) is written in one go,
+//! because its records refer to each other.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -14,10 +16,10 @@ use super::state::Group;
 use super::subscriptions::member_records;
 use super::{Coordinator, Journal};
 
-/// A snapshot pauses while the journal has so many records.
+/// A snapshot pauses while the journal has this many records.
 pub const SNAPSHOT_BACKLOG: usize = 256;
 
-/// The place at which a snapshot continues. The default is its beginning.
+/// The position at which a snapshot resumes. The default is the beginning.
 #[derive(Debug, Default)]
 pub struct SnapshotCursor {
     group: Arc<str>,
@@ -56,7 +58,7 @@ impl Coordinator {
 }
 
 impl Group {
-    /// Writes the group from this part on. Returns the place at which it has paused, if it has.
+    /// Writes the group starting at this part. Returns the position at which it paused, if it did.
     fn write_snapshot(&self, journal: &mut Journal, mut part: Part) -> Option<Part> {
         while journal.backlog() < SNAPSHOT_BACKLOG {
             part = match part {

@@ -1,7 +1,8 @@
-//! Offsets within transactions (KIP-447). A transaction *stages* its offsets, and its outcome commits or drops them.
+//! Transactional offset commits (KIP-447). A transaction stages its offsets, and they are committed or dropped when it
+//! ends.
 //!
-//! While a partition has a staged offset, nobody can say where its next reader must begin. So a native member does not
-//! get the partition yet, and a Kafka client that asks for stable offsets is told to ask again.
+//! While a partition has a staged offset, the position at which its next reader must start is unknown. A native member
+//! is therefore not given the partition yet, and a Kafka client that asks for stable offsets gets a retriable error.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub const HAS_STAGED_OFFSETS: GroupError = GroupError::new(
 );
 
 impl Coordinator {
-    /// Stages offsets for a transaction that is open in this home's lane.
+    /// Stages offsets for a transaction that is open in this coordinator partition's lane.
     pub fn stage(
         &mut self,
         cx: &Context<'_>,
@@ -38,7 +39,7 @@ impl Coordinator {
         })
     }
 
-    /// Commits or drops the offsets that a producer has staged, in all groups. A repetition does no harm.
+    /// Commits or drops the offsets that a producer has staged, in all groups. This is idempotent.
     pub fn end_transaction(
         &mut self,
         cx: &Context<'_>,
@@ -93,7 +94,7 @@ impl GroupHandler<'_> {
         for offset in
             staged.offsets.iter().filter(|offset| !self.cx.metadata.is_deleted(offset.partition))
         {
-            // I11: a native offset never goes back.
+            // I11: a native offset never moves backward.
             let goes_back = self
                 .group
                 .offsets
@@ -106,7 +107,8 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// As in Kafka, a request without a member is accepted even if the group has some, and a member may stage in a rebalance.
+    /// As in Kafka, a request without a member id is accepted even if the group has members, and a member may stage
+    /// offsets during a rebalance.
     fn admit_kafka_staging(&mut self, staged: &StagedOffsets) -> Result<(), GroupError> {
         let claim = &staged.member;
         if claim.epoch < 0
@@ -135,7 +137,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// A crash may keep a prefix of these records. The next leader then ends the transaction again, for the rest.
+    /// Only a prefix of these records may survive a crash. The next leader then ends the transaction again, which
+    /// handles the rest.
     fn end_transaction(&mut self, producer: ProducerId, outcome: TransactionOutcome) {
         for staged in self.group.staged_by(producer).cloned().collect::<Vec<_>>() {
             let partition = staged.partition;
@@ -150,8 +153,8 @@ impl GroupHandler<'_> {
                     lost,
                     ..CommittedOffset::clone(&staged)
                 })));
-                // I11: another transaction must not take this offset back. The producer's own record goes last, so that the
-                // next leader repeats these steps.
+                // I11: another transaction must not move this offset backward. The producer's own record is written
+                // last, so that after a crash the next leader repeats these steps.
                 let lower = self.group.staged_in(partition);
                 let lower = lower.filter(|(of, offset)| *of != producer && *offset < staged.offset);
                 for (other, _) in lower.collect::<Vec<_>>() {

@@ -1,5 +1,5 @@
-//! One group. Only [`Group::apply`] changes its durable values, so a replay of the records gives the same group.
-//! Targets and deadlines are not durable: a new coordinator derives them again. The classic part writes its own
+//! The state of one group. Only [`Group::apply`] changes its durable values, so a replay of the records gives the same
+//! group. Targets and deadlines are not durable: a new coordinator derives them again. The classic part writes its own
 //! records, see `classic/image.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
 use super::subscriptions::Subscriptions;
 
-/// Estimates of heap bytes, with the nodes of maps and without strings.
+/// Heap usage estimates in bytes, including map nodes but excluding strings.
 pub const GROUP_BYTES: usize = 1_024;
 pub const MEMBER_BYTES: usize = 656;
 pub const OWNERSHIP_BYTES: usize = 32;
@@ -32,16 +32,16 @@ pub const SHARE_TOPIC_BYTES: usize = 32;
 pub struct Group {
     pub name: Arc<str>,
     pub header: Header,
-    /// The account that the records name.
+    /// The account stored in the group's records.
     pub stored_account: Account,
-    /// `None` only while the group is void. See `room`.
+    /// `None` only if the group was deleted or never written. See `room`.
     pub charge: Option<Charge>,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
     pub subscriptions: Subscriptions,
     pub selections: Selections,
-    /// The partitions that the members want, as of the last rebalance. In a classic group: as of the last count.
+    /// The partitions that the members subscribe to, as of the last rebalance or, in a classic group, the last count.
     pub subscribed: Subscribed,
-    /// Heap bytes of the targets of all members, when they were computed.
+    /// The heap bytes of all members' targets at the time they were computed.
     pub target_bytes: usize,
     pub coverage: Coverage,
     /// Why the selections or the targets are out of date, if they are.
@@ -51,22 +51,22 @@ pub struct Group {
     /// Has members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
-    /// Estimate of the heap bytes of `offsets`.
+    /// Estimated heap usage of `offsets` in bytes.
     pub offsets_bytes: usize,
     /// The offsets of unfinished transactions.
     pub staged: BTreeMap<(PartitionId, ProducerId), Arc<CommittedOffset>>,
     /// The topics on which a share group may have queues.
     pub share_topics: BTreeSet<TopicId>,
     pub rebalance: Rebalance,
-    /// When the rebalance began, or a partition last moved. `None`: no rebalance is running.
+    /// When the rebalance began or a partition last moved. `None` if no rebalance is running.
     pub progress_at: Option<Monotonic>,
-    /// Number of the cluster's deleted topics when the group last dropped the offsets of such topics.
+    /// The cluster's deleted-topic count at the time the group last dropped the offsets of deleted topics.
     pub deleted_topics: usize,
-    /// Lower bound of the deadlines of all members. `None`: the group had no members at the last look.
+    /// A lower bound on all members' deadlines. `None` if the group had no members at the last check.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
     pub left_topics: LeftTopics,
-    /// Estimate of the heap bytes of this group, without the parts that [`Self::total_bytes`] adds.
+    /// Estimated heap usage of this group in bytes, excluding the parts that [`Self::total_bytes`] adds.
     pub bytes: usize,
 }
 
@@ -83,25 +83,27 @@ pub enum Rebalance {
 pub struct Member {
     pub registration: Arc<Registration>,
     pub owned: BTreeMap<PartitionId, Ownership>,
-    /// The partitions that a member of KIP-848 has gained in its current epoch. After the replay of a snapshot: all.
+    /// The partitions that a KIP-848 member gained in its current epoch. After a snapshot is replayed, this is all of
+    /// its partitions.
     gained: BTreeSet<PartitionId>,
     /// The partitions that the member will own after the rebalance, ascending.
     pub target: Vec<PartitionId>,
-    /// When the next heartbeat is overdue. `None`: it is, so free partitions go to other members.
+    /// When the next heartbeat becomes overdue. `None` if it is already overdue, in which case unassigned partitions go
+    /// to other members.
     pub late_at: Option<Monotonic>,
     pub session_deadline: Monotonic,
     /// When the member is removed unless it has released its revoked partitions.
     pub revoke_deadline: Option<Monotonic>,
-    /// Time of the first heartbeat in the member's current series with an outdated epoch.
+    /// When the member's current run of stale-epoch heartbeats began.
     pub outdated_since: Option<Monotonic>,
     pub contact: Contact,
     /// Time of the member's first heartbeat at this coordinator.
     pub known_since: Option<Monotonic>,
     /// The topics that the member reads. `None` until the group's selections are updated.
     pub selection: Option<SelectionId>,
-    /// The largest assignment that a native member takes, as its last heartbeat has said.
+    /// The largest assignment that a native member accepts, according to its last heartbeat.
     pub assignment_bytes_max: u32,
-    /// In a share group. `None` until this coordinator has told the member its partitions.
+    /// Used in share groups. `None` until this coordinator has sent the member its partitions.
     pub assignment_digest: Option<AssignmentDigest>,
 }
 
@@ -111,7 +113,8 @@ pub enum Contact {
     /// The member has sent no heartbeat to this coordinator, or has left for a restart.
     #[default]
     None,
-    /// `lease`: how long the last heartbeat lets the member read.
+    /// `lease` is how long the last heartbeat allows the member to keep reading. If the connection closes, the member
+    /// is removed after that time.
     Open {
         connection: ConnectionId,
         lease: Nanos,
@@ -125,7 +128,7 @@ impl Member {
         self.owned.iter().filter(move |(_, ownership)| **ownership == state).map(|(id, _)| *id)
     }
 
-    /// Whether a member of KIP-848 owns the partition, and has done so in its previous epoch.
+    /// Whether a KIP-848 member owns the partition and also owned it in its previous epoch.
     pub fn has_kept(&self, partition: PartitionId) -> bool {
         self.owned.contains_key(&partition) && !self.gained.contains(&partition)
     }
@@ -135,7 +138,7 @@ impl Member {
             && self.partitions(Ownership::Assigned).eq(self.target.iter().copied())
     }
 
-    /// When the member is removed, unless it acts.
+    /// When the member will be removed unless it acts first.
     pub fn deadline(&self) -> Monotonic {
         self.revoke_deadline
             .map_or(self.session_deadline, |revoke| revoke.min(self.session_deadline))
@@ -184,14 +187,14 @@ impl Group {
             rebalance: Rebalance::Due,
             progress_at: None,
             deleted_topics: 0,
-            // The first refresh looks at all members, also at replayed ones.
+            // Make the first refresh check all members, including replayed ones.
             deadline_min: Some(Monotonic(0)),
             setbacks: Setbacks::default(),
             left_topics: LeftTopics::default(),
         }
     }
 
-    /// Starts the grace of the members whose connection is among these.
+    /// Starts the reconnect grace period for members that were using one of these connections.
     pub fn on_connections_closed(&mut self, now: Monotonic, closed: &BTreeSet<ConnectionId>) {
         for member in self.members.values_mut() {
             if let Contact::Open { connection, lease } = member.contact
@@ -228,7 +231,7 @@ impl Group {
         self.members.len() + self.classic.member_count()
     }
 
-    /// Estimate of the heap bytes of the group with all its parts.
+    /// Estimated heap usage of the group and all its parts, in bytes.
     pub fn total_bytes(&self) -> usize {
         let share_bytes = self.share_topics.len() * SHARE_TOPIC_BYTES;
         let topic_bytes = self.subscriptions.bytes()
@@ -267,7 +270,7 @@ impl Group {
                 self.subscriptions.remove(&member.registration.subscription);
             }
             Record::Ownership(id, partition, ownership) => {
-                // The member's record may lie before the log start. A snapshot of the group follows then.
+                // The member's record may be before the log start offset. In that case a snapshot of the group follows.
                 let Some(member) = self.members.get_mut(id) else { return };
                 self.bytes -= member.owned.len() * OWNERSHIP_BYTES;
                 match ownership {
@@ -311,7 +314,8 @@ impl Group {
     fn set_member(&mut self, id: &Arc<str>, rest: &Registration, subscription: &Arc<Subscription>) {
         self.classic.on_kind_changed();
 
-        // Adding comes first, so that an unchanged subscription keeps its copy, and with it its selection.
+        // Add before removing, so that an unchanged subscription keeps its shared allocation, and therefore its
+        // selection.
         let subscription = self.subscriptions.add(subscription);
         if let Some(old) = self.members.get(id) {
             self.bytes -= old.bytes(id);
@@ -327,7 +331,7 @@ impl Group {
     }
 }
 
-/// Estimate of the heap bytes of a committed or staged offset.
+/// Estimated heap usage of a committed or staged offset, in bytes.
 pub fn offset_bytes(offset: &CommittedOffset) -> usize {
     OFFSET_BYTES + offset.text.len()
 }

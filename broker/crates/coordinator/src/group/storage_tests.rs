@@ -1,4 +1,4 @@
-//! Accounts of groups, and the slices of snapshots and sweeps.
+//! Tests for group accounting, and for time-sliced snapshots and sweeps.
 
 use corelog_base::account::Use;
 use corelog_controller::command::Command;
@@ -22,7 +22,7 @@ fn offsets(count: u32) -> Vec<CommittedOffset> {
     (1..=count).map(at).collect()
 }
 
-/// A commit without a member, for the first partitions.
+/// A commit by a non-member for the first `count` partitions.
 fn commit(group: &str, count: u32) -> GroupRequest {
     GroupRequest::Commit(GroupCommit {
         group: group.into(),

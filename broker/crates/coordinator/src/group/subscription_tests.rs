@@ -1,4 +1,5 @@
-//! Subscriptions as large as the cluster: their work, their records, and the partitions that remain without an owner.
+//! Tests for subscriptions as large as the whole cluster: the work they cause, their records, and the partitions that
+//! stay unowned.
 
 use corelog_api::kafka_group::{ConsumerHeartbeat, ConsumerReply, ConsumerRequest, ShareRequest};
 use corelog_base::io::time::Wall;
@@ -53,13 +54,13 @@ impl Scene {
         self.beat(member).unwrap();
     }
 
-    /// The numbers of matches and of assignments since the last call.
+    /// The number of pattern matches and of assignment computations since the last call.
     fn take_work(&mut self) -> (u64, u64) {
         let all = std::mem::take(&mut self.work);
         (all.iter().map(|work| work.matches).sum(), all.iter().map(|work| work.assignments).sum())
     }
 
-    /// Takes the journal's records, as a replay reads them from the smallest batches.
+    /// Takes the journal's records as a replay would read them from minimum-size batches.
     pub fn take_records(&mut self) -> Vec<Record> {
         let mut journal = std::mem::take(&mut self.journal);
         let mut records = Vec::new();

@@ -1,14 +1,16 @@
-//! Admits subscriptions, and stores equal ones once for their group: in memory, and large ones also in the log.
+//! Validates subscriptions and deduplicates them within a group. All are deduplicated in memory, and large ones also in
+//! the log.
 //!
-//! A *small* subscription is a part of its member's record, which is written again at each new epoch. A *large* one fits
-//! into no record. It is written in parts, before the first member that has it. Later records name a member that has it:
+//! A small subscription is stored inline in its member's record, which is rewritten at each new epoch. A large one does
+//! not fit in a record, so it is written in parts before the first member that uses it. Later records refer to a member
+//! that already has it:
 //!
 //! ```text
 //! SubscriptionPart … SubscriptionPart   LargeMember a, from the parts   LargeMember b, like a   LargeMember a, like a
 //! ```
 //!
-//! A crash may keep only some parts, and these have no effect. A replay that begins behind the parts gives the member an
-//! empty subscription, until the group's snapshot follows.
+//! If only some parts survive a crash, they have no effect. A replay that starts after the parts gives the member an
+//! empty subscription until it reaches the group's snapshot.
 
 use std::sync::Arc;
 
@@ -23,9 +25,9 @@ use super::record::{Record, Registration};
 use super::state::Group;
 
 const FORMAT: u8 = 1;
-/// Leaves room for the record's other fields below the limit of a journal.
+/// Leaves space for the record's other fields within the journal's record size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
-/// Estimate of the heap bytes of a name, besides its characters.
+/// Estimated heap overhead of a name in bytes, excluding its characters.
 const NAME_BYTES: usize = 48;
 
 pub const INVALID_PATTERN: GroupError =
@@ -35,7 +37,7 @@ const BUSY: GroupError = GroupError::new(
     "the coordinator is busy with other subscriptions: try again",
 );
 
-/// The different subscriptions of a group's members.
+/// The distinct subscriptions of a group's members.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     shared: Vec<Shared>,
@@ -53,7 +55,7 @@ struct Shared {
 impl Subscriptions {
     /// Counts one more member with this subscription. Returns the group's copy, whose names are sorted.
     pub fn add(&mut self, subscription: &Arc<Subscription>) -> Arc<Subscription> {
-        // Earlier releases have stored the names of native members in any order.
+        // Earlier releases stored native members' topic names unsorted.
         let subscription = match subscription.topics.is_sorted() {
             true => Arc::clone(subscription),
             false => Arc::new(sorted(Subscription::clone(subscription))),
@@ -77,7 +79,7 @@ impl Subscriptions {
         bytes_per_member(subscription) + if is_stored { 0 } else { heap_bytes(subscription) }
     }
 
-    /// Undoes the [`Self::add`] that has returned this copy.
+    /// Undoes the [`Self::add`] call that returned this copy.
     pub fn remove(&mut self, subscription: &Arc<Subscription>) {
         self.bytes -= bytes_per_member(subscription);
         self.shared.retain_mut(|shared| {
@@ -98,12 +100,12 @@ impl Subscriptions {
         }
     }
 
-    /// Takes the subscription in the replayed parts. `None` if a part is missing.
+    /// Takes the subscription assembled from the replayed parts. Returns `None` if a part is missing.
     pub fn take_parts(&mut self) -> Option<Arc<Subscription>> {
         decode(&std::mem::take(&mut self.parts)).ok().map(Arc::new)
     }
 
-    /// Estimate of the heap bytes, and of the bytes in a snapshot.
+    /// Estimated size in bytes, both on the heap and in a snapshot.
     pub fn bytes(&self) -> usize {
         self.bytes + self.parts.len()
     }
@@ -122,7 +124,7 @@ fn bytes_per_member(subscription: &Subscription) -> usize {
     if subscription.is_small() { subscription.bytes() } else { 0 }
 }
 
-/// Sorts the names, and removes repeated ones.
+/// Sorts and deduplicates the names.
 pub fn sorted(mut subscription: Subscription) -> Subscription {
     subscription.topics.sort_unstable();
     subscription.topics.dedup();
@@ -130,14 +132,14 @@ pub fn sorted(mut subscription: Subscription) -> Subscription {
 }
 
 impl GroupHandler<'_> {
-    /// Checks a subscription that a member wants.
+    /// Validates a subscription that a member has requested.
     pub fn admit_subscription(&self, subscription: &Subscription) -> Result<(), GroupError> {
         let pattern = &subscription.pattern;
         let is_small = subscription.is_small();
         let is_known = pattern.is_empty()
             || self.group.subscriptions.iter().any(|other| other.pattern == *pattern);
 
-        // One step may bring many joins. So only a small pattern is compiled although the budget is spent.
+        // One step may handle many joins, so once the budget is spent only small patterns are compiled.
         if !(is_known || is_small && Pattern::is_small(pattern, &self.cx.budget)) {
             if self.cx.budget.is_spent() {
                 return Err(BUSY);
@@ -147,7 +149,7 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// Adds a member or changes it, and queues its records for the log.
+    /// Adds or updates a member, and queues its records for the log.
     pub fn write_member(&mut self, id: &Arc<str>, registration: Registration) {
         let registration = Arc::new(registration);
         let stored =
@@ -173,7 +175,7 @@ impl Group {
     }
 }
 
-/// The records that store a member. `like`: a member that earlier records have given the same subscription.
+/// The records that store a member. `like` is a member that already has the same subscription from earlier records.
 pub fn member_records(
     id: &Arc<str>,
     registration: &Arc<Registration>,

@@ -1,4 +1,4 @@
-//! Rules of a coordinator that depend on exact times or limits. The simulator checks the rest.
+//! Tests the coordinator rules that depend on exact times or limits. The simulator checks the rest.
 
 use corelog_api::Subject;
 use corelog_api::kafka_group::{KafkaGroupReply, KafkaGroupRequest};
@@ -23,9 +23,9 @@ pub struct Scene {
     pub stored: Ledger,
     pub may_grow: bool,
     pub subject: Subject,
-    /// Has all records so far.
+    /// Contains all records written so far.
     pub journal: Journal,
-    /// The work of each call.
+    /// The work done by each call.
     pub work: Vec<Work>,
 }
 
@@ -91,12 +91,12 @@ impl Scene {
             .map_err(|error| error.code)
     }
 
-    /// Ends a replay.
+    /// Finishes a replay.
     pub fn start(&mut self) {
         self.run(|coordinator, cx, _| coordinator.start(cx, Nanos(0)));
     }
 
-    /// Sends a heartbeat, and adopts the answer for the next one.
+    /// Sends a heartbeat, and applies the reply to `member` for the next heartbeat.
     pub fn beat(&mut self, member: &mut GroupHeartbeat) -> Result<GroupHeartbeatReply, ErrorCode> {
         let GroupReply::Heartbeat(reply) = self.ask(GroupRequest::Heartbeat(member.clone()))?
         else {

@@ -1,26 +1,27 @@
-//! The times of one member, from its own choices and the broker's settings.
+//! A member's effective timeouts, derived from its own choices and the broker's settings.
 //!
 //! ```text
 //! heartbeat sent ─────── lease ───────▶ the member stops returning records
 //!        connection closes ─────── lease ───────▶ the coordinator removes the member
 //! ```
 //!
-//! A connection closes after its last heartbeat was sent. So a member has stopped reading before its successor begins, even if
-//! only the broker has seen the connection close.
+//! A connection can only close after its last heartbeat was sent, so a member has stopped reading before its successor
+//! begins, even if only the broker has seen the connection close.
 
 use corelog_base::io::time::Nanos;
 
 use super::Context;
 use super::record::Registration;
 
-/// Heartbeats that fit into a lease and into a session, so that a late or lost one does no harm.
+/// How many heartbeats fit in a lease and in a session, so that one late or lost heartbeat is harmless.
 const HEARTBEATS_PER_LEASE: u64 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Time between two heartbeats in a stable group.
     pub interval: Nanos,
-    /// Time for which one heartbeat lets the member read. Also its grace after a closed connection.
+    /// How long one heartbeat allows the member to keep reading. This is also its grace period after its connection
+    /// closes.
     pub lease: Nanos,
     /// Time without a heartbeat after which the member is removed.
     pub session: Nanos,
@@ -33,7 +34,7 @@ impl Timing {
             chosen => chosen,
         };
         let grace_ms = match registration.reconnect_grace_ms {
-            // The partitions of a static member wait for its restart, also after a crash.
+            // A static member's partitions are held for its restart, even after a crash.
             0 if !registration.instance.is_empty() => session_ms,
             0 => cx.settings.reconnect_grace_ms,
             chosen => chosen,

@@ -21,7 +21,8 @@ pub fn existing<'a>(
     ids.iter().filter_map(|id| metadata.topic_with_id(*id)).map(|topic| &**topic)
 }
 
-/// A member's subscription as the sender of the current request may see it. The names end where `bytes_max` is reached.
+/// A member's subscription as the sender of the current request may see it. The list of names is truncated at
+/// `bytes_max`.
 pub fn visible(cx: &Context<'_>, member: &Registration, bytes_max: usize) -> Subscription {
     let mut shown = Subscription::default();
 
@@ -42,7 +43,8 @@ pub fn visible(cx: &Context<'_>, member: &Registration, bytes_max: usize) -> Sub
     shown
 }
 
-/// Like [`visible`], for a native description. That must fit into a frame with all members, and suit clients of every release.
+/// Like [`visible`], but for a native description, which must fit all members in one frame and work with clients of
+/// every release.
 pub fn visible_and_small(cx: &Context<'_>, member: &Registration) -> Subscription {
     const ELLIPSIS: &str = "…";
     let mut shown = visible(cx, member, SMALL_SUBSCRIPTION_BYTES_MAX);
@@ -63,14 +65,14 @@ pub fn is_in_rack(metadata: &State, partition: PartitionId, rack: &str) -> bool 
         .any(|broker| &*broker.rack == rack)
 }
 
-/// Topic and number of a partition. `None` if it does not exist.
+/// A partition's topic and number, or `None` if it does not exist.
 pub fn name_partition(metadata: &State, id: PartitionId) -> Option<GroupPartition> {
     let topic = metadata.topic_of(id)?;
     let index = topic.index_of(id)?;
     Some(GroupPartition { id, topic: topic.name.to_string(), index, ..GroupPartition::default() })
 }
 
-/// Groups ascending partitions by their topics. Leaves out those that do not exist, or that the sender may not see.
+/// Groups a sorted list of partitions by topic, omitting those that do not exist or that the sender may not see.
 pub fn by_topic(
     cx: &Context<'_>,
     partitions: impl Iterator<Item = PartitionId>,

@@ -1,17 +1,19 @@
-//! Decides whether the wall clock may expire offsets. A clock that is ahead would delete those of every stopped group.
+//! Decides whether the wall clock can be trusted to expire offsets. A clock that runs ahead would delete the offsets of
+//! every stopped group.
 
 use corelog_base::io::time::Now;
 
 use super::GroupSettings;
 
-/// A larger change against the monotonic clock is a jump.
+/// A larger change relative to the monotonic clock counts as a jump.
 const DRIFT_MS_MAX: u64 = 60_000;
-/// Time after a start in which a wrong clock can be corrected, and members can return after a long downtime.
+/// A grace period after startup, during which a wrong clock can be corrected and members can return from a long
+/// downtime.
 const START_MS: u64 = 3_600_000;
 
 #[derive(Debug, Default)]
 pub struct WallWatch {
-    /// Wall time minus monotonic time at the last look.
+    /// Wall time minus monotonic time at the last check.
     difference_ms: Option<i64>,
     /// On the monotonic clock.
     trusted_from_ms: u64,
@@ -28,7 +30,8 @@ impl WallWatch {
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
-    /// Another broker's clock is far behind, so the groups that it has coordinated look older than they are.
+    /// Called when another broker's clock is far behind, which makes the groups it coordinated look older than they
+    /// are.
     pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
         self.trusted_from_ms =
             self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);

@@ -1,7 +1,7 @@
-//! The states of the records that were leased at least once, and are not finished.
+//! The delivery state of records that have been leased at least once and are not finished.
 //!
-//! Records with equal states share one entry, if they lie in the same word of 64 offsets. A million records that wait for
-//! their retries after an outage take about 3 MB.
+//! Offsets are grouped into words of 64, each represented by an index and a bitmask. Records in the same word with
+//! equal states share one entry, so a million records waiting for retries after an outage take about 3 MB.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use corelog_protocol::ids::Offset;
 
 use super::record::{Attempt, AttemptWord, Stage};
 
-/// Estimate of the heap bytes of an entry, with its entry in the schedule of retries.
+/// Estimated heap bytes per entry, including its entry in the retry schedule.
 const ENTRY_BYTES: usize = 200;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -96,7 +96,7 @@ impl Attempts {
         self.words.get(&index).into_iter().flatten().fold(0, |bits, entry| bits | entry.bits)
     }
 
-    /// The first offset from `from` on that has no attempt, or else the start of the next word.
+    /// The first offset at or after `from` that has no attempt, or the start of the next word if there is none.
     pub fn skip_within_word(&self, from: Offset) -> Offset {
         from.advance((self.bits(from.0 / WORD) >> (from.0 % WORD)).trailing_ones().into())
     }
@@ -123,7 +123,7 @@ impl Attempts {
         self.count
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -139,7 +139,7 @@ fn indexes_of(offsets: &Range<Offset>) -> Range<u64> {
     offsets.start.0 / WORD..offsets.end.max(offsets.start).0.div_ceil(WORD)
 }
 
-/// The bits of a word that stand for these offsets.
+/// The bits of a word that correspond to these offsets.
 pub fn mask(index: u64, offsets: &Range<Offset>) -> u64 {
     let below = |end: Offset| match end.0.saturating_sub(index * WORD) {
         WORD.. => u64::MAX,

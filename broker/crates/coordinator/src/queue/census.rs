@@ -1,7 +1,7 @@
-//! Counts the records whose first delivery is not due yet, for the status of a queue.
+//! The census counts the records whose first delivery is not due yet, for a queue's status.
 //!
-//! Only the records tell their delays. The census sees those that the window reads anyway, and reads the rest of the backlog
-//! once, while an operator or a metric asks for the status.
+//! Delays are stored only in the records themselves. The census sees the records that the window reads anyway, and
+//! reads the rest of the backlog once, for as long as an operator or a metric is asking for the status.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,19 +16,20 @@ use super::progress::Progress;
 pub struct Census {
     /// The first offset that is not counted yet.
     head: Offset,
-    /// The delayed records by due time. The times are rounded down, which leaves about 64 for each doubling of the delay.
+    /// The delayed records by due time. Times are rounded down, leaving about 64 distinct values for each doubling of
+    /// the delay.
     delayed: BTreeMap<Wall, Bucket>,
 }
 
 #[derive(Debug)]
 struct Bucket {
     count: u64,
-    /// All records of the bucket lie in this range.
+    /// All records counted in this entry are within this range.
     offsets: Range<Offset>,
 }
 
 impl Census {
-    /// Skips the records that need no count, and forgets those that have become due.
+    /// Skips the records that need not be counted, and forgets those that have become due.
     pub fn refresh(&mut self, now: Wall, progress: &Progress) {
         self.head = progress.next_waiting(self.head);
         while let Some(first) = self.delayed.first_entry()
@@ -38,7 +39,7 @@ impl Census {
         }
     }
 
-    /// A read has passed these offsets. Returns whether they are new to the census.
+    /// Called when a read has covered these offsets. Returns whether they are new to the census.
     pub fn pass(&mut self, offsets: Range<Offset>) -> bool {
         let is_new = offsets.contains(&self.head);
         if is_new {
@@ -58,9 +59,9 @@ impl Census {
         }
     }
 
-    /// A record has ended before its first delivery.
+    /// Called when a record is finished before its first delivery.
     pub fn uncount(&mut self, rank: Rank) {
-        // The rounding has depended on the time of the count, so each unit is tried.
+        // The rounding unit depended on when the record was counted, so try each unit.
         for unit_ms in (0..i64::BITS - 1).map(|power| 1 << power) {
             if let Some(bucket) = self.delayed.get_mut(&round_down(rank.due, unit_ms))
                 && bucket.offsets.contains(&rank.offset)
@@ -72,7 +73,7 @@ impl Census {
         }
     }
 
-    /// These offsets have ended without a delivery. If some may be delayed, the count begins again.
+    /// Called when these offsets were finished without a delivery. If any of them may be delayed, the count restarts.
     pub fn on_dropped(&mut self, offsets: &Range<Offset>) {
         let overlaps = |bucket: &Bucket| {
             bucket.offsets.start < offsets.end && offsets.start < bucket.offsets.end
@@ -90,7 +91,7 @@ impl Census {
         self.delayed.values().map(|bucket| bucket.count).sum()
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         48 * self.delayed.len()
     }

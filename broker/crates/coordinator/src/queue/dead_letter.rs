@@ -16,8 +16,9 @@ pub struct DeadLetter<'a> {
 }
 
 impl DeadLetter<'_> {
-    /// A batch of one record. A copy above `plain_bytes_max` is compressed. If it then exceeds `bytes_max`, it only names
-    /// its origin. So does the letter of a record that was too large for its queue.
+    /// Builds a single-record batch. A copy larger than `plain_bytes_max` is compressed. If it still exceeds
+    /// `bytes_max`, the contents are dropped and the dead letter only identifies its origin. The same happens for a
+    /// record that was too large for its queue.
     pub fn batch(
         &self,
         topic: &str,
@@ -42,7 +43,7 @@ impl DeadLetter<'_> {
             record.application_headers().chain(added.into_iter().take(3)).collect();
         let key = record.key.as_deref();
         let value = record.value.as_deref();
-        // The record may have no room for more headers.
+        // The record may not have space for more headers.
         let copy = build(key, value, &headers).or_else(|| build(key, value, &added));
         if let Some(mut batch) = copy
             && rejection != Rejection::Oversized

@@ -1,6 +1,7 @@
 //! The finished offsets of deleted queues.
 //!
-//! Workers create a missing queue by themselves. Without this memory, a deletion would make them run all finished jobs again.
+//! Workers create a missing queue automatically, so if these offsets were forgotten, deleting a queue would make its
+//! workers rerun all finished jobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use corelog_protocol::message::QUEUES_PER_TOPIC_MAX;
 
 use super::{Journal, Progress, Record};
 
-/// Estimate of the heap bytes of a name and an empty state.
+/// Estimated heap bytes for a name and an empty state.
 const QUEUE_BYTES: usize = 1 << 10;
 
 /// The deleted queues of one partition.
@@ -19,7 +20,8 @@ pub struct DeletedQueues {
 }
 
 impl DeletedQueues {
-    /// Keeps the finished offsets of a deleted queue. Beyond 64 of them, the one with the fewest finished records is forgotten.
+    /// Keeps the finished offsets of a deleted queue. Beyond 64 deleted queues, the one with the fewest finished
+    /// records is forgotten.
     pub fn insert(&mut self, journal: &mut Journal, name: Arc<str>, progress: Progress) {
         self.queues.insert(name, progress);
         if self.queues.len() > QUEUES_PER_TOPIC_MAX
@@ -30,7 +32,7 @@ impl DeletedQueues {
         }
     }
 
-    /// Returns the state from which a new queue with this name begins.
+    /// Returns the initial state for a new queue with this name.
     pub fn take(&mut self, name: &str) -> Progress {
         self.queues.remove(name).unwrap_or_default()
     }
@@ -47,7 +49,7 @@ impl DeletedQueues {
         }
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.queues.values().map(|progress| QUEUE_BYTES + progress.bytes()).sum()
     }

@@ -1,19 +1,21 @@
-//! Leases from their grant to their end, and which ends count against a record.
+//! The lease lifecycle, and which ways of ending a lease count against a record's delivery limit.
 //!
-//! A lease belongs to its worker, not to the leader: it is in the journal, and the next leader continues it.
+//! A lease belongs to its worker, not to the leader: it is stored in the journal, and the next leader honors it. A
+//! detached lease has no worker, and ends only with an acknowledgment or at its deadline.
 //!
 //! | The lease ends by | The delivery counts | Then the record is |
 //! | --- | --- | --- |
-//! | a release | yes | retried after its backoff, or rejected at the limit of deliveries |
-//! | the expiry of a detached lease | yes | retried at once, or rejected at the limit |
-//! | a worker's death or silence, before the last delivery | yes | retried at once after delivery 1, and isolated after a later one |
+//! | a release | yes | retried after its backoff, or rejected at the delivery limit |
+//! | the expiry of a detached lease | yes | retried immediately, or rejected at the limit |
+//! | a worker's death or silence, before the last delivery | yes | retried immediately after delivery 1, and isolated after a later one |
 //! | the same, in the last delivery | no | isolated |
 //! | the same, in the last delivery of an isolated record | yes | rejected |
-//! | a return, a lost reply or an operator | no | retried at once |
+//! | a return, a lost reply or an operator | no | retried immediately |
 //!
-//! A worker that dies may hold many records, of which one at most has killed it. So a death makes a dead letter only of an
-//! isolated record, of which a worker gets one at a time. A death during a record's first delivery does not isolate it, unless
-//! the limit is 1: most deaths are restarts of the worker's host, after which its records should run side by side again.
+//! A worker that dies may hold many records, and at most one of them killed it. Suspect records are therefore isolated,
+//! which means that a worker gets only one of them at a time, and a death dead-letters only an isolated record. A death
+//! during a record's first delivery does not isolate it unless the limit is 1, because most deaths are restarts of the
+//! worker's host, after which its records should run concurrently again.
 
 use std::ops::Range;
 
@@ -35,11 +37,11 @@ use super::{ATTEMPTS_MIN, Availability, Context, Journal, Queue};
 /// The worker that asks for records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fetcher {
-    /// `None`: the lease is detached.
+    /// `None` requests a detached lease, which is not tied to a worker.
     pub worker: Option<u64>,
     /// The worker's number for this fetch.
     pub number: u64,
-    /// The worker has an isolated record already, and gets no second one.
+    /// The worker already holds an isolated record, so it does not get a second one.
     pub holds_isolated: bool,
 }
 
@@ -52,10 +54,10 @@ pub struct Grant {
     pub records: Vec<QueueRecord>,
 }
 
-/// The answers whose lease had ended.
+/// The acknowledgments that were rejected because their lease had ended.
 #[derive(Debug, Default)]
 pub struct Refused {
-    /// Positions among all offsets of the request.
+    /// Their positions among all offsets in the request.
     pub positions: Vec<u32>,
     pub causes: Vec<LeaseEnd>,
 }
@@ -64,7 +66,8 @@ pub struct Refused {
 type Changes = Vec<(Offset, Attempt)>;
 
 impl Queue {
-    /// Gives each lease of an earlier leader its whole length again. So no clocks of two brokers are compared.
+    /// Restarts each lease inherited from an earlier leader at its full length, so that two brokers' clocks are never
+    /// compared.
     pub(super) fn resume_leases(&mut self, cx: &Context<'_>) {
         for word in self.progress.attempts.words() {
             let Stage::Held(lease) = word.attempt.stage else { continue };
@@ -132,7 +135,7 @@ impl Queue {
         }
     }
 
-    /// The due records that the queue knows and may lease, in the order of delivery.
+    /// The known records that are due and can be leased, in delivery order.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let room = (self.settings().leases_max as usize).saturating_sub(self.leases.count());
         self.failed.due(now).chain(self.window.available(now)).take(room)
@@ -170,7 +173,7 @@ impl Queue {
             .is_some_and(|next| self.failed.is_isolated(next.offset));
         let Fetcher { worker, number: fetch, .. } = fetcher;
         let lease = Lease { id, worker, fetch, length_ms, is_isolated };
-        // An isolated record travels alone, so that a death of its worker can be blamed on it.
+        // An isolated record is delivered alone, so that it can be blamed if its worker dies.
         let records_max = records_max.min(if is_isolated { 1 } else { allowance.records_max });
 
         let mut records = Vec::new();
@@ -200,14 +203,14 @@ impl Queue {
             records.push(QueueRecord { deliveries, ..record });
         }
 
-        // The lease goes into the journal, so that the next leader continues it.
+        // Journal the lease so that the next leader honors it.
         for chunk in ranges.chunks(RANGES_MAX) {
             self.write(cx.journal, Record::Granted { lease, ranges: chunk.into() });
         }
         Grant { id, length_ms, is_isolated, records }
     }
 
-    /// The reply with this grant is sent, which starts the time of its lease.
+    /// Called when the reply with this grant is sent, which starts the lease timer.
     pub fn on_delivered(&mut self, now: Monotonic, grant: &Grant) {
         let divisor = if is_planted(Bug::LeaseEndsEarly) { 2 } else { 1 };
         let deadline = now + Nanos::from_millis((grant.length_ms / divisor).into());
@@ -229,7 +232,7 @@ impl Queue {
         self.write_attempts(journal, &returned, None);
     }
 
-    /// Ends the leases of the fetches whose replies a worker has never got.
+    /// Ends the leases from fetches whose replies the worker never received.
     pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, fetches: Range<u64>) {
         let lost = self.leases.held_by(worker, fetches);
         let returned: Changes =
@@ -237,7 +240,7 @@ impl Queue {
         self.write_attempts(cx.journal, &returned, None);
     }
 
-    /// Applies a worker's answers.
+    /// Applies a worker's acknowledgments.
     pub fn acknowledge(
         &mut self,
         cx: &mut Context<'_>,
@@ -247,12 +250,12 @@ impl Queue {
         let mut refused = Refused::default();
         let mut accepted = Vec::new();
         let mut failed = Changes::new();
-        // The changed leases, which a later answer of the same request may still end.
+        // The modified leases. A later acknowledgment in the same request may still end them.
         let mut changed = Vec::new();
 
         let offsets = acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)));
         for (position, (ack, offset)) in (0..).zip(offsets) {
-            // Kafka's share consumers know no lease ids. They name a lease by their worker.
+            // Kafka share consumers have no lease ids, so their leases are looked up by worker.
             let lease = match ack.lease {
                 0 => worker.and_then(|worker| self.leases.get_of_worker(offset, worker)),
                 id => self.leases.get(offset, id),
@@ -281,13 +284,14 @@ impl Queue {
                     changed.extend((new != lease).then_some((offset, lease.id)));
                 }
             }
-            // The lease ends at once, so that a second answer for this offset in the same request is refused.
+            // End the lease immediately, so that a second acknowledgment of this offset in the same request is
+            // rejected.
             if ack.action.is_final() {
                 self.leases.end(offset..offset.next());
             }
         }
 
-        // One acceptance shows that the worker is not broken, whatever else it has answered.
+        // A single accepted record shows that the worker is not broken, whatever its other acknowledgments say.
         if !accepted.is_empty() {
             self.roster.on_accepted(worker);
         }
@@ -364,12 +368,12 @@ impl Queue {
         self.leases.is_holder(worker)
     }
 
-    /// Postpones all deadlines by a time in which the leader could take no renewals.
+    /// Postpones all deadlines to make up for a period in which the leader could not process renewals.
     pub fn prolong_leases(&mut self, time: Nanos) {
         self.leases.prolong(time);
     }
 
-    /// Makes the leased and retrying records in a range due, for an operator. Returns their number.
+    /// Makes the leased and retrying records in a range due now, on behalf of an operator. Returns how many there were.
     pub(super) fn release_now(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) -> u64 {
         let now = cx.now.wall;
         let mut leased = Changes::new();
@@ -396,7 +400,7 @@ impl Queue {
         leased.len() as u64 + retrying.iter().map(count).sum::<u64>()
     }
 
-    /// Whether a failure of the current delivery rejects the record. A limit of 0 allows any number.
+    /// Whether the record is rejected if its current delivery fails. A limit of 0 means unlimited deliveries.
     fn is_last_delivery(&self, offset: Offset) -> bool {
         (1..=self.progress.deliveries(offset)).contains(&self.settings().deliveries_max)
             && !is_planted(Bug::DeliveryLimitIgnored)
@@ -406,7 +410,7 @@ impl Queue {
         self.progress.attempts.get(offset)?.lease()
     }
 
-    /// The state of a record that comes back untouched: due at once, and with one delivery less.
+    /// The state of a record that is returned unprocessed: due immediately, with its delivery count decremented.
     fn uncounted(&self, now: Wall, offset: Offset) -> Attempt {
         let is_isolated = self.lease_of(offset).is_some_and(|lease| lease.is_isolated);
         let stage = if is_isolated { Stage::Isolated } else { retry(now, 0) };
@@ -417,7 +421,7 @@ impl Queue {
         Attempt { deliveries: self.progress.deliveries(offset), stage: Stage::Rejecting { reason } }
     }
 
-    /// The state of a record after its worker has reported a failure. A delay of 0 stands for the queue's backoff.
+    /// The state of a record after its worker has reported a failure. A delay of 0 means the queue's backoff.
     fn released(&self, now: Wall, offset: Offset, ack: &QueueAck) -> Attempt {
         if self.is_last_delivery(offset) {
             let cause =
@@ -429,7 +433,7 @@ impl Queue {
         Attempt { deliveries, stage: retry(now, delay_ms) }
     }
 
-    /// The state of a record whose holder has not answered.
+    /// The state of a record whose worker never acknowledged it.
     pub(super) fn abandoned(&self, now: Wall, offset: Offset, cause: &str) -> Attempt {
         let deliveries = self.progress.deliveries(offset);
         let lease = self.lease_of(offset);
@@ -442,7 +446,7 @@ impl Queue {
         } else if was_isolated || is_detached {
             self.rejected(offset, limit_reached(cause))
         } else {
-            // A neighbor may be to blame, so the record gets its last delivery again, alone.
+            // Another of the worker's records may be to blame, so this one repeats its last delivery in isolation.
             Attempt { deliveries: deliveries - 1, stage: Stage::Isolated }
         }
     }
@@ -456,8 +460,8 @@ impl Queue {
         self.settings().backoff_ms.saturating_mul(factor).min(self.settings().backoff_ms_max)
     }
 
-    /// Stores the new states of leased records, and ends their leases unless they stay held. `revoked`: the cause, if the
-    /// worker has not given the records up itself.
+    /// Stores the new states of leased records, and ends their leases unless they stay held. `revoked` gives the cause
+    /// if the worker did not give up the records itself.
     pub(super) fn write_attempts(
         &mut self,
         journal: &mut Journal,
@@ -480,8 +484,8 @@ impl Queue {
     }
 }
 
-/// The stage of a record that is due after a delay. A long delay grows by up to a 64th, so that the records which fail at about
-/// the same time have equal states.
+/// The stage of a record that is due after a delay. A long delay is extended by up to a 64th, so that records that fail
+/// at about the same time have equal states.
 fn retry(now: Wall, delay_ms: u32) -> Stage {
     let unit_ms = precision_ms(delay_ms.into());
     let delay_ms = delay_ms.saturating_add(unit_ms as u32 - 1);

@@ -6,23 +6,24 @@ use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 
-/// Tolerated clock error. A stored time further in the future is distrusted, and a larger step back counts as a jump.
+/// The tolerated clock error. A stored time further in the future is not trusted, and a larger backward step counts as
+/// a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
 
-/// Bound of due times in both directions, 285,000 years from 1970. The index needs the other bits.
+/// The bound on due times in both directions, 285,000 years from 1970. The index needs the remaining bits.
 const DUE_MS_MAX: i64 = (1 << 53) - 1;
 
-/// The position of a record in the order of delivery.
+/// A record's position in delivery order, which is by due time and then by offset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {
     pub due: Wall,
     pub offset: Offset,
 }
 
-/// Keeps a clock that was ahead from delaying records by its error.
+/// Prevents a clock that used to be ahead from delaying records by the amount of its error.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// When the queue was loaded, or the clock last jumped back. Stands in for stored times that lie in the future.
+    /// When the queue was loaded or the clock last jumped back. Used in place of stored times that are in the future.
     since: Wall,
     latest: Wall,
 }
@@ -53,7 +54,7 @@ impl Clock {
         }
     }
 
-    /// When a record is first due: never before its append. A header that is no number is ignored.
+    /// When a record is first due, which is never before it was appended. A non-numeric header is ignored.
     pub fn first_due(&self, record: &Record<'_>, appended: Wall, default_delay_ms: u32) -> Wall {
         let (mut delay_ms, mut not_before) = (i64::from(default_delay_ms), i64::MIN);
         for header in record.headers().filter(|_| !is_planted(Bug::DelayIgnored)) {

@@ -1,8 +1,8 @@
-//! The due times of the records that a queue has read and left in the log, because they come later
-//! than those in its window.
+//! An index of the due times of records that a queue has read but left in the log, because they come after those in its
+//! window.
 //!
-//! A record takes 24 bytes here. The records of a *zone* of 1,024 offsets share a sorted list, and
-//! a tree has the first record of each list. So both a rank and an offset are found quickly.
+//! Each record takes 24 bytes. Offsets are grouped into zones of 1,024, each with its own sorted list, and a tree holds
+//! the first record of each list. This makes lookups fast both by rank and by offset.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,7 +14,7 @@ use super::due::Rank;
 use super::place::Place;
 
 const ZONE_OFFSETS: u64 = 1_024;
-/// Estimate of the heap bytes of a zone besides its list.
+/// Estimated heap bytes of a zone, excluding its list.
 const ZONE_BYTES: usize = 320;
 
 /// A record without its contents.
@@ -28,7 +28,7 @@ pub struct Indexed {
 
 #[derive(Debug, Default)]
 pub struct DueIndex {
-    /// The zones by their first offsets. No zone is empty.
+    /// The zones, keyed by first offset. No zone is empty.
     zones: BTreeMap<Offset, Zone>,
     /// The lowest rank of each zone.
     firsts: BTreeSet<Rank>,
@@ -45,7 +45,7 @@ struct Zone {
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// The due time and the *slot*, which is the record's offset within its zone. Sorts as the rank.
+    /// The due time and the slot, which is the record's offset within its zone. Sorts in rank order.
     key: i64,
     contents: Contents,
 }
@@ -87,13 +87,13 @@ fn zone_of(offset: Offset) -> (Offset, u16) {
 }
 
 impl DueIndex {
-    /// Adds a record that the index does not have.
+    /// Adds a record that is not in the index yet.
     pub fn insert(&mut self, record: Indexed) {
         let (start, _) = zone_of(record.rank.offset);
         self.change_zone(start, |zone| zone.insert(Entry::new(record)));
     }
 
-    /// Takes the present place of a record that the index has.
+    /// Updates the segment location of a record that is already in the index.
     pub fn update(&mut self, record: Indexed) {
         let (start, _) = zone_of(record.rank.offset);
         let entry = Entry::new(record);
@@ -143,7 +143,7 @@ impl DueIndex {
             let slot_of = |offset: Offset| (offset.clamp(start, next).0 - start.0) as u16;
             let slots = slot_of(offsets.start)..slot_of(offsets.end);
 
-            // Each accepted record comes here, and has left the index long before.
+            // Check first, because this runs for every accepted record, and those left the index long ago.
             if slots.clone().any(|slot| zone.has(slot)) {
                 let part = self.change_zone(start, |zone| zone.extract(slots));
                 extracted.change_zone(start, |zone| *zone = part);
@@ -152,7 +152,7 @@ impl DueIndex {
         extracted
     }
 
-    /// Adds the records of an index that has none in common with this one.
+    /// Merges in another index, which must have no records in common with this one.
     pub fn append(&mut self, other: Self) {
         for (start, added) in other.zones {
             self.change_zone(start, |zone| {
@@ -162,12 +162,12 @@ impl DueIndex {
         }
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.heap_bytes
     }
 
-    /// Every change of a zone passes here, which keeps `firsts` and `heap_bytes` true.
+    /// Every change to a zone goes through here, to keep `firsts` and `heap_bytes` accurate.
     fn change_zone<T>(&mut self, start: Offset, change: impl FnOnce(&mut Zone) -> T) -> T {
         let zone = self.zones.entry(start).or_default();
         let first_before = zone.first(start);

@@ -1,4 +1,5 @@
-//! The records whose last delivery has failed. Each waits for a retry or for its dead letter, and is read again for that.
+//! The records whose most recent delivery failed. Each is waiting to be retried or dead-lettered, and is reread from
+//! the log for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use super::record::Stage;
 
 #[derive(Debug, Default)]
 pub struct Failed {
-    /// The bits of offsets, by due time and index of their word. No value is 0.
+    /// Offset bitmasks, keyed by due time and word index. No value is 0.
     retries: BTreeMap<(Wall, u64), u64>,
     retry_count: u64,
     isolated: BTreeSet<Offset>,
@@ -23,8 +24,8 @@ pub struct Failed {
     loaded_bytes: usize,
     /// The offsets below this one cannot be read now.
     reachable_start: Offset,
-    /// The bits of the retries and isolated records below it, by the index of their word. They are
-    /// in no other list, and so hold up no record.
+    /// Bitmasks of the retries and isolated records below `reachable_start`, keyed by word index. They are in no other
+    /// list, so they do not hold up other records.
     unreachable: BTreeMap<u64, u64>,
 }
 
@@ -55,14 +56,14 @@ impl Failed {
         }
     }
 
-    /// The retries in the order of delivery.
+    /// The retries in delivery order.
     fn retries(&self) -> impl Iterator<Item = Rank> {
         self.retries.iter().flat_map(|(&(due, index), &bits)| {
             offsets_in(index, bits).map(move |offset| Rank { due, offset })
         })
     }
 
-    /// The records that may be delivered again now, in order. The isolated ones go first.
+    /// The records that may be redelivered now, in order, with isolated records first.
     pub fn due(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let isolated = self.isolated.iter().copied();
         let retries = self.retries().take_while(move |retry| retry.due <= now);
@@ -86,7 +87,7 @@ impl Failed {
         self.retries.first_key_value().map(|((due, _), _)| *due)
     }
 
-    /// The record whose dead letter comes next. Records that cannot be read now go last.
+    /// The next record to be dead-lettered. Records that cannot be read right now come last.
     pub fn next_rejecting(&self) -> Option<Offset> {
         let reachable = self.rejecting.range(self.reachable_start..).next();
         reachable.or(self.rejecting.first()).copied()
@@ -108,7 +109,7 @@ impl Failed {
             .min()
     }
 
-    /// Keeps a record that a read has passed. The first record of each list displaces other records.
+    /// Caches a record that a read has come across. The first record of each list may evict other records.
     pub fn offer(&mut self, offset: Offset, bytes_max: usize, copy: impl FnOnce() -> QueueRecord) {
         if self.loaded.contains_key(&offset) {
             return;
@@ -151,7 +152,7 @@ impl Failed {
         }
     }
 
-    /// Removes the records that have no attempt any more.
+    /// Removes the records that no longer have an attempt.
     pub fn remove_finished(&mut self, attempts: &Attempts) {
         self.retries.retain(|(_, index), bits| {
             let finished = *bits & !attempts.bits(*index);
@@ -175,7 +176,7 @@ impl Failed {
         self.rejecting.len() as u64
     }
 
-    /// Estimate of the heap bytes of the lists. The entries of retries are counted with their attempts.
+    /// Estimated heap usage of the lists in bytes. Retry entries are counted with their attempts instead.
     pub fn state_bytes(&self) -> usize {
         16 * (self.isolated.len() + self.rejecting.len())
     }

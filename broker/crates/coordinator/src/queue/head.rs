@@ -1,7 +1,7 @@
-//! How far a queue has read its partition for the first time.
+//! The read head: how far a queue has got in its first read of the partition.
 //!
-//! The head usually moves forward. While the bucket is slow it reads the records on the disks
-//! first, and returns to the older ones later:
+//! The head usually moves forward. While the bucket is slow, it reads the records on local disk first and returns to
+//! the older ones later:
 //!
 //! ```text
 //! offsets   ├─ passed ─┤ unread, in the bucket ├─ passed ─┤ unread
@@ -16,17 +16,17 @@ use corelog_protocol::ids::Offset;
 
 use super::due::Rank;
 
-/// The head goes back over at most so many offsets for one record. It reads them all again.
+/// The head moves back by at most this many offsets for one record, because it has to reread them all.
 const STEP_BACK_MAX: u64 = 64;
 
 #[derive(Debug, Default)]
 pub struct Head {
-    /// All offsets from here up to `next` are passed.
+    /// All offsets from here up to `next` have been read.
     start: Offset,
     next: Offset,
-    /// The offsets that were passed before the latest change of `start`.
+    /// The offsets that were read before `start` last changed.
     passed: OffsetSet,
-    /// Lower bound of the due times from `next` on. `None`: unknown.
+    /// A lower bound on the due times from `next` on, or `None` if unknown.
     time: Option<Wall>,
 }
 
@@ -36,12 +36,12 @@ impl Head {
         self.next
     }
 
-    /// Whether this rank is certainly lower than those of all records from [`Self::next`] on.
+    /// Whether this rank is guaranteed to be lower than that of every record from [`Self::next`] on.
     pub fn is_before_unread(&self, rank: Rank) -> bool {
         self.time.is_some_and(|due| rank < Rank { due, offset: self.next })
     }
 
-    /// Skips the offsets that need no read. `next_needed` returns the first one from its argument on.
+    /// Skips the offsets that need not be read. `next_needed` returns the first needed offset at or after its argument.
     pub fn skip(&mut self, next_needed: impl Fn(Offset) -> Offset) {
         loop {
             let needed = next_needed(self.next);
@@ -52,7 +52,7 @@ impl Head {
         }
     }
 
-    /// A read has passed these offsets. No later record is due before their append.
+    /// Called when a read has covered these offsets. No later record is due before their append time.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
         if offsets.contains(&self.next) {
             self.next = offsets.end;
@@ -60,7 +60,7 @@ impl Head {
         }
     }
 
-    /// Makes a record unread again, if it comes just before the unread ones. Returns whether it does.
+    /// Marks a record as unread again if it comes just before the unread ones. Returns whether it did so.
     pub fn step_back_to(&mut self, rank: Rank) -> bool {
         let Rank { due, offset } = rank;
         let is_near =
@@ -73,7 +73,7 @@ impl Head {
         true
     }
 
-    /// Continues at the first unread offset from `start` on.
+    /// Continues at the first unread offset at or after `start`.
     pub fn restart_at(&mut self, start: Offset) {
         self.passed.insert(&(self.start..self.next));
         let next = self.passed.next_missing(start);

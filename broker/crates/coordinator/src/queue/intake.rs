@@ -1,5 +1,5 @@
-//! Takes the results of a queue's reads, and passes each record to the window, the census or the
-//! failed records.
+//! Processes the results of a queue's reads, routing each record to the window, the delayed-record census or the failed
+//! records.
 
 use std::ops::Range;
 
@@ -15,8 +15,8 @@ use super::record::{Attempt, Outcome, Stage, push_range};
 use super::{Context, Oversized, Queue, copy, is_foreign};
 
 impl Queue {
-    /// Takes an uncompressed, valid batch whose offsets begin at `base`. The log has no other records in `covered`.
-    /// `position`: where its first record lies in its segment, if it is stored without compression.
+    /// Processes a valid, uncompressed batch whose offsets begin at `base`. The log has no other records in `covered`.
+    /// `position` is the segment position of the batch's first record, if the batch is stored uncompressed.
     pub fn on_batch(
         &mut self,
         cx: &mut Context<'_>,
@@ -26,12 +26,13 @@ impl Queue {
         batch: &BatchView<'_>,
         position: Option<u32>,
     ) {
-        // Offsets that end without a delivery: removed by compaction, meant for another queue, too large for memory.
+        // Offsets that finish without a delivery because they were compacted away, are meant for another queue, or are
+        // too large for memory.
         let mut compacted = Vec::new();
         let mut foreign = Vec::new();
         let mut oversized = Vec::new();
         let earliest = self.clock.after(appended, 0);
-        // The window has passed all offsets below `next`. `unfinished` is the first unfinished offset from there on.
+        // The window has seen all offsets below `next`. `unfinished` is the first unfinished offset from there on.
         let mut next = covered.start;
         let mut unfinished = self.progress.finished.next_missing(next);
         self.window.begin_batch(covered.clone());
@@ -46,8 +47,7 @@ impl Queue {
                 continue;
             }
 
-            // Each record may add a key or a due time, and one batch may have more of them than the
-            // state has room for.
+            // Each record may add a key or a due time, and a single batch may add more than the state has space for.
             if self.is_index_full(cx) || self.settings().order_by_key && !self.has_room(cx) {
                 self.window.stop_head();
             }
@@ -63,7 +63,7 @@ impl Queue {
                 push_range(&mut foreign, offset..next);
             } else {
                 let due = self.clock.first_due(&record, appended, self.settings().delay_ms);
-                // Records without a delay are read in the order of the log, and need no place.
+                // Records without a delay are read in log order, so their segment location is not needed.
                 let place = position.filter(|_| due > earliest).and_then(|first| {
                     let position = first + span.start as u32;
                     Place::new(position, &batch.record_bytes()[span], record.timestamp, due)
@@ -87,12 +87,13 @@ impl Queue {
         }
     }
 
-    /// Takes the bytes of a [wanted extent](super::WantedRead::extent). They are empty if the read has failed.
+    /// Processes the bytes of a [wanted extent](super::WantedRead::extent). They are empty if the read has failed.
     pub fn on_extent(&mut self, cx: &Context<'_>, from: Offset, extent: &Extent) {
         self.window.on_extent(from, extent, cx.now.wall);
     }
 
-    /// As [`Self::on_batch`], for a marker, or an aborted or empty batch at `base`. Its offsets are no jobs.
+    /// Like [`Self::on_batch`], but for a marker, an aborted batch or an empty batch at `base`. Its offsets are not
+    /// jobs.
     pub fn on_void_batch(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,16 +1,17 @@
-//! Order by key: lets only the first unfinished record of each key into the window.
+//! Key ordering: lets only the first unfinished record of each key into the window.
 //!
-//! The later records of a key are *blocked*. They are cached while there is room, and otherwise *skipped*: they stay in the log,
-//! and the key only remembers from which offset on. So a key costs one entry, however many records it has, and the queue reads
-//! on past them.
+//! A key's later records are blocked. They are cached while there is space, and otherwise skipped: they stay in the
+//! log, and the key only remembers the offset at which skipping began. A key therefore costs one entry however many
+//! records it has, and the queue can keep reading past them.
 //!
 //! ```text
 //! offsets of one key    3       5  8        12  13 … 40,000
 //!                     first   cached        skipped from 12, last 40,000
 //! ```
 //!
-//! A key is *starved* if all its unfinished records are skipped. The queue then reads the log again from that offset. A *scan*
-//! is a series of adjoining reads. It *follows* each key whose skipped records it has seen from their start on, and refills them all.
+//! When only skipped records are left, the key is starved, and the queue rescans the log from the remembered offset in
+//! a series of contiguous reads. One scan refills every key that it follows, that is, every key whose skipped records
+//! it has seen from the first one on.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,14 +23,16 @@ use corelog_protocol::ids::Offset;
 use super::progress::Progress;
 use super::window::WaitingRecord;
 
-/// Estimate of the heap bytes of a key without cached records: 56 bytes in `keys` and 16 in another tree, in half-full nodes.
+/// Estimated heap bytes for a key without cached records: 56 bytes in `keys` and 16 in another tree, assuming half-full
+/// nodes.
 const KEY_BYTES: usize = 2 * (size_of::<(Hash, Key)>() + size_of::<(Offset, Hash)>());
-/// The same for a key's list of cached records, which counts as cache.
+/// Estimated heap bytes for a key's list of cached records, which counts toward the cache.
 const LIST_BYTES: usize = 2 * size_of::<(Hash, VecDeque<WaitingRecord>)>();
-/// Number of cached records from which a key counts as busy. Busy keys share half of the cache, which leaves room for quiet keys.
+/// A key counts as busy once it has this many cached records. Busy keys share half of the cache, which leaves space for
+/// quiet keys.
 const BUSY_KEY_RECORDS: usize = 16;
 
-/// Keys are compared by a hash of 64 bits. A collision only makes one key wait for the other.
+/// Keys are compared by a 64-bit hash. A collision only makes one key wait for the other.
 pub type Hash = u64;
 
 pub fn hash_of(key: &[u8]) -> Hash {
@@ -55,7 +58,7 @@ pub struct Keys {
 
 #[derive(Debug)]
 struct Key {
-    /// The record that may be delivered. `None`: the key is starved.
+    /// The record that may be delivered, or `None` if the key is starved.
     first: Option<Offset>,
     skipped: Option<Skipped>,
     /// The highest offset with this key so far.
@@ -66,7 +69,7 @@ struct Key {
 struct Skipped {
     /// The next record after the cached ones has this offset, or a higher one.
     from: Offset,
-    /// The number of a scan that may have passed that record, and so cannot follow the key.
+    /// The number of a scan that may already have passed that record, and therefore cannot follow the key.
     missed_by: Option<u64>,
 }
 
@@ -89,7 +92,7 @@ impl Scan {
 }
 
 impl Keys {
-    /// A cache above the new limit is emptied.
+    /// Empties the cache if it exceeds the new limit.
     pub fn set_limit(&mut self, cached_bytes_max: usize) {
         self.cached_bytes_max = cached_bytes_max;
         if self.cached_bytes <= cached_bytes_max {
@@ -103,7 +106,7 @@ impl Keys {
         }
     }
 
-    /// A read passes these offsets next.
+    /// Called before a read processes these offsets.
     pub fn begin_batch(&mut self, offsets: Range<Offset>) {
         if offsets.start == self.scan.offsets.end {
             self.scan.offsets.end = offsets.end;
@@ -112,9 +115,10 @@ impl Keys {
         }
     }
 
-    /// Notes an unfinished record of the current batch. Returns whether it is the first one of its key.
+    /// Registers an unfinished record from the current batch. Returns whether it is the first one for its key.
     ///
-    /// The caller must have passed all lower offsets at least once. `bytes` and `copy` are the size and the contents for the cache.
+    /// The caller must have read all lower offsets at least once. `bytes` and `copy` provide the size and contents for
+    /// the cache.
     pub fn admit(
         &mut self,
         offset: Offset,
@@ -131,7 +135,8 @@ impl Keys {
             }
         };
 
-        // The log is read more than once. A record joins its key only if no unfinished one can lie between them.
+        // The log is read more than once, so a record is added to its key only if no unfinished record can precede it
+        // unseen.
         let is_next = match key.skipped {
             Some(skipped) => skipped.from <= offset && self.scan.follows(skipped),
             None => key.last < offset,
@@ -143,7 +148,7 @@ impl Keys {
 
         let rest = (offset < key.last).then_some(Skipped { from: offset.next(), missed_by: None });
         let skipped = std::mem::replace(&mut key.skipped, rest);
-        // A starved key has waited for exactly this record.
+        // A starved key was waiting for exactly this record.
         if let (None, Some(skipped)) = (key.first, skipped) {
             self.starved.remove(&(skipped.from, hash));
             self.firsts.insert(offset, hash);
@@ -151,7 +156,7 @@ impl Keys {
             return true;
         }
 
-        // The record is blocked. Without room in the cache it stays in the log, and a later scan finds it.
+        // The record is blocked. If the cache is full it stays in the log, and a later scan finds it.
         let cached_count = self.cached.get(&hash).map_or(0, VecDeque::len);
         let list_bytes = if cached_count == 0 { LIST_BYTES } else { 0 };
         let is_busy = cached_count >= BUSY_KEY_RECORDS;
@@ -166,7 +171,7 @@ impl Keys {
         false
     }
 
-    /// These offsets are finished. Returns the cached records that are now the first ones of their keys.
+    /// Called when these offsets are finished. Returns the cached records that are now first for their keys.
     pub fn on_finished(
         &mut self,
         offsets: Range<Offset>,
@@ -177,7 +182,7 @@ impl Keys {
         freed.into_iter().filter_map(|hash| self.advance(hash, progress)).collect()
     }
 
-    /// Moves a key on to its next unfinished record. Returns that record if it is cached.
+    /// Advances a key to its next unfinished record. Returns that record if it is cached.
     fn advance(&mut self, hash: Hash, progress: &Progress) -> Option<WaitingRecord> {
         let next = std::iter::from_fn(|| self.take_cached(hash))
             .find(|next| !progress.finished.contains(next.record.offset));
@@ -205,11 +210,12 @@ impl Keys {
         Some(next)
     }
 
-    /// The offset from which a starved key needs the log. Keys that need an offset below `start` wait.
+    /// The offset from which a starved key needs the log to be read. Keys that need an offset below `start` have to
+    /// wait.
     pub fn next_read(&mut self, progress: &Progress, start: Offset) -> Option<Offset> {
         while let Some(&(from, hash)) = self.starved.range((start, Hash::MIN)..).next() {
             let key = self.keys.get_mut(&hash)?;
-            // A scan that follows a starved key has not found its next record so far.
+            // If the current scan follows a starved key, it has not found that key's next record yet.
             let is_followed = self.scan.follows(key.skipped?);
             let searched_end = if is_followed { from.max(self.scan.offsets.end) } else { from };
             let next = progress.finished.next_missing(searched_end);
@@ -232,7 +238,7 @@ impl Keys {
         !self.starved.is_empty()
     }
 
-    /// Estimate of the heap bytes besides the cached records.
+    /// Estimated heap usage in bytes, excluding the cached records.
     pub fn state_bytes(&self) -> usize {
         KEY_BYTES * self.keys.len()
     }

@@ -1,4 +1,4 @@
-//! The running leases of a queue, with their deadlines by this leader's clock.
+//! A queue's active leases, with their deadlines on this leader's clock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use corelog_protocol::ids::Offset;
 
 use super::record::Lease;
 
-/// Estimate of the heap bytes for one leased record.
+/// Estimated heap bytes per leased record.
 const LEASE_BYTES: usize = 190;
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Leases {
 #[derive(Debug)]
 struct Running {
     lease: Lease,
-    /// `None` while the reply waits for its commit: a slow disk must not use up the worker's time.
+    /// `None` while the reply is waiting for its commit, because a slow disk must not use up the worker's time.
     deadline: Option<Monotonic>,
 }
 
@@ -90,7 +90,7 @@ impl Leases {
             .then_some(lease)
     }
 
-    /// Changes the worker or the length of a running lease.
+    /// Changes the worker or the length of an active lease.
     pub fn update(&mut self, offset: Offset, lease: Lease) {
         let Some(running) = self.held.get_mut(&offset) else { return };
         self.holdings.remove(&running.lease);
@@ -98,7 +98,7 @@ impl Leases {
         running.lease = lease;
     }
 
-    /// Lets a lease last at least until `until`.
+    /// Extends a lease to last at least until `until`.
     pub fn extend(&mut self, offset: Offset, id: u64, until: Monotonic) {
         let Some(running) = self.held.get_mut(&offset) else { return };
         if running.lease.id != id || running.deadline.is_some_and(|deadline| deadline >= until) {
@@ -131,7 +131,7 @@ impl Leases {
         invariant!(self.holdings.0.len() <= self.held.len(), "a holding ends with its last lease");
     }
 
-    /// The records that a worker has got with these fetches, and still holds.
+    /// The records that a worker received in these fetches and still holds.
     pub fn held_by(&self, worker: u64, fetches: Range<u64>) -> impl Iterator<Item = Offset> {
         let keys = (worker, fetches.start)..(worker, fetches.end.max(fetches.start));
         self.holdings.0.range(keys).flat_map(move |(&(_, fetch), holding)| {
@@ -159,7 +159,7 @@ impl Leases {
         self.held.len()
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         LEASE_BYTES * self.count()
     }

@@ -1,8 +1,8 @@
-//! The records for which the window has reserved room, and whose contents are still in the log.
+//! The records for which the window has reserved space but whose contents are still in the log.
 //!
-//! They are read in the order of the log, not by their due times. So one read serves all of them
-//! that share a batch, and neighbors share the pages of the log's index. Only a read from the
-//! bucket takes so long that it begins with the most urgent record.
+//! They are read in log order, not by due time, so one read serves all the records in a batch, and nearby records share
+//! pages of the log's index. The exception is reads from the bucket, which are so slow that they start with the most
+//! urgent record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,15 +13,15 @@ use super::due::Rank;
 use super::due_index::Indexed;
 use super::{READ_BYTES_MAX, WantedRead};
 
-/// A read goes on to the next wanted record if no more than this lies between them. A read of its
-/// own would begin about as far in front of that record, at a point of the log's index.
+/// A read continues to the next requested record if it is at most this far away. A separate read would start about this
+/// far before that record anyway, at an index entry.
 const GAP_BYTES_MAX: usize = 32 << 10;
 
-/// The same for records whose places are known. A read of its own would waste about one block.
+/// The corresponding limit for records whose segment location is known. A separate read would waste about one block.
 const EXTENT_GAP_BYTES_MAX: usize = 4 << 10;
 
-/// A queue makes one read at a time. More records than this would take seconds if each had its own
-/// read, and would come late. So their reads bridge the wider gaps too.
+/// A queue issues one read at a time. Reading more than this many records individually would take seconds and deliver
+/// them late, so above this count reads also span the wider distance.
 const EXACT_READS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Loads {
         self.wanted.range(offsets).next().map(|(offset, _)| *offset)
     }
 
-    /// `disk_start`: only the bucket has the offsets below it.
+    /// Offsets below `disk_start` exist only in the bucket.
     pub fn next_read(&mut self, disk_start: Offset) -> Option<WantedRead> {
         let ahead = self.first_from(self.position.max(disk_start));
         let on_disk = ahead.or_else(|| self.first_from(disk_start)).map(|record| record.rank);
@@ -56,7 +56,7 @@ impl Loads {
         let mut end = from;
         let mut bytes = 0;
         for (offset, record) in self.wanted.range(from..) {
-            // The records in a gap are taken to be as large as the one behind it.
+            // Assume that the records in between are the same size as the one that follows them.
             let gap_bytes = record.bytes.saturating_mul((offset.0 - end.0) as usize);
             if gap_bytes > GAP_BYTES_MAX || bytes >= READ_BYTES_MAX {
                 break;
@@ -67,7 +67,7 @@ impl Loads {
         Some(WantedRead { from, bytes, extent: self.extent_from(from) })
     }
 
-    /// The positions in a segment of this record, and of the wanted ones that follow closely.
+    /// The segment byte range that covers this record and the requested records that follow closely.
     fn extent_from(&self, from: Offset) -> Option<Range<u32>> {
         let is_crowded = self.wanted.len() > EXACT_READS_MAX;
         let gap_bytes_max = if is_crowded { GAP_BYTES_MAX } else { EXTENT_GAP_BYTES_MAX };
@@ -89,7 +89,7 @@ impl Loads {
         self.wanted.range(offset..).next().map(|(_, record)| *record)
     }
 
-    /// Lets the next read of this record take its whole batch.
+    /// Makes the next read of this record fetch its whole batch.
     pub fn forget_place(&mut self, offset: Offset) {
         if let Some(record) = self.wanted.get_mut(&offset) {
             record.place = None;

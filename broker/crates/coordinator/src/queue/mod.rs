@@ -7,31 +7,20 @@
 //!                   retrying
 //! ```
 //!
-//! A [`Queue`] knows neither log nor connection. The shard reads the batches that it asks for, appends its
-//! [`Journal`], and holds each reply until the journal records that it depends on are committed.
+//! A [`Queue`] knows nothing about logs or connections. The shard reads the batches that the queue asks for, appends
+//! its [`Journal`], and holds each reply until the journal records that the reply depends on are committed.
 //!
-//! | Word | Meaning |
-//! | --- | --- |
-//! | answer | A worker's acknowledgment of a record: accept, release, reject, return, renew or detach. |
-//! | detached | A lease without a worker. Only an answer or its deadline ends it. |
-//! | word | 64 consecutive offsets, as an index and a bit mask. |
-//! | barrier | A journal record without effect. Its commit proves that this broker still leads. |
-//! | finished | A record that the queue never delivers again: accepted, rejected, canceled, expired or unreadable. |
-//! | attempt | Delivery count and stage of a record that was leased at least once or is oversized, and is not finished. |
-//! | failed | A record whose last delivery ended without acceptance. It waits for a retry or for its dead letter. |
-//! | isolated | A failed record that may have killed its workers. It is delivered alone. |
-//! | revoked | A lease that has ended without an answer of its worker. |
-//! | window | The cache of the records that are next for their first delivery. |
-//! | unreachable | A record that only the bucket has, while the bucket is slow or absent. Later records pass it. |
-//! | rank | The position of a record in the order of delivery: its due time, then its offset. |
+//! The records that are next for their first delivery are cached in a window, ordered by due time and then by offset. A
+//! worker acknowledges a leased record with one of the actions accept, release, reject, return, renew or detach. Once a
+//! record is accepted, rejected, canceled, expired or unreadable, it is finished and is never delivered again.
 //!
 //! | To read about | see |
 //! | --- | --- |
 //! | the durable state | `progress`, `record`, `attempts`, `revocations`, `deleted` |
 //! | records before their first delivery | `intake`, `window`, `head`, `due_index`, `place`, `loads`, `keys`, `due` |
-//! | leases, answers and failures | `delivery`, `leases`, `failed`, `dead_letter`, `oversized` |
+//! | leases, acknowledgments and failures | `delivery`, `leases`, `failed`, `dead_letter`, `oversized` |
 //! | workers that fail every record | `roster` |
-//! | the space of finished records | `removal` |
+//! | reclaiming the space of finished records | `removal` |
 //! | the operator's view | `status`, `census` |
 
 mod attempts;
@@ -88,21 +77,22 @@ pub use removal::Removal;
 pub use roster::{FailingWorker, Roster};
 use window::Window;
 
-/// Each queue is charged at least this much state, and may use it even when the shard has no room for more.
+/// Each queue is charged for at least this much state, and may use it even when the shard is out of memory.
 const STATE_BYTES_MIN: usize = 8 << 10;
-/// A queue without room may still have so many records in delivery, since only deliveries shrink its state.
+/// A queue that is out of memory may still have this many records in delivery, because only deliveries can shrink its
+/// state.
 const ATTEMPTS_MIN: u64 = 16;
-/// Size of the window of a queue that has no workers, while its status is wanted.
+/// The window size for a queue that has no workers but whose status is being requested.
 const OBSERVED_WINDOW_BYTES: usize = 64 << 10;
-/// A longer range of canceled or expired records makes the census count again.
+/// Canceling or expiring a longer range than this restarts the count of delayed records.
 const UNCOUNTED_OFFSETS_MAX: u64 = 1_024;
-/// Upper bound of one read of a queue's records.
+/// The maximum size of one read of a queue's records.
 pub const READ_BYTES_MAX: usize = 256 << 10;
 
-/// The changes of a partition's queues that are not appended yet.
+/// Changes to a partition's queues that have not been appended yet.
 pub type Journal = crate::journal::Journal<Record>;
 
-/// The surroundings of a queue during one call.
+/// A queue's environment for one call.
 #[derive(Debug)]
 pub struct Context<'a> {
     pub now: Now,
@@ -116,13 +106,14 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Names a lease after its first record in the journal. No worker learns the id before that record is committed, so
-    /// no two leaders give out the same one. The partition's id keeps the leases of a recreated topic apart.
+    /// Derives a lease id from the position of the lease's first journal record. No worker learns the id until that
+    /// record is committed, so no two leaders hand out the same id. The partition id distinguishes the leases of a
+    /// recreated topic.
     pub fn next_lease_id(&self) -> u64 {
         (u64::from(self.partition.0) << 32) + self.journal.end().0
     }
 
-    /// Makes the next answer wait for a commit, so that a deposed leader cannot give it.
+    /// Makes the next reply wait for a commit, so that a deposed leader cannot send it.
     pub fn write_barrier(&mut self) {
         self.journal.push(&Arc::default(), Record::Barrier);
     }
@@ -132,13 +123,13 @@ impl Context<'_> {
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     pub window_bytes: usize,
-    /// A queue with more state reads no new records, and leases few.
+    /// A queue whose state exceeds this reads no new records and leases only a few.
     pub state_bytes: usize,
     /// Larger records are never delivered, and get a dead letter without their contents.
     pub record_bytes: usize,
 }
 
-/// The users that a queue has had recently. It reads its partition only for them.
+/// Who has used a queue recently. A queue reads its partition only when someone is interested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Interest {
     pub has_workers: bool,
@@ -152,18 +143,18 @@ pub struct Interest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Availability {
     Ready,
-    /// The answer depends on a read of the log.
+    /// The result depends on a pending log read.
     Reading,
     Empty,
 }
 
-/// A read of its partition that a queue asks for.
+/// A read of its partition that a queue is requesting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WantedRead {
     pub from: Offset,
     /// About how many bytes the queue could keep.
     pub bytes: usize,
-    /// These positions of the segment with `from` would do instead of whole batches.
+    /// A byte range in the segment containing `from` that can be read instead of whole batches.
     pub extent: Option<Range<u32>>,
 }
 
@@ -178,7 +169,7 @@ impl WantedRead {
 pub struct Queue {
     name: Arc<str>,
     progress: Progress,
-    /// The settings in effect, if configs of a share group override the stored ones.
+    /// The effective settings, if a share group's configs override the stored ones.
     overridden: Option<Box<QueueSettings>>,
     window: Window,
     leases: Leases,
@@ -189,9 +180,9 @@ pub struct Queue {
     census: Census,
     clock: Clock,
     interest: Interest,
-    /// The state that the queue's account has room for.
+    /// How much state the queue's account has space for.
     state_bytes_max: usize,
-    /// A full index has stopped the head, and the queue has not caught up since.
+    /// A full due-time index has stopped the read head, and the queue has not caught up since.
     has_overflowed: bool,
 }
 
@@ -207,14 +198,15 @@ impl Queue {
     ) -> Self {
         let mut queue = Self::resume(cx, name, progress);
         queue.configure(cx, settings, owner);
-        // Older leases are those of a deleted queue, whose fates this queue does not know.
+        // Older leases belong to a deleted queue, and this queue does not know how they ended.
         let horizon = cx.next_lease_id();
         queue.write(cx.journal, Record::Revocations { horizon, list: Vec::new() });
         queue.drop_records(cx, Outcome::Uncounted, Offset(0)..start);
         queue
     }
 
-    /// Keeps a queue that was just created from waiting for records that the partition has given up.
+    /// Keeps a newly created queue from waiting for records that the partition has already removed or marked for
+    /// removal.
     pub fn skip_removed(&mut self, journal: &mut Journal, removal: &Removal) {
         progress::finishing(&removal.gone())
             .into_iter()
@@ -246,7 +238,7 @@ impl Queue {
         queue
     }
 
-    /// The subject that has chosen the settings. Dead letters are written with its rights.
+    /// The subject that chose the settings. Dead letters are written with its permissions.
     pub fn owner(&self) -> &Subject {
         &self.progress.owner
     }
@@ -258,7 +250,7 @@ impl Queue {
         self.write(cx.journal, Record::settings(settings, owner));
         self.overridden = None;
 
-        // Building the index again takes a read of all delayed records.
+        // Rebuilding the index requires reading all delayed records.
         if !keeps_order {
             self.reschedule();
         }
@@ -278,7 +270,7 @@ impl Queue {
             Self::create(cx, Arc::clone(&self.name), Progress::default(), settings, owner, start);
     }
 
-    /// Drops all due times and keys. Reads bring them back.
+    /// Drops all due times and keys. Later reads rebuild them.
     fn reschedule(&mut self) {
         self.window = Window::new(self.settings().order_by_key);
         self.census = Census::default();
@@ -292,26 +284,26 @@ impl Queue {
         }
     }
 
-    /// Expires leases, drops records that retention has deleted, and resizes the window. Call it first in each step.
-    /// A queue without interest or pending dead letters empties its cache.
+    /// Expires leases, drops records that retention has deleted, and resizes the window. Call it first in each step. A
+    /// queue with no recent users and no pending dead letters empties its cache.
     pub fn refresh(&mut self, cx: &mut Context<'_>, interest: Interest) {
         self.interest = interest;
         if self.clock.observe(cx.now.wall) {
             self.reschedule();
         }
         self.drop_records(cx, Outcome::Expired, Offset(0)..cx.readable.start);
-        // Leases expire after retention has ended its share of them, so that no deleted record gets a retry.
+        // Expire leases only after dropping the records that retention has deleted, so that no deleted record is
+        // retried.
         self.expire_leases(cx);
         self.census.refresh(cx.now.wall, &self.progress);
 
-        // The overflow outlasts the moments in which a refill has made room, or it would never be
-        // reported.
+        // Keep the overflow flag set when a refill briefly frees space, or it would never be reported.
         let is_index_full = self.is_index_full(cx);
         let has_caught_up = self.window.unread_count(cx.readable.end) == 0
             || self.window.index_bytes() < self.state_limit(cx) / 4;
         self.has_overflowed = (self.has_overflowed || is_index_full) && !has_caught_up;
 
-        // A queue without room for more state reads no new records.
+        // A queue with no space for more state reads no new records.
         let end = if self.has_room(cx) && !is_index_full { cx.readable.end } else { Offset(0) };
         let mut bytes = cx.budget.window_bytes.min(self.settings().window_bytes as usize);
         if !interest.has_workers && !self.is_rejecting() {
@@ -326,12 +318,13 @@ impl Queue {
         self.state_bytes_max = bytes;
     }
 
-    /// Whether the state may grow. Revocations and the census are left out: they are small, and waiting would not shrink them.
+    /// Whether the state may grow. Revocations and the delayed-record census are excluded, because they are small and
+    /// waiting would not shrink them.
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
 
-        // The limit falls when other queues of the account grow. An index that exceeds it then must not stop the
-        // deliveries, which alone can shrink it.
+        // The limit drops when the account's other queues grow. An index that then exceeds it must not stop deliveries,
+        // because only deliveries can shrink it.
         let surplus_bytes = self.window.index_bytes().saturating_sub(self.index_limit(cx));
         bytes - surplus_bytes <= self.state_limit(cx)
     }
@@ -340,8 +333,8 @@ impl Queue {
         self.window.index_bytes() > self.index_limit(cx)
     }
 
-    /// The index leaves a quarter of the state to leases and retries, so that a full one drains at
-    /// full speed.
+    /// The index leaves a quarter of the state budget for leases and retries, so that a full index drains at full
+    /// speed.
     fn index_limit(&self, cx: &Context<'_>) -> usize {
         self.state_limit(cx) / 4 * 3
     }
@@ -350,13 +343,13 @@ impl Queue {
         cx.budget.state_bytes.min(self.state_bytes_max).max(STATE_BYTES_MIN)
     }
 
-    /// Says that only the bucket has the offsets below `start`. Call it after each [`Self::refresh`].
+    /// Declares that offsets below `start` exist only in the bucket. Call it after each [`Self::refresh`].
     pub fn set_disk_start(&mut self, start: Offset) {
         self.window.set_disk_start(start);
     }
 
-    /// Says that the offsets below `start` cannot be read now. The queue asks for none of them, and
-    /// delivers later records first. Call it after each [`Self::refresh`].
+    /// Declares that offsets below `start` cannot be read right now. The queue does not request them, and delivers
+    /// later records first. Call it after each [`Self::refresh`].
     pub fn set_reachable_start(&mut self, start: Offset) {
         if start != self.window.reachable_start() {
             self.window.set_reachable_start(start);
@@ -364,14 +357,16 @@ impl Queue {
         }
     }
 
-    /// Skips the records that need no read, so that no fetch waits for them.
+    /// Skips the records that need not be read, so that no fetch waits for them.
     pub fn advance_window(&mut self) {
         self.window.skip_settled(&self.progress);
     }
 
-    /// Returns the read that the queue needs next. A retry or a dead letter goes before the window, and the census goes last.
+    /// Returns the read that the queue needs next. Retries and dead letters come first, then the window, and the
+    /// delayed-record census last.
     ///
-    /// `may_grow` is false if the shard has no memory for more records. The window then reads only if it is full already.
+    /// `may_grow` is false if the shard has no memory for more records. In that case the window reads only if it is
+    /// already full.
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
         let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();
@@ -393,17 +388,17 @@ impl Queue {
                 .then_some(WantedRead::batches(from, bytes)))
     }
 
-    /// Keeps the contents of a failed record. Together they may take a quarter of the window's size.
+    /// Caches the contents of a failed record. Such records may use a quarter of the window size in total.
     fn keep_failed(&mut self, offset: Offset, copy: impl FnOnce() -> QueueRecord) {
         self.failed.offer(offset, self.window.bytes_max() / 4, copy);
     }
 
-    /// Gives up offsets that no replica can read.
+    /// Abandons offsets that no replica can read.
     pub fn on_unreadable(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) {
         self.drop_records(cx, Outcome::Unreadable, offsets);
     }
 
-    /// Applies an operator's change to the records in a range. Returns how many it has changed.
+    /// Applies an operator's change to the records in a range. Returns how many records changed.
     pub fn edit(
         &mut self,
         cx: &mut Context<'_>,
@@ -421,8 +416,8 @@ impl Queue {
         }
     }
 
-    /// Finishes rejected records, as long as `append` takes their dead letters. The journal follows these in the lane, so no
-    /// crash leaves a finished record without its copy.
+    /// Finishes rejected records for as long as `append` accepts their dead letters. The journal records follow the
+    /// dead letters in the lane, so a crash never leaves a finished record without its dead letter.
     pub fn finish_rejections(
         &mut self,
         cx: &mut Context<'_>,
@@ -457,7 +452,7 @@ impl Queue {
         self.finish(cx, Outcome::Unreadable, &oversized);
     }
 
-    /// Finishes offsets in any state, unless all are finished.
+    /// Finishes offsets regardless of their state. Does nothing if they are all finished already.
     fn drop_records(&mut self, cx: &mut Context<'_>, outcome: Outcome, offsets: Range<Offset>) {
         if self.progress.finished.next_missing(offsets.start) < offsets.end {
             self.finish(cx, outcome, &[offsets]);
@@ -469,8 +464,7 @@ impl Queue {
         for chunk in ranges.chunks(RANGES_MAX) {
             self.write(cx.journal, Record::Finished { outcome, ranges: chunk.into() });
         }
-        // The census counts neither delivered records, nor those that are older than the queue or
-        // meant for another one.
+        // The census excludes records that were delivered, that predate the queue, or that are meant for another queue.
         let may_be_counted =
             matches!(outcome, Outcome::Expired | Outcome::Unreadable | Outcome::Canceled);
         for range in ranges {
@@ -479,7 +473,7 @@ impl Queue {
             }
             self.window.on_finished(range.clone(), cx.now.wall, &self.progress);
         }
-        // An accepted or rejected record has left `leases` and `failed` already.
+        // An accepted or rejected record has already been removed from `leases` and `failed`.
         if matches!(outcome, Outcome::Accepted | Outcome::Rejected) {
             return;
         }
@@ -513,7 +507,7 @@ impl Queue {
         self.progress.snapshot().into_iter().for_each(|record| journal.push(&self.name, record));
     }
 
-    /// Deletes the queue, and leaves its finished offsets to `deleted`.
+    /// Deletes the queue, and hands its finished offsets to `deleted`.
     pub fn delete(mut self, journal: &mut Journal, deleted: &mut DeletedQueues) {
         self.write(journal, Record::Deleted);
         deleted.insert(journal, self.name, self.progress);
@@ -555,7 +549,7 @@ impl Queue {
         self.progress.finished.contains(offset)
     }
 
-    /// Estimate of the heap bytes of the index of due times.
+    /// Estimated heap usage of the due-time index in bytes.
     pub fn index_bytes(&self) -> usize {
         self.window.index_bytes()
     }
@@ -569,29 +563,29 @@ impl Queue {
         self.failed.next_rejecting().is_some()
     }
 
-    /// Upper estimate of the bytes of a snapshot.
+    /// An upper estimate of the snapshot size in bytes.
     pub fn snapshot_bytes(&self) -> usize {
         self.progress.bytes()
     }
 
-    /// Estimate of the heap bytes besides the contents of records.
+    /// Estimated heap usage in bytes, excluding record contents.
     fn state_bytes(&self) -> usize {
         let in_memory = self.window.state_bytes() + self.failed.state_bytes() + self.census.bytes();
         self.progress.bytes() + self.leases.bytes() + in_memory + 32 * self.staged.len()
     }
 
-    /// The bytes of state with which the shard is charged for this queue.
+    /// The bytes of state that the shard is charged for this queue.
     pub fn charged_bytes(&self) -> usize {
         self.state_bytes().max(STATE_BYTES_MIN)
     }
 
-    /// Estimate of the heap bytes of records that could be read again.
+    /// Estimated heap bytes of cached records that could be reread.
     pub fn cached_bytes(&self) -> usize {
         self.window.bytes() + self.failed.cached_bytes()
     }
 }
 
-/// Whether the record is meant only for another queue than this one.
+/// Whether the record is addressed exclusively to a different queue.
 fn is_foreign(queue: &str, record: &batch::Record<'_>) -> bool {
     record
         .headers()

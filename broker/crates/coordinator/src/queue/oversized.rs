@@ -1,7 +1,8 @@
-//! Records above [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects them itself.
+//! Handles records larger than [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects
+//! them itself.
 //!
-//! Such a record is rejecting with [`Rejection::Oversized`]. Its dead letter has only the origin and the reason.
-//! It therefore finishes as unreadable, which keeps the original in a topic with the policy `queue`.
+//! Such a record enters the rejecting stage with [`Rejection::Oversized`]. Because its dead letter contains only the
+//! origin and the reason, it finishes as unreadable, which keeps the original in a topic with the `queue` policy.
 
 use std::ops::Range;
 
@@ -46,7 +47,7 @@ impl Oversized {
 }
 
 impl Queue {
-    /// As [`Self::on_batch`], if the only record in `covered` is oversized.
+    /// Like [`Self::on_batch`], for when the only record in `covered` is oversized.
     pub fn on_oversized(
         &mut self,
         cx: &mut Context<'_>,
@@ -61,7 +62,8 @@ impl Queue {
         self.reject_oversized(cx, record);
     }
 
-    /// A record that a leader with more memory has leased still blocks its key. Call this before the window sees later records.
+    /// A record that was leased by an earlier leader with more memory still blocks its key. Call this before the window
+    /// sees later records.
     pub(super) fn hold_key_if_leased(&mut self, now: Wall, record: Oversized) {
         if let Some(key) = record.key
             && let Some(attempt) = self.progress.attempts.get(record.offset)
@@ -71,7 +73,7 @@ impl Queue {
         }
     }
 
-    /// A repetition does no harm: it only loads the record for its dead letter again.
+    /// Calling this twice is harmless: it only reloads the record for its dead letter.
     pub(super) fn reject_oversized(&mut self, cx: &mut Context<'_>, record: Oversized) {
         let Oversized { offset, heap_bytes, .. } = record;
         if self.progress.finished.contains(offset) {

@@ -1,8 +1,8 @@
-//! Where a delayed record lies in its segment. By its *place* a queue reads the record without the
-//! rest of its batch, which may be a thousand times as large.
+//! The location of a delayed record in its segment. It lets a queue read the record without the rest of its batch,
+//! which may be a thousand times as large.
 //!
-//! A place is only a hint, since the cleaner and repairs move batches. Its checksum was computed
-//! from a verified batch, and decides whether the bytes there are still the record.
+//! The location is only a hint, because the cleaner and repairs move batches. It includes a checksum computed from a
+//! verified batch, which shows whether the bytes there are still the record.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -14,12 +14,12 @@ use corelog_protocol::message::{QueueHeader, QueueRecord};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
-    /// A segment begins with its header, so no record lies at 0.
+    /// A segment begins with its header, so no record is at position 0.
     position: NonZeroU32,
     len: u32,
     checksum: u32,
-    /// The record's due time less its timestamp. The encoding has the timestamp only in relation
-    /// to the batch.
+    /// The record's due time minus its timestamp. This is needed because the encoded timestamp is relative to the
+    /// batch.
     age_when_due_ms: u32,
 }
 
@@ -45,12 +45,12 @@ impl Place {
         self.position.get()..self.position.get().saturating_add(self.len)
     }
 
-    /// Estimate of the record's heap bytes. Most delayed records have one header.
+    /// Estimated heap bytes of the record. Most delayed records have one header.
     pub fn heap_bytes(&self) -> usize {
         QueueRecord::default().heap_bytes() + size_of::<QueueHeader>() + self.len as usize
     }
 
-    /// Returns the record, if the extent has it unchanged.
+    /// Returns the record if the extent contains it unchanged.
     pub fn find<'a>(&self, extent: &'a Extent, due: Wall) -> Option<Record<'a>> {
         let start = self.position.get().checked_sub(extent.position)? as usize;
         let encoded = extent.bytes.get(start..start + self.len as usize)?;

@@ -15,11 +15,11 @@ use super::record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Record, Stage, T
 use super::removal::Removal;
 use super::revocations::Revocations;
 
-/// An offset that is neither finished nor attempted waits for its first delivery, and costs nothing here.
+/// An offset that is neither finished nor attempted is waiting for its first delivery, and takes no memory here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     pub(super) settings: QueueSettings,
-    /// The subject that has chosen the settings.
+    /// The subject that chose the settings.
     pub(super) owner: Subject,
     pub(super) finished: OffsetSet,
     /// The finished records that the queue could not read. They must stay in the log: a broker with more memory can read some.
@@ -28,7 +28,7 @@ pub struct Progress {
     pub(super) revocations: Revocations,
     pub(super) totals: Totals,
     pub(super) canceled_total: u64,
-    /// Only `finished` and `skipped` are left of the queue.
+    /// Whether the queue was deleted, leaving only `finished` and `skipped`.
     is_deleted: bool,
 }
 
@@ -92,7 +92,7 @@ impl Progress {
         }
     }
 
-    /// Notes that the leases on these offsets end without an answer.
+    /// Records that the leases on these offsets ended without an acknowledgment.
     fn revoke(&mut self, offsets: Range<Offset>, cause: LeaseEnd) {
         for word in self.attempts.words_in(offsets) {
             let Some(lease) = word.attempt.lease() else { continue };
@@ -150,7 +150,7 @@ impl Progress {
         self.attempts.get(offset).map_or(0, |attempt| attempt.deliveries)
     }
 
-    /// The first offset from `from` on that waits for its first delivery.
+    /// The first offset at or after `from` that is waiting for its first delivery.
     pub(super) fn next_waiting(&self, mut from: Offset) -> Offset {
         loop {
             let unfinished = self.finished.next_missing(from);
@@ -165,7 +165,7 @@ impl Progress {
         self.is_deleted
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.finished.bytes()
             + self.skipped.bytes()

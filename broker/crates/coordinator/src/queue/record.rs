@@ -1,4 +1,4 @@
-//! The records of a state partition. `log/FORMAT.md` has their bytes.
+//! The records in a state partition. See `log/FORMAT.md` for their encoding.
 
 use std::ops::Range;
 
@@ -13,18 +13,18 @@ use corelog_protocol::message::{LeaseEnd, QUEUE_RECORDS_MAX, QueueSettings};
 
 use crate::journal::JournalRecord;
 
-/// Ranges or words in one record, and attempts in one record. Either list stays below 8 KiB.
+/// The most ranges or words per record and, below, the most attempts per record. Either list stays under 8 KiB.
 pub const RANGES_MAX: usize = 500;
 pub const ATTEMPTS_MAX: usize = 32;
 
-/// One change of a queue. The loss of a record can repeat deliveries, but finishes no offset.
+/// One change to a queue. Losing a record can cause redeliveries, but never finishes an offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     /// Creates the queue, or changes its settings.
     Settings(QueueSettings),
     /// Removes every trace of the queue.
     Forgotten,
-    /// Changes nothing. Its commit proves that the leader still leads, for answers that have no other record.
+    /// A no-op for replies that have no other record. Its commit proves that this broker is still the leader.
     Barrier,
     Attempts {
         attempts: Vec<(Offset, Attempt)>,
@@ -33,13 +33,13 @@ pub enum Record {
         outcome: Outcome,
         ranges: Vec<Range<Offset>>,
     },
-    /// In a snapshot: scattered finished offsets, as index and bits of words.
+    /// Used in snapshots for scattered finished offsets, stored as the index and bitmask of each 64-offset word.
     FinishedWords {
         words: Vec<(u64, u64)>,
     },
-    /// In a snapshot.
+    /// Used in snapshots.
     Totals(Totals),
-    /// As `Settings`, in a cluster with a key. Dead letters are written with the rights of the `owner`.
+    /// Like `Settings`, for a cluster with a cluster key. Dead letters are written with the permissions of the `owner`.
     OwnedSettings {
         settings: QueueSettings,
         owner: Subject,
@@ -49,29 +49,29 @@ pub enum Record {
         lease: Lease,
         ranges: Vec<Range<Offset>>,
     },
-    /// New states of records whose lease has ended without an answer.
+    /// New states of records whose lease ended without an acknowledgment.
     Revoked {
         cause: LeaseEnd,
         attempts: Vec<(Offset, Attempt)>,
     },
-    /// New states of many records, with one entry for the equal states in a word of 64 offsets.
+    /// New states of many records. Equal states within a 64-offset word share one entry.
     AttemptWords {
         words: Vec<AttemptWord>,
     },
-    /// In a snapshot, and for a new queue.
+    /// Used in snapshots and for a new queue.
     Revocations {
         horizon: u64,
         list: Vec<Revocation>,
     },
     /// Deletes the queue, and keeps its finished offsets for a later queue of the same name.
     Deleted,
-    /// In a snapshot.
+    /// Used in snapshots.
     CanceledTotal(u64),
-    /// Belongs to no queue. The log reads this record too, by its key and its tag.
+    /// Not specific to any queue. The log also reads this record, and recognizes it by its key and tag.
     Removed(RemovedJobs),
 }
 
-/// The state of a record that was leased at least once, and is not finished.
+/// The delivery count and stage of an unfinished record that was leased at least once or is oversized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Attempt {
     pub deliveries: u32,
@@ -92,18 +92,18 @@ pub enum Stage {
         at: Wall,
         delay_ms: u32,
     },
-    /// The record is never delivered again, and waits for its dead letter.
+    /// The record will never be delivered again, and is waiting to be dead-lettered.
     Rejecting {
         reason: String,
     },
     Held(Lease),
-    /// The record may have killed its workers. It is due at once, and is delivered alone.
+    /// The record may have killed its workers. It is due immediately, and is delivered alone.
     Isolated,
     /// The producer's transaction accepts the record if it commits. The lease is over, so no deadline ends this stage.
     Staged(ProducerId),
 }
 
-/// The kind of a record in [`Stage::Rejecting`]. The journal stores it in [`Attempt::deliveries`].
+/// Why a record is in [`Stage::Rejecting`]. The journal stores this in [`Attempt::deliveries`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
     /// A worker has rejected the record, or its last delivery has failed. At least that delivery counts.
@@ -112,20 +112,20 @@ pub enum Rejection {
     Oversized,
 }
 
-/// The durable part of a lease. Its deadline is not stored, since the next leader has another clock.
+/// The durable part of a lease. The deadline is not stored, because the next leader has a different clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Lease {
     pub id: u64,
-    /// `None`: the lease is detached.
+    /// `None` for a detached lease, which is not tied to a worker.
     pub worker: Option<u64>,
     /// The worker's number for the fetch that got the lease.
     pub fetch: u64,
-    /// The longest time that a leader has promised at once. A new leader grants this time again.
+    /// The longest duration that a leader has granted in one go. A new leader grants this duration again.
     pub length_ms: u32,
     pub is_isolated: bool,
 }
 
-/// Records whose lease has ended without an answer.
+/// Records whose lease ended without an acknowledgment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Revocation {
     pub lease: u64,
@@ -241,7 +241,7 @@ Outcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
 };
 }
 
-/// Each leased offset takes memory, so a forged range must not pass.
+/// Each leased offset takes memory, so a forged range must be rejected.
 fn read_leased(reader: &mut Reader<'_>) -> Result<Vec<Range<Offset>>, DecodeError> {
     reader.get_if(|ranges: &Vec<Range<Offset>>| {
         ranges.iter().map(|range| range.end.0 - range.start.0).fold(0, u64::saturating_add)

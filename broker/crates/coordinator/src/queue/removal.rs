@@ -1,12 +1,13 @@
-//! Decides which records leave a partition whose topic has the policy `queue`: those that all its queues have finished.
+//! Decides which records to remove from a partition whose topic has the `queue` policy, namely those that all its
+//! queues have finished.
 //!
 //! ```text
 //! offsets    0 1 2 3 │ 4 │ 5 6 7 │ 8 │ 9 10 │ 11 12
 //!           finished │ … │  hole │ … │ hole │ recent        4 and 8 are delayed
 //! ```
-//! The log start follows the first unfinished record, which costs next to nothing. A job that is due next month would keep all
-//! records after it, though. So the *holes* between unfinished records are written to the journal, and the cleaner removes
-//! them as it removes superseded keys.
+//! The log start offset follows the first unfinished record, which costs next to nothing. However, a job that is due
+//! next month would pin all records after it. The runs of finished records between unfinished ones (holes) are
+//! therefore written to the journal, and the cleaner removes them the same way it removes superseded keys.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,13 +23,14 @@ use super::{Context, Journal, Queue, Record};
 /// The removed records of one partition.
 #[derive(Debug, Default)]
 pub struct Removal {
-    /// The offsets in the journal's records of removed jobs.
+    /// The offsets that the journal lists as removed jobs.
     removed: OffsetSet,
-    /// The log start that this leader has asked for.
+    /// The log start offset that this leader has requested.
     log_start: Offset,
-    /// The next search for holes.
+    /// When to search for holes next.
     search_at: Monotonic,
-    /// The high watermark at the last search. Later holes are young, and the log start will probably pass them soon.
+    /// The high watermark at the last search. Holes above it are recent, and the log start offset will probably pass
+    /// them soon.
     searched_end: Offset,
 }
 
@@ -37,8 +39,8 @@ impl Removal {
         jobs.add_to(&mut self.removed);
     }
 
-    /// Returns a new log start, if all queues have got further. The journal must have no backlog: the log start may be committed
-    /// only with the records that justify it.
+    /// Returns a new log start offset if all queues have advanced. The journal must have no backlog, because the log
+    /// start offset must not be committed without the records that justify it.
     pub fn advance_log_start<'q>(
         &mut self,
         cx: &Context<'_>,
@@ -56,7 +58,8 @@ impl Removal {
         Some(first)
     }
 
-    /// Writes the holes that are older than one `period`, if a search is due. Returns the number of their new records.
+    /// If a search is due, writes the holes that are older than one `period`. Returns the number of newly removed
+    /// records.
     pub fn remove_holes<'q>(
         &mut self,
         cx: &mut Context<'_>,
@@ -70,7 +73,7 @@ impl Removal {
         self.search_at = cx.now.monotonic + period;
         let old_end = std::mem::replace(&mut self.searched_end, cx.readable.end);
 
-        // A record may go only if every queue has finished it, and none has merely skipped it.
+        // A record may be removed only if every queue has finished it and none has merely skipped it.
         let mut finished = OffsetSet::default();
         finished.insert(&(Offset(0)..old_end));
         let mut has_queue = false;
@@ -86,7 +89,8 @@ impl Removal {
         }
 
         let first = finished.next_missing(Offset(0));
-        // The cleaner has to read the whole partition. A few slow jobs in front of a large backlog do not repay that.
+        // The cleaner has to read the whole partition, which is not worth it for a few slow jobs ahead of a large
+        // backlog.
         let holes = finished.count() - first.0;
         let kept = cx.readable.end.0.saturating_sub(finished.count());
         if !has_queue || holes == 0 || holes < kept / 2 {
@@ -108,7 +112,8 @@ impl Removal {
         self.removed.count() - self.removed.intersection(&below).count()
     }
 
-    /// The offsets that a new queue must count as finished, since their records may leave the log at any time.
+    /// The offsets that a new queue must treat as finished, because their records may be removed from the log at any
+    /// time.
     pub(super) fn gone(&self) -> OffsetSet {
         let mut gone = self.removed.clone();
         gone.insert(&(Offset(0)..self.log_start));
@@ -121,7 +126,7 @@ impl Removal {
         }
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.removed.bytes()
     }

@@ -1,7 +1,8 @@
-//! The latest leases that have ended without an answer.
+//! The most recent leases that were revoked, meaning that they ended without an acknowledgment.
 //!
-//! A worker repeats an answer whose reply was lost, and has to learn whether the first attempt has succeeded. Answers are too
-//! many to remember, but revocations are rare. So a lease that has ended, and that this list lacks, was answered.
+//! A worker retries an acknowledgment whose reply was lost, and needs to learn whether the first try succeeded. There
+//! are too many acknowledgments to remember, but revocations are rare, so a lease that has ended and is not in this
+//! list must have been acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use corelog_protocol::message::LeaseEnd;
 
 use super::record::{Record, Revocation};
 
-/// The whole list fits one record of the journal.
+/// Chosen so that the whole list fits in one journal record.
 const ENTRIES_MAX: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -44,7 +45,7 @@ impl Revocations {
         }
     }
 
-    /// Why a lease on this record has ended.
+    /// Why a lease on this record ended.
     pub fn cause(&self, lease: u64, offset: Offset) -> LeaseEnd {
         match self.entries.range(..=(lease, offset)).next_back() {
             Some((_, entry)) if entry.lease == lease && entry.offsets.contains(&offset) => {
@@ -62,7 +63,7 @@ impl Revocations {
         }
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         80 * self.entries.len()
     }

@@ -1,14 +1,15 @@
-//! How the workers of a queue have fared, so that a broken worker makes no dead letters of healthy records.
+//! Tracks the recent results of each of a queue's workers, so that a broken worker does not turn healthy records into
+//! dead letters.
 //!
-//! A broken worker fails within milliseconds, while healthy workers are busy. It would get most records, and all their
-//! retries. The queue cannot tell whether a worker or a record is to blame for one failure, so it compares the workers.
-//! A worker is *outranked* if another present worker has failed less often since its last acceptance.
+//! A broken worker fails within milliseconds while healthy workers are still busy, so it would get most records and all
+//! their retries. A single failure does not show whether the worker or the record is to blame, so the queue compares
+//! workers. A worker is outranked if another active worker has had fewer failures since it last accepted a record.
 //!
-//! - A retry waits a moment for a better worker, and a last delivery waits much longer.
-//! - A worker that fails several records in a row pauses after each further failure.
+//! - A retry waits briefly for a better worker, and a last delivery waits much longer.
+//! - A worker that fails several records in a row is paused after each additional failure.
 //!
-//! Some worker is never outranked. So a record that fails everywhere still uses up its deliveries.
-//! The roster is not durable: a new leader learns it again from the next answers.
+//! At least one worker is never outranked, so a record that fails everywhere still uses up its deliveries. This state
+//! is not durable: a new leader rebuilds it from subsequent acknowledgments.
 
 use std::collections::BTreeMap;
 
@@ -21,27 +22,29 @@ use corelog_protocol::ids::Offset;
 use super::leases::Leases;
 use crate::group::ConnectionId;
 
-/// Bounds the memory, and the search for a better worker. A further worker replaces the one that was silent longest.
+/// Bounds the memory and the search for a better worker. Beyond this, a new worker replaces the one that has been
+/// silent longest.
 const WORKERS_MAX: usize = 256;
-/// Estimate of the heap bytes of one worker.
+/// Estimated heap bytes per worker.
 const WORKER_BYTES: usize = 192;
-/// A worker without a lease counts as present for the lease time after its last fetch, but no longer than this.
+/// A worker without a lease counts as active for one lease time after its last fetch, but no longer than this.
 const SILENCE_MAX: Nanos = Nanos::from_secs(30);
 
-/// Time in which idle workers can wake up and take a retry. Their watches have no names, so the roster cannot rank them.
+/// Time for idle workers to wake up and take a retry. Their watches are anonymous, so they cannot be ranked.
 const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
-/// Time for which a retry waits for a better worker. It is short, since a mended worker needs a record to prove itself.
+/// How long a retry waits for a better worker. This is short because a recovered worker needs a record to prove itself.
 const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
-/// Time for which a last delivery waits for a better worker that is busy.
+/// How long a last delivery waits for a better worker that is busy.
 const LAST_HEAD_START: Nanos = Nanos::from_secs(600);
 
-/// A worker pauses once it has failed so many different records in a row.
+/// A worker is paused once it has failed this many different records in a row.
 const PAUSED_FROM_RECORDS: u32 = 3;
-/// A worker's pause grows only beside a healthy worker: otherwise a run of bad records would hold up the good ones.
+/// A worker's backoff grows only if there is a healthy worker. Otherwise a run of bad records would hold up the good
+/// ones.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(10) };
-/// A worker counts as broken from so many pauses on. With one record at a time, that is its eighth failure in a row.
+/// A worker counts as broken after this many pauses. With one record at a time, that is its eighth consecutive failure.
 const BROKEN_FROM_PAUSES: u32 = 6;
-/// The health names a broken worker for this time after its last failure.
+/// The health checks report a broken worker for this long after its last failure.
 const REPORTED_FOR: Nanos = Nanos::from_secs(60);
 
 /// The workers that have fetched from one queue over connections that are still open.
@@ -60,7 +63,7 @@ struct Worker {
 
 #[derive(Clone, Copy, Debug)]
 enum Standing {
-    /// The worker's latest answer was an acceptance.
+    /// The worker's latest acknowledgment accepted a record.
     Proven,
     /// The worker has neither accepted nor failed a record.
     New,
@@ -71,7 +74,8 @@ enum Standing {
 #[derive(Clone, Copy, Debug, Default)]
 struct Streak {
     deliveries: u32,
-    /// Lower bound of the different records among them: a record counts if its offset is the highest so far.
+    /// A lower bound on the number of distinct records that failed. A record counts only if its offset is the highest
+    /// so far.
     records: u32,
     highest: Option<Offset>,
     pause_count: u32,
@@ -82,11 +86,11 @@ struct Streak {
     had_idle_workers: bool,
 }
 
-/// A delivery that has ended without an acceptance, and counts against its record.
+/// A delivery that ended without being accepted, and counts against its record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failure {
     pub offset: Offset,
-    /// The worker has chosen the delay of the retry. That may be its ordinary work, so it causes no pause.
+    /// The worker chose the retry delay itself. That may be part of its normal work, so it causes no pause.
     pub is_postponement: bool,
     pub has_idle_workers: bool,
 }
@@ -95,9 +99,9 @@ pub(super) struct Failure {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
     pub records_max: u32,
-    /// Time for which a retry must have been due.
+    /// How long a retry must have been due before this worker may get it.
     pub retry_wait: Nanos,
-    /// Replaces `retry_wait` for the last delivery of a record. `None`: the worker is not outranked.
+    /// Replaces `retry_wait` for a record's last delivery. `None` if the worker is not outranked.
     pub last_wait: Option<Nanos>,
 }
 
@@ -120,7 +124,8 @@ impl Standing {
         (streak.pause_count >= BROKEN_FROM_PAUSES).then_some(streak)
     }
 
-    /// Lower is better. A worker that crashes at each record is always new, so a proven worker goes before a new one.
+    /// Lower is better. A worker that crashes on every record always looks new, so a proven worker ranks ahead of a new
+    /// one.
     fn rank(&self) -> u64 {
         match self {
             Self::Proven => 0,
@@ -131,7 +136,7 @@ impl Standing {
 }
 
 impl Roster {
-    /// Notes a request of a worker. Call it before the request's answers are applied.
+    /// Records a worker's request. Call it before applying the request's acknowledgments.
     pub fn on_fetch(
         &mut self,
         now: Monotonic,
@@ -210,7 +215,8 @@ impl Roster {
             return Allowance::FULL;
         }
 
-        // A silent worker may be busy in another partition. That chance is better than a broken worker.
+        // A silent worker may just be busy in another partition. Waiting on that chance is better than using a broken
+        // worker.
         let is_broken = standing.if_broken().is_some();
         let silence_max = if is_broken { LAST_HEAD_START } else { lease_time.min(SILENCE_MAX) };
         let has_worker_better_than = |rank: u64| {
@@ -219,7 +225,7 @@ impl Roster {
         };
         let is_outranked = has_worker_better_than(standing.rank());
         let Standing::Failing(streak) = standing else {
-            // A new worker is probably healthy, and a waiting retry holds up those behind it.
+            // A new worker is probably healthy, and a waiting retry holds up the ones after it.
             let last_wait = is_outranked.then_some(RETRY_HEAD_START);
             return Allowance { last_wait, ..Allowance::FULL };
         };
@@ -238,7 +244,8 @@ impl Roster {
         } else if now < streak.paused_at + BACKOFF.first {
             0
         } else if has_worker_better_than(Standing::New.rank() + 1) {
-            // Beside a healthy worker, one record after each pause shows whether this worker is mended.
+            // If there is a healthy worker, this one gets a single record after each pause, to probe whether it has
+            // recovered.
             u32::from(streak.paused_at + streak.pause <= now && !leases.is_holder(id))
         } else {
             u32::MAX
@@ -246,7 +253,7 @@ impl Roster {
         Allowance { records_max, retry_wait, last_wait }
     }
 
-    /// The worker that has failed the most records in a row, if the health should name it.
+    /// The worker that has failed the most records in a row, if the health checks should report it.
     pub fn worst(&self, now: Monotonic) -> Option<FailingWorker<'_>> {
         let failing = self.workers.iter().filter_map(|(&id, worker)| {
             let &Streak { records, paused_at, .. } = worker.standing.if_broken()?;
@@ -256,7 +263,7 @@ impl Roster {
         failing.max_by_key(|worker| worker.records)
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         WORKER_BYTES * self.workers.len()
     }

@@ -1,6 +1,8 @@
-//! Acceptances within transactions. A transaction *stages* them in place of their leases, and its outcome decides.
+//! Accepting records within a transaction. The transaction stages the acceptances, which replace the leases, and its
+//! outcome decides what happens to them.
 //!
-//! A commit accepts the records. An abort counts like the expiry of a lease, so a job that always fails still becomes a dead letter.
+//! A commit accepts the records. An abort counts like a lease expiry, so a job that always fails still becomes a dead
+//! letter.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +25,7 @@ pub fn index_of(attempts: &Attempts) -> BTreeSet<(ProducerId, Offset)> {
 }
 
 impl Queue {
-    /// Stages the acceptance of a record. Returns false if its lease has ended. A repetition does no harm.
+    /// Stages the acceptance of a record. Returns false if its lease has ended. This is idempotent.
     pub fn stage(
         &mut self,
         cx: &mut Context<'_>,
@@ -46,7 +48,7 @@ impl Queue {
         true
     }
 
-    /// Accepts or releases the records that a producer has staged. A repetition does no harm.
+    /// Accepts or releases the records that a producer has staged. This is idempotent.
     pub fn end_transaction(
         &mut self,
         cx: &mut Context<'_>,

@@ -79,7 +79,7 @@ impl Queue {
         self.census.head() < cx.readable.end || seeks_next
     }
 
-    /// Whether records that may be due are held back, because the state has no room to grow.
+    /// Whether records that may be due are being held back because the state has no space to grow.
     pub fn is_out_of_memory(&self, cx: &Context<'_>) -> bool {
         let has_due = || self.window.earliest_due().is_some_and(|due| due <= cx.now.wall);
         let is_stalled = !self.has_room(cx)
@@ -88,7 +88,7 @@ impl Queue {
         is_stalled || self.has_overflowed
     }
 
-    /// Upper bound of the number of records whose due times the queue has not read yet.
+    /// An upper bound on the number of records whose due times the queue has not read yet.
     pub fn unread_count(&self, cx: &Context<'_>) -> u64 {
         self.window.unread_count(cx.readable.end)
     }

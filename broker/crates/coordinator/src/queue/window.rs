@@ -1,13 +1,13 @@
-//! The records that a queue delivers next for the first time, in memory and in the order of their due times.
+//! The window holds the records that are next for their first delivery, in memory and ordered by due time.
 //!
-//! The window is a cache: a new leader builds it again from the log. A record that is due later,
-//! or has no room, leaves only its due time in the index. It is read again shortly before it is due:
+//! The window is a cache: a new leader rebuilds it from the log. For a record that is due later or does not fit, only
+//! the due time is kept, in the index. The record is reread shortly before it is due:
 //!
 //! ```text
 //! log ── head ──┬─────────────────────────────────────────▶ in the window, loaded ──▶ lease
 //!               └─▶ index ── refill ─▶ in the window, not loaded ── read ──▲
 //! ```
-//! With order by key, only the first unfinished record of each key gets here, see `keys`.
+//! With key ordering, only the first unfinished record of each key gets here; see `keys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,15 +28,15 @@ use super::place::{Extent, Place};
 use super::progress::Progress;
 use super::{WantedRead, copy};
 
-/// A queue with so many bytes of due records reads no further.
+/// A queue stops reading ahead once it has this many bytes of due records.
 const READ_AHEAD_BYTES: usize = 2 << 20;
-/// Records that are due later stay in the index even if the window has room.
+/// Records that are due later than this stay in the index even if the window has space.
 const HOLD_MS_MAX: i64 = 60_000;
-/// A refill may begin so long before its first record is due.
+/// A refill may begin this long before its first record is due.
 const REFILL_LEAD_MS: i64 = 5_000;
-/// A due record on the disks waits so long for earlier ones that must come from the bucket (I29).
+/// A due record on local disk waits this long for earlier records that must come from the bucket (I29).
 const BUCKET_WAIT_MS_MAX: i64 = 1_000;
-/// A refill moves so many records before each read, which keeps its steps short.
+/// A refill moves this many records before each read, which keeps its steps short.
 const REFILL_RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -45,23 +45,23 @@ pub struct Window {
     loads: Loads,
     /// The ranks of `records` and `loads`. All are lower than those in `index`.
     order: BTreeSet<Rank>,
-    /// `None` without order by key.
+    /// `None` without key ordering.
     keys: Option<Keys>,
     index: DueIndex,
     /// A refill has begun, and has more records to move.
     is_refilling: bool,
-    /// Only the bucket has the offsets below this one.
+    /// Offsets below this one exist only in the bucket.
     disk_start: Offset,
     /// The offsets below this one cannot be read now.
     reachable_start: Offset,
-    /// The records below `reachable_start` that are not loaded. They hold up no other record.
+    /// The unloaded records below `reachable_start`. They do not hold up other records.
     unreachable: DueIndex,
     head: Head,
-    /// The head may advance up to here.
+    /// The read head may advance up to here.
     end: Offset,
-    /// Includes the room that is kept for `loads`.
+    /// Includes the space reserved for `loads`.
     bytes: usize,
-    /// One record may reach beyond this limit.
+    /// The window may exceed this limit by one record.
     bytes_max: usize,
 }
 
@@ -84,7 +84,7 @@ impl Window {
         Self { keys: order_by_key.then(Keys::default), ..Self::default() }
     }
 
-    /// With order by key, a quarter of the bytes is for the blocked records.
+    /// With key ordering, a quarter of the bytes is reserved for blocked records.
     pub fn set_limits(&mut self, end: Offset, bytes_max: usize) {
         self.end = end;
         self.bytes_max = bytes_max;
@@ -93,8 +93,9 @@ impl Window {
             self.bytes_max -= bytes_max / 4;
         }
 
-        // A plain backlog needs no index, or each idle queue would keep one for its last window.
-        // The keys rely on a head that never goes back.
+        // For a plain backlog, rewind the read head instead of indexing the evicted records. Otherwise every idle queue
+        // would keep an index of its last window. Key ordering cannot do this, because it relies on the head never
+        // moving back.
         while self.keys.is_none()
             && let Some(last) = self.surplus()
             && self.head.step_back_to(last)
@@ -104,7 +105,7 @@ impl Window {
         self.trim();
     }
 
-    /// Keeps the head where it is, until the limits are set again.
+    /// Stops the read head until the limits are set again.
     pub fn stop_head(&mut self) {
         self.end = Offset(0);
     }
@@ -117,7 +118,7 @@ impl Window {
         self.reachable_start
     }
 
-    /// Sets the records below `start` aside, and takes back those from there on.
+    /// Sets aside the records below `start`, and restores those at or above it.
     pub fn set_reachable_start(&mut self, start: Offset) {
         self.reachable_start = start;
         self.index.append(std::mem::take(&mut self.unreachable));
@@ -126,20 +127,20 @@ impl Window {
             self.move_to_index(offset);
         }
 
-        // The records that are back may rank lower than those that have taken their room.
+        // The restored records may come earlier in delivery order than those that have taken their space.
         while let Some(&last) = self.order.last()
             && self.index.first().is_some_and(|first| first < last)
         {
             self.move_to_index(last.offset);
         }
 
-        // An unread record may have any key, so with order by key no later record can pass it.
+        // An unread record may have any key, so with key ordering no later record can overtake it.
         if self.keys.is_none() {
             self.head.restart_at(start);
         }
     }
 
-    /// Moves the head past the records that need no read.
+    /// Moves the read head past the records that need not be read.
     pub fn skip_settled(&mut self, progress: &Progress) {
         // A record with an attempt matters to the window only for its key.
         match &mut self.keys {
@@ -151,7 +152,7 @@ impl Window {
         }
     }
 
-    /// The read that the window needs next. `may_grow`: the shard has memory for more records.
+    /// The read that the window needs next. `may_grow` is whether the shard has memory for more records.
     pub fn next_read(
         &mut self,
         now: Wall,
@@ -162,14 +163,14 @@ impl Window {
         if self.bytes_max == 0 {
             return None;
         }
-        // The loads have their room already, and a full window only exchanges records.
+        // Pending loads already have their space reserved, and a full window only swaps records.
         if !may_grow && self.bytes() < self.bytes_max {
             return self.loads.next_read(self.disk_start);
         }
         self.refill(now);
 
-        // While an unread record may be the next one, no load could be delivered. It might even
-        // lose its room again. So the head goes first.
+        // While an unread record may be next in order, a loaded record could not be delivered and might even be evicted
+        // again, so advance the read head first.
         let can_read_head = self.can_advance() && self.head.next() >= self.reachable_start;
         let is_head_urgent =
             can_read_head && self.first().is_none_or(|first| !self.head.is_before_unread(first));
@@ -181,19 +182,19 @@ impl Window {
         let starved =
             self.keys.as_mut().and_then(|keys| keys.next_read(progress, self.reachable_start));
 
-        // Blocked records that the cache refuses have to be read a second time.
+        // Blocked records that do not fit in the cache have to be read a second time.
         let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
         let has_room = self.is_low() && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
         let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
 
-        // A load from the bucket goes last, since the reads from the disks would wait for it.
+        // A load from the bucket goes last, because local disk reads would have to wait for it.
         let from = starved.or(wants_head.then_some(self.head.next()));
         from.map(|from| WantedRead::batches(from, self.bytes_max)).or(load)
     }
 
-    /// Reserves room in the window for the earliest records of the index.
+    /// Reserves space in the window for the earliest records in the index.
     fn refill(&mut self, now: Wall) {
-        // A refill waits until it can take many records, since these share their reads.
+        // A refill waits until it can take many records, because they can then share reads.
         self.is_refilling |= self.is_low() && self.has_indexed_until(later(now, REFILL_LEAD_MS));
 
         for _ in 0..REFILL_RECORDS_MAX {
@@ -217,7 +218,7 @@ impl Window {
         self.index.first().is_some_and(|first| first.due <= time)
     }
 
-    /// Whether more records come before all unread ones than the window holds.
+    /// Whether the records that precede all unread ones are more than the window can hold.
     fn has_backlog(&self) -> bool {
         self.index.first().is_some_and(|first| self.head.is_before_unread(first))
     }
@@ -226,23 +227,25 @@ impl Window {
         self.head.next() < self.end
     }
 
-    /// A read passes a batch with these offsets next.
+    /// Called before a read processes a batch with these offsets.
     pub fn begin_batch(&mut self, offsets: Range<Offset>) {
         if let Some(keys) = &mut self.keys {
             keys.begin_batch(offsets);
         }
     }
 
-    /// A read has passed these offsets of a batch. The caller then offers the record at the last one, if there is any.
+    /// Called when a read has covered these offsets of a batch. The caller then offers the record at the last offset,
+    /// if there is one.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
-        // The census reads a whole backlog. Its records are in order already, and must not fill
-        // the index.
+        // The delayed-record census reads the whole backlog. Those records are already in order, and must not fill the
+        // index.
         if self.can_advance() && !self.has_backlog() {
             self.head.pass(offsets, appended);
         }
     }
 
-    /// Notes the key of an unfinished record. Returns false if the record waits for its key, or if the head has not passed it yet.
+    /// Registers the key of an unfinished record. Returns false if the record is blocked by its key, or if the read
+    /// head has not passed it yet.
     pub fn admit(&mut self, indexed: Indexed, record: &Record<'_>) -> bool {
         let Indexed { rank: Rank { due, offset }, bytes, place } = indexed;
         match (&mut self.keys, record.key) {
@@ -256,7 +259,8 @@ impl Window {
         }
     }
 
-    /// As [`Self::admit`], for a record without its contents. It must have an attempt, so that the window never offers it.
+    /// Like [`Self::admit`], for a record without its contents. The record must have an attempt, so that the window
+    /// never offers it.
     pub fn hold_key(&mut self, key: Hash, record: QueueRecord, now: Wall) {
         if let Some(keys) = &mut self.keys
             && record.offset < self.head.next()
@@ -267,12 +271,11 @@ impl Window {
         }
     }
 
-    /// Takes an admitted record that was never delivered, or notes it in the index. Offering it
-    /// again does no harm.
+    /// Adds an admitted, never-delivered record to the window or the index. Offering it again is harmless.
     pub fn offer(&mut self, record: Indexed, now: Wall, copy: impl FnOnce() -> QueueRecord) {
         let offset = record.rank.offset;
         if let Some(load) = self.loads.remove(offset) {
-            // The record keeps its first rank. After a clock's error a second reading may differ.
+            // The record keeps its original rank, because rereading it after a clock error may give a different one.
             self.bytes -= load.bytes;
             return self.insert(load, copy());
         }
@@ -280,12 +283,12 @@ impl Window {
             return;
         }
         if self.index_for(offset).contains(offset) {
-            // If the cleaner has moved a batch, one read of it gives all its records their new places.
+            // If the cleaner has moved a batch, one read of the batch updates the locations of all its records.
             return self.index_for(offset).update(record);
         }
 
         let is_behind_index = self.index.first().is_some_and(|first| first < record.rank);
-        // After the clock has stepped back, the window may have even later records.
+        // After the clock has jumped back, the window may hold records that are due even later.
         let is_last = self.order.last().is_none_or(|last| *last < record.rank);
         if is_behind_index || is_last && record.rank.due > later(now, HOLD_MS_MAX) {
             self.index_for(offset).insert(record);
@@ -294,7 +297,7 @@ impl Window {
         }
     }
 
-    /// Loads the records from this offset on, as long as the extent has them.
+    /// Loads the records from this offset on, as far as the extent contains them.
     pub fn on_extent(&mut self, from: Offset, extent: &Extent, now: Wall) {
         while let Some(load) = self.loads.first_from(from)
             && let Some(record) = load.place.and_then(|place| place.find(extent, load.rank.due))
@@ -302,7 +305,7 @@ impl Window {
             self.offer(load, now, || copy(load.rank.offset, &record));
         }
 
-        // If the first record is still wanted, it has moved or is damaged.
+        // If the first record is still not loaded, it has moved or is damaged.
         self.loads.forget_place(from);
     }
 
@@ -319,7 +322,7 @@ impl Window {
         }
     }
 
-    /// The record with the highest rank, if the others fill the window without it.
+    /// The last record in delivery order, if the others fill the window without it.
     fn surplus(&self) -> Option<Rank> {
         if self.bytes <= self.bytes_max {
             return None;
@@ -349,13 +352,13 @@ impl Window {
         self.find(offset).map(|record| record.rank.due).or_else(|| self.index.due_of(offset))
     }
 
-    /// The due records in order, as long as they are loaded and no unread record can rank lower.
+    /// The due records in order, for as long as they are loaded and no unread record can precede them.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let mut ranks = self.order.iter().take_while(move |rank| {
             rank.due <= now && (!self.can_advance() || self.head.is_before_unread(**rank))
         });
 
-        // Behind a record that waits for the bucket, only those on the disks follow, after a moment.
+        // Once a record is waiting for the bucket, only records on local disk may overtake it, after a short delay.
         let mut awaits_bucket = false;
         std::iter::from_fn(move || {
             loop {
@@ -383,8 +386,7 @@ impl Window {
         self.records.get(&offset).map(|waiting| &waiting.record)
     }
 
-    /// Removes a record from the window, and returns its contents if they are loaded. Its key stays
-    /// held.
+    /// Removes a record from the window, and returns its contents if they are loaded. The record still blocks its key.
     pub fn take(&mut self, offset: Offset) -> Option<QueueRecord> {
         let loaded = self.records.remove(&offset);
         let Indexed { rank, bytes, .. } = match &loaded {
@@ -411,14 +413,14 @@ impl Window {
 
         let Some(keys) = &mut self.keys else { return };
         for next in keys.on_finished(offsets, progress) {
-            // A blocked record has an attempt if it was delivered before the queue got its order by key.
+            // A blocked record has an attempt if it was delivered before key ordering was enabled on the queue.
             if progress.attempts.get(next.record.offset).is_none() {
                 self.offer(next.indexed(), now, || next.record);
             }
         }
     }
 
-    /// The due time of the next record among those that the head has passed.
+    /// The due time of the next record among those that the read head has passed.
     pub fn next_due(&self) -> Option<Wall> {
         self.first().map(|rank| rank.due)
     }
@@ -427,12 +429,12 @@ impl Window {
         self.order.first().copied().or(self.index.first())
     }
 
-    /// The same with the records that cannot be read now.
+    /// Like `next_due`, but includes the records that cannot be read right now.
     pub fn earliest_due(&self) -> Option<Wall> {
         self.next_due().into_iter().chain(self.unreachable.first().map(|rank| rank.due)).min()
     }
 
-    /// Number of offsets from the head up to `end`.
+    /// The number of offsets from the read head up to `end`.
     pub fn unread_count(&self, end: Offset) -> u64 {
         end.0.saturating_sub(self.head.next().0)
     }
@@ -445,12 +447,12 @@ impl Window {
         self.keys.as_ref().map_or(0, Keys::cached_bytes)
     }
 
-    /// Estimate of the heap bytes besides the contents of records.
+    /// Estimated heap usage in bytes, excluding record contents.
     pub fn state_bytes(&self) -> usize {
         self.index_bytes() + self.keys.as_ref().map_or(0, Keys::state_bytes)
     }
 
-    /// Estimate of the heap bytes of the records.
+    /// Estimated heap usage of the records in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes + self.blocked_bytes()
     }

@@ -16,7 +16,7 @@ use corelog_protocol::message::{TRANSACTION_HOMES, TransactionChanged, transacti
 use super::state::{Cause, Ending, IdState, LastEnd, Record, Transaction};
 use super::{Answer, Context};
 
-/// Lanes of one transaction. The record of an id with two such transactions still fits a batch of the journal.
+/// The most lanes in one transaction. The record for an id with two such transactions still fits in a journal batch.
 const LANES_MAX: usize = 768;
 
 pub const FENCED: Refusal = Refusal::new(
@@ -52,11 +52,11 @@ pub struct Id {
     pub state: IdState,
     /// The state is durable once the journal is committed up to here.
     pub written_end: Offset,
-    /// When the open transaction is aborted.
+    /// When the open transaction times out and is aborted.
     pub deadline: Monotonic,
-    /// When the lanes get the decision, for the first time or again.
+    /// When the decision is next sent or resent to the lanes.
     pub decide_at: Monotonic,
-    /// When the broker accepted the newest connection on which this coordinator has heard from the id.
+    /// The accept time of the newest connection on which this coordinator has heard from the id.
     pub newest_connection: Option<Monotonic>,
     /// The id's bytes in the shard's stored state. `None` during the replay.
     pub charge: Option<Charge>,
@@ -79,7 +79,7 @@ impl Id {
     }
 }
 
-/// Draws a producer id whose low bits name the home of the transactional id.
+/// Generates a producer id whose low bits identify the transactional id's coordinator partition.
 pub fn new_producer(cx: &mut Context<'_>, name: &str) -> ProducerEpoch {
     let drawn = ProducerId::draw(cx.now.wall, cx.random.next_u64()).0;
     let id = drawn - drawn % u64::from(TRANSACTION_HOMES) + u64::from(transaction_home(name));
@@ -90,7 +90,7 @@ pub fn changed(producer: ProducerEpoch) -> TransactionChanged {
     TransactionChanged { producer: producer.id, epoch: producer.epoch, aborted: false }
 }
 
-/// Borrows what a request about one id may change.
+/// Borrows everything that a request for one id may change.
 pub struct IdHandler<'a, 'c> {
     pub name: &'a Arc<str>,
     pub id: &'a mut Id,
@@ -105,7 +105,7 @@ impl IdHandler<'_, '_> {
         self.id.written_end = self.cx.journal.end();
     }
 
-    /// Gives the id to an account. The next record of the id makes that durable.
+    /// Assigns the id to an account. The id's next record makes that durable.
     pub fn set_owner(&mut self, account: &Account) {
         if let Some(charge) = &mut self.id.charge {
             charge.transfer(account);
@@ -113,7 +113,7 @@ impl IdHandler<'_, '_> {
         self.id.state.owner = account.clone();
     }
 
-    /// `loaded_at`: when this coordinator began to serve.
+    /// `loaded_at` is when this coordinator began serving.
     pub fn handle(
         &mut self,
         action: &Action,
@@ -121,8 +121,9 @@ impl IdHandler<'_, '_> {
         connected_at: Option<Monotonic>,
         loaded_at: Monotonic,
     ) -> Result<Answer, Refusal> {
-        // In version 1 all transactions of a producer have one epoch, so a delayed end would hit the next one. A client repeats
-        // a request only on a new connection. An earlier coordinator may have seen a connection that this one has not.
+        // In version 1, all of a producer's transactions share one epoch, so a delayed end request would hit the next
+        // transaction. Clients retry a request only on a new connection, so reject older connections. An earlier
+        // coordinator may have seen a connection that this one has not.
         if let (Action::End { raises_epoch: false, .. }, Some(connection)) = (action, connected_at)
             && Some(connection) != self.id.newest_connection
             && connection < self.id.newest_connection.unwrap_or(loaded_at).max(loaded_at)
@@ -139,7 +140,7 @@ impl IdHandler<'_, '_> {
             Action::Abort => Ok(self.abort()),
         }?;
 
-        // An id from before cluster version 3 goes to its producer, which need not initialize it again.
+        // An id that predates cluster version 3 is assigned to its producer, which does not have to reinitialize it.
         if self.id.state.owner == Account::Unknown && matches!(action, Action::End { .. }) {
             self.set_owner(sender);
         }
@@ -147,7 +148,7 @@ impl IdHandler<'_, '_> {
         Ok(answer)
     }
 
-    /// Answers only when earlier transactions have ended in all lanes, so that the new producer finds their results.
+    /// Responds only once earlier transactions have ended in all lanes, so that the new producer sees their results.
     fn init(
         &mut self,
         timeout_ms: u32,
@@ -162,7 +163,8 @@ impl IdHandler<'_, '_> {
         if self.id.state.ending.is_some() {
             return Ok(Answer::Later);
         }
-        // Another principal needs an epoch of its own, since lanes may know the present one under its former owner.
+        // A different principal needs its own epoch, because lanes may associate the current epoch with the previous
+        // owner.
         if is_repeated && !is_foreign(&self.id.state.owner, sender) {
             return Ok(Answer::AfterCommit(changed(producer)));
         }
@@ -194,7 +196,7 @@ impl IdHandler<'_, '_> {
             Some((metadata.topic_of(*partition)?.assignment(*partition)?.lane, *partition))
         };
         self.add_lanes(partitions.iter().filter_map(lane_of))?;
-        // A deposed coordinator may give this answer too. The lanes ask again before they append.
+        // It is safe for a deposed coordinator to send this response, because the lanes check again before they append.
         Ok(if self.is_ready_for_writes() { Answer::Now(changed(producer)) } else { Answer::Later })
     }
 
@@ -254,14 +256,14 @@ impl IdHandler<'_, '_> {
         outcome: TransactionOutcome,
         raises_epoch: bool,
     ) -> Result<Answer, Refusal> {
-        // The transaction has ended already. A retry gets the same answer as the first request.
+        // The transaction has already ended. A retry gets the same response as the original request.
         if let Some(last) = self.id.state.last_end.filter(|last| last.producer == producer) {
             return match last.cause {
                 Cause::Request if last.outcome == outcome => {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
                 Cause::Request => Err(NOTHING_TO_END),
-                // A producer of version 1 would go on with its old epoch.
+                // A version 1 producer would continue with its old epoch.
                 Cause::Timeout if last.outcome == outcome && raises_epoch => {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
@@ -274,7 +276,7 @@ impl IdHandler<'_, '_> {
         match self.id.state.open {
             Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),
             Some(_) => {}
-            // The producer cannot know whether a write has opened the transaction. The new epoch keeps a late one out.
+            // The producer cannot know whether a write has opened the transaction. The new epoch fences a late write.
             None if raises_epoch && outcome == TransactionOutcome::Abort => {}
             None => return Err(NOTHING_TO_END),
         }
@@ -282,7 +284,7 @@ impl IdHandler<'_, '_> {
         Ok(Answer::AfterCommit(changed(self.id.state.producer)))
     }
 
-    /// Ends the open transaction without its producer.
+    /// Aborts the open transaction without a request from its producer.
     pub fn abort(&mut self) -> Answer {
         let aborted = self.id.state.open.is_some();
         if aborted && self.id.state.ending.is_some() {
@@ -294,7 +296,7 @@ impl IdHandler<'_, '_> {
         Answer::AfterCommit(TransactionChanged { aborted, ..changed(self.id.state.producer) })
     }
 
-    /// Writes the decision. If a transaction is open, no other may be ending.
+    /// Writes the decision. If a transaction is open, the previous one must have finished ending.
     fn decide(&mut self, outcome: TransactionOutcome, cause: Cause, raises_epoch: bool) {
         let producer = self.id.state.producer;
         let next = if raises_epoch { self.next_producer() } else { producer };

@@ -1,13 +1,13 @@
-//! The coordinator of transactions: a two-phase commit whose participants are lanes.
+//! The transaction coordinator: a two-phase commit whose participants are lanes.
 //!
 //! ```text
 //! producer       write ─────────────────────────► answered    End ──────────► answered
 //! coordinator             adds the lane ─ commit                  decides ─ commit
 //! lane               Join ┘               Joined └ appends                   Decide └ End, markers, Done ─ commit ─ Confirm
 //! ```
-//! A transactional id lives in one partition of an internal topic, its *home*. Like a group's, its coordinator knows neither log
-//! nor connection. `handler` has the rules for one id, and `state` its records. `broker/testing/model/TRANSACTIONS.md` says why the rules
-//! are safe.
+//! A transactional id lives in one partition of an internal topic, its coordinator partition. Like the group
+//! coordinator, this one knows nothing about logs or connections. `handler` has the rules for one id, and `state` its
+//! records. `broker/testing/model/TRANSACTIONS.md` explains why the rules are safe.
 
 mod handler;
 mod state;
@@ -35,15 +35,16 @@ use handler::{ABORTED, FENCED, Id, IdHandler, NOT_ADDED, TOO_MANY_LANES, UNKNOWN
 use state::IdState;
 pub use state::Record;
 
-/// Pause before a lane gets an unconfirmed decision again.
+/// Backoff before an unconfirmed decision is resent to a lane.
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
-/// A lane repeats its request to join, so the coordinator may forget an unanswered one.
+/// A lane retries its join request, so the coordinator may forget one that it has not responded to.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
-/// Ids of a home with the same text before their first digit, from which on they count as the leak of one program.
+/// Once a coordinator partition has this many ids with the same prefix before their first digit, they are treated as
+/// one program leaking ids.
 const SIMILAR_IDS_MAX: usize = 8;
-/// Ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
+/// The number of ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
 const PAGE: usize = 200;
-/// Estimate of an id's heap bytes with its indexes, without its name and its lanes.
+/// Estimated heap bytes of an id and its index entries, excluding its name and its lanes.
 const ID_BYTES: usize = 768;
 
 const NO_ROOM: Refusal = Refusal {
@@ -54,24 +55,24 @@ const NO_ROOM: Refusal = Refusal {
 
 pub type Journal = crate::journal::Journal<Record>;
 
-/// The surroundings of a coordinator during one call.
+/// The coordinator's environment for one call.
 pub struct Context<'a> {
     pub now: Now,
     pub metadata: &'a State,
     pub journal: &'a mut Journal,
-    /// High watermark of the home.
+    /// The coordinator partition's high watermark.
     pub committed_end: Offset,
     pub random: &'a mut Random,
     pub counts: &'a mut Counts,
     /// The last epoch of a producer id.
     pub epoch_max: u16,
-    /// An id without a transaction for so long is forgotten.
+    /// An id with no transaction for this long is forgotten.
     pub idle_ms_max: i64,
     /// The shard's stored state, in bytes.
     pub stored: &'a Ledger,
 }
 
-/// Transactions that were decided.
+/// Counts of decided transactions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub committed: u64,
@@ -80,39 +81,39 @@ pub struct Counts {
     pub timed_out: u64,
 }
 
-/// When a request that was not refused gets its answer.
+/// When to respond to a request that was not rejected.
 #[derive(Debug)]
 pub enum Answer {
     Now(TransactionChanged),
-    /// When the journal is committed up to its present end.
+    /// Once the journal is committed up to its current end.
     AfterCommit(TransactionChanged),
     /// The request must be handled again after the next commit or confirmation.
     Later,
 }
 
-/// The transactional ids of one home.
+/// The transactional ids of one coordinator partition.
 #[derive(Debug, Default)]
 pub struct Coordinator {
     ids: BTreeMap<Arc<str>, Id>,
-    /// Has the present producer id of each id, and those of its latest decisions.
+    /// Contains each transactional id's current producer id, and the producer ids in its latest decisions.
     by_producer: BTreeMap<ProducerId, Arc<str>>,
     /// The ids with an open or ending transaction.
     unfinished: BTreeSet<Arc<str>>,
-    /// The ids without such a transaction, sorted by their last use.
+    /// The ids with no open or ending transaction, sorted by last use.
     idle: BTreeSet<(Wall, Arc<str>)>,
-    /// The ids whose ending transaction is complete in memory, and not yet in the journal. No answer waits for that record, and
-    /// the id's next change mostly saves it a flush.
+    /// The ids whose ending transaction is complete in memory but not yet in the journal. No response waits for that
+    /// record, and the id's next change usually carries it, which saves an fsync.
     completed: BTreeSet<Arc<str>>,
     joins: BTreeMap<(ProducerId, LaneId), PendingJoin>,
     /// Messages that wait until the journal is committed up to an offset.
     held: Vec<(Offset, CommitMessage)>,
     loaded_at: Monotonic,
-    /// Name of the last id that the snapshot in progress has written. Empty between snapshots.
+    /// The name of the last id written by the snapshot in progress. Empty between snapshots.
     snapshot_at: Arc<str>,
     bytes: usize,
 }
 
-/// A lane that is part of the open transaction, and waits until it may append.
+/// A lane that is part of the open transaction and is waiting for permission to append.
 #[derive(Debug)]
 struct PendingJoin {
     epoch: u16,
@@ -129,9 +130,11 @@ impl Coordinator {
         }
     }
 
-    /// Ends the replay. The timeout of an open transaction goes on, or frequent changes of the leader would keep it open for ever.
+    /// Finishes replay. An open transaction's timeout keeps running, because otherwise frequent leader changes would
+    /// keep it open forever.
     ///
-    /// At least a tenth of the timeout remains. So a producer can still commit after an outage, or if the clocks differ.
+    /// At least a tenth of the timeout always remains, so that a producer can still commit after an outage or despite
+    /// clock skew.
     pub fn start(&mut self, now: Now, stored: &Ledger) {
         self.loaded_at = now.monotonic;
         for (name, id) in &mut self.ids {
@@ -146,10 +149,11 @@ impl Coordinator {
         }
     }
 
-    /// Writes the records with which a restore fences the producers of all ids. Returns the number of open transactions.
+    /// Writes the records that fence the producers of all ids after a restore. Returns the number of open transactions.
     ///
-    /// A producer that has outlived the old cluster may have any later epoch, except the highest, which none is given.
-    /// The id's next change draws a new producer id. Decided transactions still finish, and open ones time out at once.
+    /// A producer that outlived the old cluster may have any later epoch except the highest, which is never handed out.
+    /// The id's next change generates a new producer id. Decided transactions still finish, and open ones time out
+    /// immediately.
     pub fn fence_restored(&self, journal: &mut Journal) -> usize {
         for (name, id) in &self.ids {
             let producer = ProducerEpoch { epoch: PRODUCER_EPOCH_MAX, ..id.state.producer };
@@ -165,7 +169,7 @@ impl Coordinator {
         self.ids.values().filter(|id| id.state.open.is_some()).count()
     }
 
-    /// Executes a client's request. A refusal may be sent only when the journal is committed up to its end.
+    /// Executes a client's request. A rejection must not be sent until the journal is committed up to its end.
     pub fn handle(
         &mut self,
         cx: &mut Context<'_>,
@@ -186,7 +190,8 @@ impl Coordinator {
             }
             (None, _) => Err(UNKNOWN_ID),
         };
-        // I19: a deposed coordinator must give no final answer, and only a commit shows that it is not deposed.
+        // I19: a deposed coordinator must not give a final response, and only a commit proves that it has not been
+        // deposed.
         if cx.journal.end() == journal_end && !matches!(result, Ok(Answer::Now(_) | Answer::Later))
         {
             write_barrier(cx.journal);
@@ -207,7 +212,8 @@ impl Coordinator {
             return Err(NO_ROOM);
         }
         let producer = handler::new_producer(cx, name);
-        // The producer of an expired id may repeat this request. It must not name the producer of another id.
+        // The producer of an expired id may retry this request. The producer that it names must not belong to another
+        // id.
         let previous = current.filter(|current| !self.by_producer.contains_key(&current.id));
         let (open, ending, last_end) = Default::default();
         let state = IdState {
@@ -230,7 +236,8 @@ impl Coordinator {
         Ok(Answer::AfterCommit(handler::changed(producer)))
     }
 
-    /// Whether an account may store a new id. No other id is dropped for it, since that would end the fencing of its zombies.
+    /// Whether an account may store a new id. No other id is evicted to make space, because that would stop fencing the
+    /// evicted id's zombies.
     fn has_room_for(&self, stored: &Ledger, name: &str, sender: &Account) -> bool {
         let Some(room) = stored.room(sender).checked_sub(ID_BYTES + name.len()) else {
             return false;
@@ -239,13 +246,14 @@ impl Coordinator {
             return true;
         }
 
-        // Several programs may share the account. A series such as `job-1`, `job-2` may not use the end of its share.
+        // Several programs may share the account, so a series such as `job-1`, `job-2` may not use the last part of its
+        // share.
         let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
         let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
         from_stem.nth(SIMILAR_IDS_MAX - 1).is_none_or(|(other, _)| !other.starts_with(stem))
     }
 
-    /// Handles a message of a lane. [`Self::take_messages`] has the answer.
+    /// Handles a message from a lane. The response is returned by [`Self::take_messages`].
     pub fn on_message(&mut self, cx: &mut Context<'_>, message: CommitMessage) {
         match message {
             CommitMessage::Join {
@@ -257,7 +265,8 @@ impl Coordinator {
                 token,
                 decided_end,
             } => {
-                // A journal that was recovered from an older copy must catch up, or the lane would refuse all its answers.
+                // A journal that was recovered from an older replica must catch up, or the lane would reject all its
+                // responses.
                 while cx.journal.end() < decided_end && cx.journal.backlog() < PAGE {
                     cx.journal.push(&Arc::default(), Record::Barrier);
                 }
@@ -312,7 +321,7 @@ impl Coordinator {
         });
         result.unwrap_or(Err(UNKNOWN_ID))?;
 
-        // The lane may append only once this change is committed, so `take_messages` answers later.
+        // The lane may append only once this change is committed, so `take_messages` responds later.
         self.joins.insert(
             (producer.id, lane),
             PendingJoin { epoch: producer.epoch, until: cx.now.monotonic + JOIN_WAIT_MAX },
@@ -342,8 +351,9 @@ impl Coordinator {
         }
     }
 
-    /// An operator has named a transaction by its records. If it is known here, it ends in all its lanes. Otherwise corruption has
-    /// taken its outcome from the lane or from this journal, and the operator's word decides.
+    /// Handles an operator's abort of a transaction identified by its records. If the transaction is known here, it
+    /// ends in all its lanes. Otherwise its outcome was lost to corruption in the lane or in this journal, and the
+    /// operator's decision stands.
     fn abort_for_lane(
         &mut self,
         cx: &mut Context<'_>,
@@ -376,7 +386,7 @@ impl Coordinator {
         }
     }
 
-    /// Holds a message that only the present coordinator may send.
+    /// Holds back a message that only the current coordinator may send.
     fn hold(&mut self, cx: &mut Context<'_>, message: CommitMessage) {
         if self.held.iter().all(|(_, held)| *held != message) {
             write_barrier(cx.journal);
@@ -384,7 +394,8 @@ impl Coordinator {
         }
     }
 
-    /// Adds the messages that are due to `out`. Answers to joins come first: behind a decision, a lane would have to ask again.
+    /// Adds the messages that are due to `out`. Join responses come first, because a lane that got one after a decision
+    /// would have to ask again.
     pub fn take_messages(&mut self, cx: &mut Context<'_>, out: &mut Vec<CommitMessage>) {
         let (now, journal_end) = (cx.now.monotonic, cx.committed_end);
         self.joins.retain(|&(producer_id, lane), join| {
@@ -396,7 +407,8 @@ impl Coordinator {
             else {
                 return false;
             };
-            // The answer is checked now, and not when the lane asked. If the transaction has ended, the lane asks again.
+            // The response is based on the state now, not when the lane asked. If the transaction has ended, the lane
+            // asks again.
             let open = id
                 .state
                 .open
@@ -421,8 +433,8 @@ impl Coordinator {
             self.held.extract_if(.., |(end, _)| *end <= journal_end).map(|(_, message)| message),
         );
 
-        // A decision leaves only when it is committed, or the next coordinator could decide otherwise. It is repeated
-        // until each lane has confirmed it.
+        // A decision is sent only once it is committed, because the next coordinator could otherwise decide
+        // differently. It is resent until every lane has confirmed it.
         for name in &self.unfinished {
             let Some(Id { state: IdState { ending: Some(ending), .. }, decide_at, .. }) =
                 self.ids.get_mut(name)
@@ -446,7 +458,8 @@ impl Coordinator {
         }
     }
 
-    /// Aborts overdue transactions, records completed ones, and forgets idle ids. `is_wall_trusted`: ids may expire.
+    /// Aborts overdue transactions, records completed ones, and forgets idle ids. Ids expire only if `is_wall_trusted`
+    /// is set.
     pub fn on_tick(&mut self, cx: &mut Context<'_>, is_wall_trusted: bool) {
         let is_overdue = |id: &Id| {
             id.state.open.is_some() && id.state.ending.is_none() && id.deadline <= cx.now.monotonic
@@ -469,7 +482,7 @@ impl Coordinator {
         }
     }
 
-    /// Forgets a page of the ids that have expired.
+    /// Forgets one page of expired ids.
     fn forget_idle(&mut self, cx: &mut Context<'_>) {
         let expired = self
             .idle
@@ -551,13 +564,13 @@ impl Coordinator {
         self.unfinished.len()
     }
 
-    /// When the oldest transaction began that is open or ending.
+    /// When the oldest open or ending transaction began.
     pub fn oldest_began_at(&self) -> Option<Wall> {
         let ids = self.unfinished.iter().filter_map(|name| self.ids.get(name));
         ids.filter_map(|id| id.state.oldest_unfinished()).map(|oldest| oldest.began_at).min()
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -606,14 +619,14 @@ impl Coordinator {
     }
 }
 
-/// The refusal that a coordinator means by this code in its answer to a lane.
+/// Translates the error code in a coordinator's response to a lane back into the reason for the rejection.
 pub fn join_refusal(code: ErrorCode) -> Refusal {
     let known = [FENCED, UNKNOWN_ID, ABORTED, NOT_ADDED, TOO_MANY_LANES, TRANSACTIONAL_ID_DENIED];
     let unknown = Refusal::new(code, "the coordinator has refused the write");
     known.into_iter().find(|refusal| refusal.code == code).unwrap_or(unknown)
 }
 
-/// A record that is not appended yet serves as well. So barriers never pile up while the log refuses them.
+/// Any pending record already acts as a barrier, so barriers never pile up while the log is rejecting appends.
 fn write_barrier(journal: &mut Journal) {
     if journal.backlog() == 0 {
         journal.push(&Arc::default(), Record::Barrier);

@@ -1,6 +1,7 @@
 //! The durable state of one transactional id, and its records.
 //!
-//! A record has the whole state, so a snapshot is one record per id, and a crash cannot keep half a change.
+//! Each record contains the whole state, so a snapshot is one record per id, and a crash cannot leave a change half
+//! applied.
 
 use corelog_base::account::Account;
 use corelog_base::codec::{self, DecodeError, fields, read_optional, variants, write_optional};
@@ -14,14 +15,14 @@ use crate::journal::JournalRecord;
 
 const FORMAT: u8 = 1;
 
-/// A change of the transactional id that is the record's key.
+/// A change to the transactional id in the record's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly every record is a state")]
 pub enum Record {
     State(IdState),
     /// The id has expired.
     Forgotten,
-    /// Changes nothing, and has an empty key. Its commit shows that the coordinator is not deposed.
+    /// A no-op with an empty key. Its commit proves that the coordinator has not been deposed.
     Barrier,
 }
 
@@ -29,16 +30,17 @@ pub enum Record {
 pub struct IdState {
     /// Only this producer may open a transaction.
     pub(super) producer: ProducerEpoch,
-    /// The producer before the last change of its epoch. An `Init` that names it is a retry, and gets `producer`.
+    /// The producer before its last epoch change. An `Init` that names it is a retry, and gets `producer`.
     pub(super) previous: Option<ProducerEpoch>,
     pub(super) timeout_ms: u32,
     pub(super) used_at: Wall,
     pub(super) open: Option<Transaction>,
     /// The transaction before `open`, until all its lanes have confirmed the decision.
     pub(super) ending: Option<Ending>,
-    /// The latest decision, for a request that repeats it.
+    /// The latest decision, kept for responding to retries.
     pub(super) last_end: Option<LastEnd>,
-    /// The sender of the latest `Init`. No other principal may write under the id. Unknown in a record from before cluster version 3.
+    /// The sender of the latest `Init`. No other principal may write under the id. Unknown in records that predate
+    /// cluster version 3.
     pub(super) owner: Account,
 }
 
@@ -47,7 +49,8 @@ pub struct Transaction {
     /// The journal offset of its first record.
     pub number: Offset,
     pub began_at: Wall,
-    /// Each lane with the first partition that was named for it. A lane leaves the list when it confirms the decision.
+    /// Each lane with the first partition that was added for it. A lane is removed from the list when it confirms the
+    /// decision.
     pub lanes: Vec<(LaneId, PartitionId)>,
 }
 
@@ -56,7 +59,7 @@ pub struct Ending {
     pub transaction: Transaction,
     pub producer: ProducerEpoch,
     pub outcome: TransactionOutcome,
-    /// The journal offset behind the decision.
+    /// The journal offset just after the decision.
     pub decided_end: Offset,
 }
 
@@ -69,12 +72,12 @@ pub struct LastEnd {
     pub next: ProducerEpoch,
 }
 
-/// Why a transaction has ended.
+/// Why a transaction ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// The producer has asked for the commit or the abort.
+    /// The producer requested the commit or abort.
     Request,
-    /// The timeout has passed, an operator has aborted the transaction, or its producer has asked for a new epoch.
+    /// The transaction timed out, an operator aborted it, or its producer asked for a new epoch.
     Timeout,
     /// Another producer has taken over the id.
     Successor,
@@ -107,7 +110,7 @@ impl IdState {
         }
     }
 
-    /// The transaction that [`Self::transaction_state`] is about, if it is unfinished.
+    /// The transaction that [`Self::transaction_state`] describes, if it is unfinished.
     pub(super) fn oldest_unfinished(&self) -> Option<&Transaction> {
         self.ending.as_ref().map(|ending| &ending.transaction).or(self.open.as_ref())
     }

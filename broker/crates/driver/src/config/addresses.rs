@@ -9,8 +9,8 @@ pub fn is_reachable_address(text: &str) -> bool {
 }
 
 impl Config {
-    /// Returns the bootstrap addresses for Corelog's clients, and those for Kafka's. Assumes that all brokers have the
-    /// same settings for Kafka's clients.
+    /// Returns the bootstrap addresses for Corelog clients and for Kafka clients. Assumes that all brokers have the
+    /// same Kafka settings.
     ///
     /// # Errors
     /// If `cluster.brokers` is invalid.

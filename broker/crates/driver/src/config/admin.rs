@@ -1,4 +1,4 @@
-//! Settings of the admin port: probes, metrics and the web console.
+//! Settings for the admin port, which serves probes, metrics and the web console.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,17 +7,17 @@ use super::Listen;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdminSettings {
-    /// `Auto` is on loopback, 2000 above the port for clients.
+    /// `Auto` listens on loopback, at the client port plus 2000.
     pub listen: Listen,
-    /// Host names under which a browser may open the console, besides `localhost` and IP addresses.
+    /// Host names under which a browser may open the console, in addition to `localhost` and IP addresses.
     pub hosts: Vec<String>,
     /// Serves the web console, which shows records.
     pub console: bool,
-    /// The name of the cluster in the console. Empty: the start of the cluster's id.
+    /// The cluster name shown in the console. If empty, the start of the cluster id is shown.
     pub cluster_name: String,
-    /// The console offers no actions, whatever rights its user has.
+    /// Disables all actions in the console, regardless of the user's permissions.
     pub read_only: bool,
-    /// Maximum number of topics with metrics of their own. The same limit applies to groups and to queues.
+    /// Maximum number of topics that get their own metrics. The same limit applies to groups and to queues.
     pub series_max: u32,
 }
 

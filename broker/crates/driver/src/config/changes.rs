@@ -5,7 +5,7 @@ use toml::{Table, Value};
 use super::Config;
 
 impl Config {
-    /// The names of the settings in which `new` differs, and which a running broker does not apply.
+    /// The names of the settings that differ in `new` and that a running broker cannot apply.
     pub fn changes_that_need_restart(&self, new: &Self) -> Vec<String> {
         let new = Self { log_level: self.log_level.clone(), ..new.clone() };
         let (old, new) = (settings(self), settings(&new));
@@ -17,7 +17,7 @@ impl Config {
 /// Each setting under its full name, such as `log.flush`.
 fn settings(config: &Config) -> Vec<(String, Value)> {
     let mut settings = Vec::new();
-    // Every value that a file can have can be written again.
+    // Any value that can be read from a file can also be serialized.
     for (key, value) in Table::try_from(config).unwrap_or_default() {
         match value {
             Value::Table(section) => settings

@@ -1,4 +1,4 @@
-//! The settings of `[cluster]`: the members of the cluster, and this broker's role in it.
+//! The `[cluster]` settings: the cluster's members, and this broker's role in it.
 
 use std::ops::RangeInclusive;
 
@@ -19,28 +19,29 @@ const REPLACE_AFTER_MS: RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// Id of the cluster to which the data must belong, 32 hexadecimal digits. Empty: taken from the data directories,
-    /// or chosen at random at the first start.
+    /// Id of the cluster that the data must belong to, as 32 hexadecimal digits. If empty, it is taken from the data
+    /// directories, or chosen at random on first startup.
     pub id: String,
-    /// Number of this broker. 0: the entry of `brokers` with its address; without those, it runs without a cluster.
+    /// This broker's number. If 0, it is taken from the entry in `brokers` that has this broker's address. If `brokers`
+    /// is also empty, the broker runs standalone.
     pub broker: u32,
-    /// The brokers that start the cluster, including this one, as `number@host:port`. For a joining broker: some
-    /// existing members, and itself.
+    /// The brokers that form the initial cluster, including this one, as `number@host:port`. A joining broker lists
+    /// itself and some existing members.
     pub brokers: Vec<String>,
-    /// Never start a new cluster, even if no listed broker has data. Only relevant at this broker's first start.
+    /// Never start a new cluster, even if no listed broker has data. Only relevant on this broker's first startup.
     pub join: bool,
-    /// `host:port` at which clients and other brokers reach this one. Empty: its entry in `brokers`; without a cluster,
-    /// `listen`.
+    /// The `host:port` at which clients and other brokers reach this broker. If empty, its entry in `brokers` is used,
+    /// or `listen` for a standalone broker.
     pub advertise: String,
-    /// Rack or availability zone. The replicas of a lane are placed on different racks. Empty: none.
+    /// Rack or availability zone. A lane's replicas are placed on different racks. Empty means no rack.
     pub rack: String,
-    /// Default number of replicas of a lane. Odd.
+    /// Default replication factor of a lane. Must be odd.
     pub replicas: u32,
     /// Time without contact after which a broker counts as failed and loses its leaderships.
     pub detect_ms: u64,
     /// Move leaderships automatically to balance the load.
     pub balance_leaders: bool,
-    /// Time after which the replicas of an absent broker or a dead disk are rebuilt elsewhere. 0: no healing.
+    /// Time after which the replicas of an absent broker or a dead disk are rebuilt elsewhere. 0 disables self-healing.
     pub replace_after_ms: u64,
 }
 
@@ -69,12 +70,12 @@ impl Default for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Id of this broker. A broker without a cluster is broker 1.
+    /// This broker's id. A standalone broker is broker 1.
     pub fn broker_id(&self) -> BrokerId {
         BrokerId(self.broker.max(1))
     }
 
-    /// `None` if healing is turned off.
+    /// Returns `None` if self-healing is disabled.
     pub fn replace_after(&self) -> Option<Nanos> {
         (self.replace_after_ms > 0).then(|| Nanos::from_millis(self.replace_after_ms))
     }
@@ -129,7 +130,8 @@ impl ClusterSettings {
         Ok(named)
     }
 
-    /// The `host:port` at which the other brokers reach this one, as it is written. `None` without a cluster.
+    /// The `host:port` at which the other brokers reach this one, as written in the configuration. Returns `None` for a
+    /// standalone broker.
     pub(crate) fn own_address(&self) -> Result<Option<String>, ConfigError> {
         let own = self.named_brokers()?.into_iter().find(|named| named.number == self.broker);
         Ok(own.map(

@@ -3,8 +3,8 @@
 //! environment.
 //!
 //! An unknown variable that looks like a setting is an error that suggests the nearest known one. Other variables with
-//! the prefix are ignored: the command line client has one, and container platforms create some (`CORELOG_PORT`,
-//! `CORELOG_SERVICE_HOST`) from the name of a service.
+//! the prefix are ignored: the command line client uses one, and container platforms derive some (`CORELOG_PORT`,
+//! `CORELOG_SERVICE_HOST`) from a service's name.
 
 use strsim::levenshtein;
 use toml::{Table, Value};
@@ -43,7 +43,7 @@ pub fn overlay(
             refuse_near(&variable, &text, known, &settings)?;
             continue;
         };
-        // A script that has failed to fill a variable must not switch off what the file asks for.
+        // A variable that a script accidentally left empty must not disable what the file configures.
         if text.is_empty() && setting.section.is_some_and(|it| security::SECTIONS.contains(&it)) {
             return Err(ConfigError(format!(
                 "The variable `{variable}` is empty: give it a value, or unset it."
@@ -94,7 +94,7 @@ fn insert(table: &mut Table, setting: &Setting<'_>, value: Value) {
     }
 }
 
-/// The settings that are lists of numbers. Their defaults are empty and do not show the type of their elements.
+/// The settings that are lists of numbers. Their defaults are empty, so the element type cannot be inferred from them.
 const NUMBERS: [&str; 2] = ["cores", "housekeeping_cores"];
 
 fn texts<'a>(parts: impl Iterator<Item = &'a str>) -> Value {
@@ -159,7 +159,8 @@ fn refuse_near(
         .iter()
         .map(|setting| (levenshtein(variable, &setting.variable), &setting.variable))
         .min();
-    // A whole setting with a suffix is meant as that setting, even if the name of another one is nearer.
+    // A full setting name followed by a suffix refers to that setting, even if another setting's name is a closer
+    // match.
     let with_suffix =
         settings.iter().find(|setting| variable.starts_with(&format!("{}_", setting.variable)));
     let nearest = with_suffix.map(|setting| (0, &setting.variable)).or(nearest);

@@ -1,4 +1,4 @@
-//! The settings of `[kafka]`: the port for Kafka's clients, and how they see the cluster.
+//! The `[kafka]` settings: the port for Kafka clients, and how they see the cluster.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -10,19 +10,20 @@ use super::{ClusterSettings, ConfigError, Listen, Listener};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KafkaSettings {
-    /// Address of the first node. With port 0 the kernel chooses.
+    /// Address of the first node. With port 0, the kernel chooses a free port.
     pub listen: Listen,
-    /// `host` or `host:port` at which clients reach the first node. Empty: derived from the other settings.
+    /// The `host` or `host:port` at which clients reach the first node. If empty, it is derived from the other
+    /// settings.
     pub advertise: String,
-    /// Further ports, each with the address that its clients are told.
+    /// Additional listeners, each with the address advertised to its clients.
     pub listeners: Vec<Listener>,
     #[serde(with = "LayoutName")]
     pub nodes: NodeLayout,
-    /// A Metadata request creates the topics that it misses, if it allows that.
+    /// Create missing topics named in a Metadata request, if the request allows it.
     pub auto_create_topics: bool,
-    /// Partitions of a topic that is created without a count.
+    /// Number of partitions for a topic that is created without a partition count.
     pub default_partitions: u32,
-    /// Unpack each compressed batch, and check its records.
+    /// Decompress each compressed batch and validate its records.
     pub check_compressed: bool,
 }
 
@@ -47,7 +48,7 @@ impl Default for KafkaSettings {
     }
 }
 
-/// A host that is not resolved, and perhaps a port.
+/// An unresolved host and an optional port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Advertised<'a> {
     /// An IPv6 address has no brackets here.
@@ -56,7 +57,7 @@ pub(crate) struct Advertised<'a> {
 }
 
 impl<'a> Advertised<'a> {
-    /// Parses `host`, `host:port`, `[IPv6]` or `[IPv6]:port`. Refuses what no client could connect to.
+    /// Parses `host`, `host:port`, `[IPv6]` or `[IPv6]:port`. Rejects addresses that no client could connect to.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !text.ends_with(']') => {
@@ -78,7 +79,7 @@ impl<'a> Advertised<'a> {
 }
 
 impl KafkaSettings {
-    /// The settings for a broker of a local cluster, whose predecessors take so many ports.
+    /// The settings for a broker in a local cluster, given the number of ports that the brokers before it use.
     pub fn shifted(&self, ports: usize) -> Self {
         let port = Advertised::parse(&self.advertise).and_then(|advertised| advertised.port);
         let advertise = match (self.advertise.rsplit_once(':'), port) {
@@ -106,7 +107,7 @@ impl KafkaSettings {
                     .into(),
             ));
         }
-        // Another broker may still show itself as one node, whose id is its number.
+        // Another broker may still present itself as a single node, whose id is its broker number.
         let own = cluster.broker_id().0;
         match cluster
             .named_brokers()?

@@ -1,4 +1,4 @@
-//! The address of a port that can be switched off, or left to the broker.
+//! A listen address that can also be disabled or chosen automatically.
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub enum Listen {
     Off,
-    /// A fixed distance above the broker's own port, so that the brokers of one host get different ones. Any free port if
-    /// that one is taken.
+    /// A fixed offset above the broker's own port, so that brokers on the same host get different ports. Falls back to
+    /// any free port if that one is taken.
     Auto,
     At(SocketAddr),
 }
 
 impl Listen {
-    /// The setting for a broker of a local cluster, whose predecessors take so many ports.
+    /// The setting for a broker in a local cluster, given the number of ports that the brokers before it use.
     pub fn shifted(self, ports: usize) -> Self {
         match self {
             Self::At(first) if first.port() != 0 => {

@@ -1,4 +1,4 @@
-//! The entries of `listeners` and `kafka.listeners`: further ports, each with the address that its clients are told.
+//! The entries in `listeners` and `kafka.listeners`: additional ports, each with the address advertised to its clients.
 
 use std::net::SocketAddr;
 
@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use super::addresses::join;
 use super::{Advertised, Config, ConfigError, Listen};
 
-/// A further listener. Its text is `NAME IP:PORT HOST:PORT`.
+/// An additional listener, written as `NAME IP:PORT HOST:PORT`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Listener {
     pub(crate) name: ListenerName,
-    /// The address to bind. With a Kafka node per shard, that of the first node.
+    /// The address to bind. With one Kafka node per shard, this is the first node's address.
     pub(crate) listen: SocketAddr,
-    /// The host and the port that clients are told.
+    /// The host and port advertised to clients.
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
 impl Listener {
-    /// The entry for a broker of a local cluster, whose predecessors take so many ports.
+    /// The entry for a broker in a local cluster, given the number of ports that the brokers before it use.
     pub fn shifted(&self, ports: usize) -> Self {
         let shift = |port: u16| port.saturating_add(ports as u16);
         let listen = SocketAddr::new(self.listen.ip(), shift(self.listen.port()));
@@ -64,7 +64,7 @@ impl From<Listener> for String {
 }
 
 impl Config {
-    /// The further listeners of both protocols, each with the name of its setting.
+    /// The additional listeners of both protocols, each with the name of its setting.
     pub(crate) fn further_listeners(&self) -> impl Iterator<Item = (&'static str, &Listener)> {
         let native = self.listeners.iter().map(|listener| ("listeners", listener));
         native.chain(self.kafka.listeners.iter().map(|listener| ("kafka.listeners", listener)))

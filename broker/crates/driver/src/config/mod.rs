@@ -2,8 +2,8 @@
 //! validates them. It reads no files and does not inspect the host. `corelogd.toml` explains every key;
 //! `environment.rs` lets environment variables override the file.
 //!
-//! An unknown key is an error that suggests the nearest known one. Otherwise a typing error in a setting could go
-//! unnoticed for a long time.
+//! An unknown key is an error that suggests the nearest known one. Otherwise a typo in a setting could go unnoticed for
+//! a long time.
 
 mod addresses;
 mod admin;
@@ -51,22 +51,23 @@ pub const DOCUMENTED: &str = include_str!("../../../../corelogd.toml");
 pub struct Config {
     /// Address for clients and other brokers. With port 0 the kernel chooses a free port.
     pub listen: SocketAddr,
-    /// Further ports for clients, each with the address that they are told.
+    /// Additional client listeners, each with its advertised address.
     pub listeners: Vec<Listener>,
     /// Data directories, one per disk. The first also holds the metadata.
     pub data: Vec<PathBuf>,
-    /// Number of shards, each on its own core. 0: one per core in `cores`, or as many as the process's cores and its
-    /// cgroup allow.
+    /// Number of shards, each on its own core. 0 means one per core in `cores`, or as many as the process's CPU
+    /// affinity and cgroup allow.
     pub shards: usize,
-    /// Cores for the shards, in order. Empty: the cores that the process may use.
+    /// Cores for the shards, in order. If empty, the cores available to the process are used.
     pub cores: Vec<usize>,
-    /// Reserves the last shards for the topics that name a pool.
+    /// Reserves the last shards for topics that are assigned to a pool.
     pub pools: Vec<PoolSettings>,
-    /// Free disk space that each data directory must have at the first start. Later only the cleaner may use it.
+    /// Free disk space that each data directory must have on first startup. After that, only the cleaner may use this
+    /// reserve.
     pub free_bytes_min: u64,
-    /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reads it again at SIGHUP.
+    /// Minimum severity of log lines: error, warn, info, debug or trace. `corelogd` reloads it on SIGHUP.
     pub log_level: String,
-    /// Format of the log lines of `corelogd`.
+    /// Format of the `corelogd` log lines.
     pub log_format: LogFormat,
     pub cluster: ClusterSettings,
     pub security: SecuritySettings,
@@ -79,27 +80,29 @@ pub struct Config {
     pub memory: MemorySettings,
     pub network: NetworkSettings,
     pub runtime: RuntimeSettings,
-    /// Applies to one start and is not read from the file: this member of a cluster has moved to other disks or another
-    /// address. Its data directories would otherwise be refused as a copy.
+    /// Declares that this cluster member has moved to other disks or another address. Its data directories would
+    /// otherwise be rejected as a copy. Applies to one startup and is not read from the file.
     #[serde(skip)]
     pub is_moved: bool,
-    /// The settings of earlier releases that the file or the environment still has. The start warns of them.
+    /// Obsolete settings from earlier releases that are still present in the file or the environment. Startup logs a
+    /// warning about them.
     #[serde(skip)]
     pub removed_settings: Vec<String>,
-    /// Applies to one start and is not read from the file: give up the records that only lost files had.
+    /// Accepts the loss of records that existed only in lost files. Applies to one startup and is not read from the
+    /// file.
     #[serde(skip)]
     pub accepts_lost_files: bool,
-    /// Accepts lost files although the bucket may have their records. Only from the command line.
+    /// Accepts lost files even though the bucket may have their records. Can only be set on the command line.
     #[serde(skip)]
     pub ignores_bucket: bool,
-    /// The cluster never has other brokers than `cluster.brokers`, so a first start waits for no others. Set for a
-    /// cluster in one process, and never read from a file.
+    /// The cluster never has any brokers other than `cluster.brokers`, so the first startup does not wait for others.
+    /// Set for an in-process cluster, and never read from a file.
     #[serde(skip)]
     pub lists_all_brokers: bool,
-    /// Not read from the file: the numbers of data directories that are gone for good.
+    /// The numbers of the data directories that are permanently lost. Not read from the file.
     #[serde(skip)]
     pub lost_disks: Vec<u8>,
-    /// Not read from the file: accept data directories on tmpfs. See [`Config::make_volatile`].
+    /// Accepts data directories on tmpfs. Not read from the file. See [`Config::make_volatile`].
     #[serde(skip)]
     pub is_volatile: bool,
 }
@@ -117,8 +120,8 @@ pub enum LogFormat {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MemorySettings {
-    /// Memory budget of one shard for buffers, requests, groups and queues together. 0: the shards divide a quarter
-    /// of the memory of the host or its cgroup.
+    /// Each shard's total memory budget for buffers, requests, groups and queues. If 0, the shards split a quarter of
+    /// the host's or cgroup's memory.
     pub shard_bytes: u64,
     /// Registered I/O memory of one shard. Buffers are allocated from it first.
     pub io_bytes: u64,
@@ -128,14 +131,15 @@ pub struct MemorySettings {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NetworkSettings {
-    /// Largest frame: control table and payload together.
+    /// Maximum frame size, including both the control table and the payload.
     pub frame_bytes_max: u64,
     /// Maximum number of connections per shard.
     pub connections_max: u32,
     /// Maximum number of connections per shard from one address.
     pub connections_per_address_max: u32,
-    /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker
-    /// with a cluster key ignores it: there the address with the most handshakes loses one when 1,024 are pending.
+    /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker with a
+    /// cluster key ignores this setting. Instead, once 1,024 handshakes are pending, it drops one from the address that
+    /// has the most.
     pub preambles_per_address_max: u32,
     /// Time limit for the first 16 bytes of a connection, including its TLS handshake.
     pub preamble_ms_max: u64,
@@ -145,20 +149,21 @@ pub struct NetworkSettings {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RuntimeSettings {
-    /// How the shards reach disks and sockets.
+    /// The I/O backend that the shards use for disks and sockets.
     pub io: IoChoice,
-    /// Cores for the threads that are no shards. Empty: they are not moved.
+    /// Cores for all threads other than shards. If empty, those threads are not moved.
     pub housekeeping_cores: Vec<usize>,
-    /// Allows `cores` to list a core more than once. For experiments: such shards delay each other.
+    /// Allows `cores` to list a core more than once. Meant for experiments, because shards that share a core delay each
+    /// other.
     pub share_cores: bool,
-    /// Time for which an idle executor spins before it sleeps. Must not be used with durable writes: flushes run on the
-    /// same core.
+    /// How long an idle executor spins before it sleeps. Must not be used with durable writes, because fsyncs run on
+    /// the same core.
     pub spin_us: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,
-    /// Time limit for a graceful stop. Shards that are still running then are aborted.
+    /// Timeout for a graceful shutdown. Shards that are still running after it are aborted.
     pub stop_ms_max: u64,
-    /// Keep histograms of stage times, and the slowest produce requests.
+    /// Record per-stage latency histograms and the slowest produce requests.
     pub record_requests: bool,
 }
 
@@ -170,7 +175,7 @@ pub enum IoChoice {
     Auto,
     /// The broker does not start without io_uring.
     IoUring,
-    /// epoll, and a pool of threads for the disk.
+    /// epoll, with a thread pool for disk I/O.
     Threads,
 }
 
@@ -210,7 +215,7 @@ impl Default for Config {
 
 impl Default for MemorySettings {
     fn default() -> Self {
-        // 10 MiB of registered memory hold ten commits of the largest size, open or in flight.
+        // 10 MiB of registered memory holds ten maximum-size write groups, open or in flight.
         Self { shard_bytes: 0, io_bytes: 10 << 20 }
     }
 }
@@ -301,8 +306,8 @@ impl Config {
         Ok(Self { removed_settings, ..config })
     }
 
-    /// For tests of applications: accepts data directories on tmpfs, where no acknowledgment is durable. Shrinks the
-    /// settings that still have their defaults, so that the broker fits a tmpfs of 256 MiB.
+    /// For application tests: accepts data directories on tmpfs, where acknowledged data is not durable. Also shrinks
+    /// the settings that still have their defaults, so that the broker fits in a 256 MiB tmpfs.
     pub fn make_volatile(&mut self) {
         let defaults = Self::default();
         self.is_volatile = true;
@@ -352,7 +357,7 @@ impl Config {
         self.cluster.check()?;
         self.kafka.check(&self.cluster)?;
         self.check_listeners()?;
-        // The number of shards may depend on the host, so the start checks the pools again.
+        // The number of shards may depend on the host, so the pools are checked again at startup.
         self.pools_within(SHARDS_MAX.into())?;
         within("shards", self.shards as u64, 0, SHARDS_MAX as u64)?;
         if !self.cores.is_empty() && self.shards > self.cores.len() {
@@ -416,8 +421,8 @@ impl Config {
     }
 }
 
-/// Returns an error that names the wrong setting. The parser's error for the whole file does not name it, so each
-/// setting is parsed alone.
+/// Returns an error that names the invalid setting. The parser's error for the whole file does not name it, so each
+/// setting is parsed on its own.
 fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
     let alone = |key: String, value| toml::Table::from_iter([(key, value)]);
     for (key, value) in table {

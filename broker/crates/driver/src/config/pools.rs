@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError};
 
-/// A pool of reserved cores. The pools take the last shards, in their order.
+/// A pool of reserved cores. The pools take the last shards, in the order listed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoolSettings {
-    /// The value of the topic config `pool`.
+    /// The name that topics use in their `pool` config.
     pub name: String,
     pub shards: u16,
-    /// Existing lanes that run on the pool's shards, with their present topics.
+    /// Existing lanes to run on the pool's shards, along with their current topics.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<u32>,
-    /// One of the data directories, which then has only the pool's lanes.
+    /// One of the data directories, to be dedicated to the pool's lanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<PathBuf>,
 }
@@ -30,7 +30,7 @@ impl PoolSettings {
 }
 
 impl Config {
-    /// Checks the pools of a broker with so many shards. A pool's `disk` is an index into `data`.
+    /// Validates the pools for a broker with this many shards. A pool's `disk` is an index into `data`.
     pub(crate) fn pools_within(&self, shards: usize) -> Result<Vec<Pool>, ConfigError> {
         let mut pools = Vec::new();
         for PoolSettings { name, shards, lanes, data } in &self.pools {
@@ -60,8 +60,8 @@ impl Config {
         }
     }
 
-    /// The number of shards outside the pools. Only they listen on shared ports, so a pool gets only
-    /// the connections that name its shards.
+    /// The number of shards outside the pools. Only these listen on shared ports, so a pool gets only the connections
+    /// that explicitly ask for its shards.
     pub(crate) fn ordinary_shards(&self, shards: usize) -> usize {
         self.pools.iter().fold(shards, |left, pool| left.saturating_sub(pool.shards.into()))
     }

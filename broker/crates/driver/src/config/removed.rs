@@ -1,13 +1,13 @@
-//! Settings that an earlier release had. They are ignored with a warning, so that an upgraded broker starts.
+//! Obsolete settings from earlier releases. They are ignored with a warning, so that an upgraded broker still starts.
 
 use toml::{Table, Value};
 
 use super::environment::PREFIX;
 
-/// Section and key of each.
+/// The section and key of each removed setting.
 const REMOVED: [(&str, &str); 1] = [("runtime", "disk_wait_us_max")];
 
-/// Takes these settings out of a file and the environment. Returns their names, as the operator has written them.
+/// Removes these settings from the file and the environment. Returns their names as the operator wrote them.
 pub fn take(file: &mut Table, variables: &mut Vec<(String, String)>) -> Vec<String> {
     let mut names = Vec::new();
     for (section, key) in REMOVED {

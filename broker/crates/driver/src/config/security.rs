@@ -1,6 +1,7 @@
-//! The settings of `[security]`, `[tls]` and `[oauth]`.
+//! The `[security]`, `[tls]` and `[oauth]` settings.
 //!
-//! The cluster key is the only switch. The other settings need it, and a broker without it listens on loopback only.
+//! The cluster key is the single switch that enables security. The other settings require it, and a broker without it
+//! listens on loopback only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,36 +12,36 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, ConfigError, Listen};
 
-/// The tables of this module.
+/// The TOML tables that this module handles.
 pub(super) const SECTIONS: [&str; 3] = ["security", "tls", "oauth"];
 
 const HTTPS: &str = "https://";
 
-/// The switch for TLS, logins and access rules.
+/// Enables TLS, logins and ACL rules.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SecuritySettings {
-    /// File of the cluster key. Empty: the broker is not secured.
+    /// Path of the cluster key file. If empty, the broker is not secured.
     pub key: PathBuf,
     /// Clients may log in with SCRAM on connections without TLS.
     pub plaintext_clients: bool,
-    /// A broker without a key may listen beyond loopback.
+    /// Allows a broker without a cluster key to listen on non-loopback addresses.
     pub insecure: bool,
 }
 
-/// The operator's own certificates. Each empty path switches its feature off.
+/// The operator's own certificates. An empty path disables the corresponding feature.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSettings {
-    /// More host names and IP addresses for the certificate that the broker issues to itself.
+    /// Additional host names and IP addresses for the certificate that the broker issues to itself.
     pub hosts: Vec<String>,
     /// Certificate chain for clients and browsers.
     pub certificate: PathBuf,
     /// Private key of `certificate`.
     pub key: PathBuf,
-    /// Authorities whose certificates identify clients.
+    /// CAs whose certificates identify clients.
     pub client_ca: PathBuf,
-    /// Revocation lists of these authorities.
+    /// Certificate revocation lists for those CAs.
     pub client_crl: PathBuf,
     pub principal: PrincipalSetting,
 }
@@ -64,17 +65,17 @@ impl From<PrincipalSetting> for String {
     }
 }
 
-/// The identity provider whose tokens are accepted. Either all of the first three are set, or none.
+/// The identity provider whose tokens are accepted. The first three fields must be either all set or all empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OauthSettings {
-    /// The required claim `iss`.
+    /// The required value of the `iss` claim.
     pub issuer: String,
-    /// A value that the claim `aud` must include.
+    /// A value that the `aud` claim must include.
     pub audience: String,
-    /// File or HTTPS address of the provider's key set.
+    /// Path or HTTPS URL of the provider's key set.
     pub keys: String,
-    /// Authorities that verify the HTTPS server. Empty: those of the operating system.
+    /// CAs for verifying the HTTPS server. If empty, the operating system's CAs are used.
     pub keys_ca: PathBuf,
 }
 
@@ -84,7 +85,7 @@ impl Config {
         is_set(&self.security.key)
     }
 
-    /// Lets the relative paths of keys and certificates start in `folder`, that of the configuration file.
+    /// Resolves relative key and certificate paths against `folder`, the configuration file's directory.
     pub fn resolve_key_paths(&mut self, folder: &Path) {
         let TlsSettings { certificate, key, client_ca, client_crl, .. } = &mut self.tls;
         let paths = [
@@ -103,8 +104,8 @@ impl Config {
         }
     }
 
-    /// Validates the settings of security as a whole. [`Self::check`] leaves that out, since options of the command line
-    /// can still complete a file.
+    /// Validates the security settings as a whole. [`Self::check`] skips this, because command line options may still
+    /// supply what the file lacks.
     ///
     /// # Errors
     /// If a port would be open to the network by mistake, or a setting would be ignored.
@@ -172,8 +173,8 @@ impl Config {
         }
     }
 
-    /// The named addresses that other hosts can reach, each with its setting. An automatic port is never more open
-    /// than `listen`.
+    /// The explicitly configured addresses that other hosts can reach, each with its setting. An automatic port is
+    /// never more exposed than `listen`.
     pub(crate) fn addresses_beyond_loopback(
         &self,
     ) -> impl Iterator<Item = (&'static str, SocketAddr)> {
@@ -206,7 +207,7 @@ impl TlsSettings {
         })
     }
 
-    /// `None` if the broker takes no certificates of clients.
+    /// Returns `None` if the broker does not accept client certificates.
     pub(crate) fn naming(&self) -> Option<CertificateNaming> {
         is_set(&self.client_ca).then(|| self.principal.0.clone())
     }
@@ -285,7 +286,7 @@ mod tests {
         }
     }
 
-    /// A variable that a script has failed to fill does not switch off what the file asks for.
+    /// A variable that a script accidentally left empty does not disable what the file configures.
     #[test]
     fn empty_variable_does_not_override_the_file() {
         for key in ["security.key", "tls.client_crl"] {

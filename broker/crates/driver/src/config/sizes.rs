@@ -1,11 +1,11 @@
-//! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name takes one in place of a number.
+//! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name accepts one instead of a number.
 
 use bytesize::ByteSize;
 use toml::{Table, Value};
 
 use super::ConfigError;
 
-/// The end of the error about a size that cannot be read.
+/// The advice appended to the error for a size that cannot be parsed.
 pub const ADVICE: &str = "write a number of bytes, or a size such as \"256MiB\"";
 
 pub fn is_size(key: &str) -> bool {

@@ -8,7 +8,7 @@ pub fn unknown_key(given: &Table, known: &Table) -> Option<String> {
     let unknown = first_unknown(given, known, "")?;
     let mut candidates = Vec::new();
     paths(known, "", &mut candidates);
-    // A key in the wrong table has the right last part, so it counts as near.
+    // A key in the wrong table still has the right last component, so it counts as a close match.
     let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();
     let nearest = candidates
         .into_iter()

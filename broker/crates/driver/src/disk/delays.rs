@@ -1,7 +1,7 @@
-//! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test set a clock wrong.
-//! Both work only in builds with debug assertions, so never in a release.
+//! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test skew a clock. Both work only
+//! in builds with debug assertions, so never in a release.
 //!
-//! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each flush.
+//! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each fsync.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use corelog_base::io::disk::DiskOrder;
 use corelog_runtime::sleep;
 
-/// Whether this build applies delays and a wrong clock.
+/// Whether this build applies delays and clock skew.
 pub const IS_ENABLED: bool = corelog_base::IS_TEST_BUILD;
 
-/// Shorter delays spin: a timer would add about as much again.
+/// Delays shorter than this spin, because a timer would roughly double them.
 const SPIN_MAX: Duration = Duration::from_micros(200);
 
 thread_local! {
@@ -22,17 +22,17 @@ thread_local! {
         let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
         Cell::new(parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}")))
     };
-    /// End of the delayed order that occupies the device.
+    /// When the delayed request that occupies the device finishes.
     static OCCUPIED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Additional time for each disk order of a kind.
+/// The extra delay for each kind of disk request.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Delays {
     pub write: Duration,
     pub flush: Duration,
     pub create: Duration,
-    /// Reads and zeros occupy the device: writes wait behind them.
+    /// Reads and zeroing occupy the device, so writes have to wait for them.
     pub read: Duration,
     pub zero: Duration,
 }
@@ -44,7 +44,7 @@ pub fn assert_enabled() {
     }
 }
 
-/// Waits for the configured delay of this kind of order.
+/// Waits for the delay configured for this kind of request.
 pub async fn before(order: &DiskOrder) {
     let delays = DELAYS.get();
     let occupy = |delay: Duration| {

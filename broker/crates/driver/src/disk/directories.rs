@@ -1,10 +1,12 @@
-//! Finds out at a start which of the broker's data directories the configuration lists, and records that in their identities.
+//! Determines at startup which of the broker's data directories the configuration lists, and records that in their
+//! identity files.
 //!
-//! Each directory has a number for life, and the metadata places replicas by it. So the order in the configuration does not
-//! matter, except that the first directory has the metadata: a start moves it there.
+//! Each directory keeps its number for life, and the metadata places replicas by that number. The order in the
+//! configuration therefore does not matter, except that the first directory holds the metadata, which startup moves
+//! there if necessary.
 //!
-//! A directory without an identity is accepted only if it holds no lanes, and gets a new number. So data without an identity
-//! is never used, and a disk that lost all files is never mistaken for an empty log.
+//! A directory without an identity is accepted only if it holds no lanes, and then gets a new number. As a result, data
+//! without an identity is never used, and a disk that has lost all its files is never mistaken for an empty log.
 
 use std::fs::{
     File, {self},
@@ -26,16 +28,16 @@ use crate::config::ConfigError;
 use crate::net::kafka_ports::CLAIM_FILE;
 use crate::process::start_error::StartError;
 
-/// The files of the metadata, in its directory.
+/// The folder for the metadata log, relative to its data directory.
 pub const METADATA_FOLDER: &str = "lanes/0";
 pub const METADATA_MANIFEST: &str = "manifests/0.manifest";
 
-/// The data directories by their numbers. `None`: the broker no longer has this one.
+/// The data directories, indexed by number. `None` marks one that the broker no longer has.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directories(Vec<Option<PathBuf>>);
 
 impl Directories {
-    /// Number of directories that the broker has had.
+    /// The number of directories that the broker has ever had.
     pub fn count(&self) -> u16 {
         self.0.len() as u16
     }
@@ -57,34 +59,35 @@ impl Directories {
     }
 
     /// # Panics
-    /// If the directory is missing. Shards give no orders for such a one.
+    /// If the directory is missing. Shards never issue requests for a missing directory.
     pub fn path(&self, id: DirectoryId) -> &Path {
         self.0[usize::from(id.0)].as_deref().expect("a directory that the broker has")
     }
 }
 
-/// Expectations from the configuration about the data directories.
+/// What the configuration expects of the data directories.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expected {
     /// The required cluster, if one is configured.
     pub cluster: Option<ClusterId>,
-    /// The broker's number in the cluster. 0: no cluster is configured.
+    /// The broker's number in the cluster, or 0 if no cluster is configured.
     pub number: u32,
     /// See [`Identity::address`].
     pub address: u32,
-    /// The operator says that the broker has moved to other disks or another address, and does not run at its old place.
+    /// The operator has declared that the broker moved to other disks or another address, and no longer runs at its old
+    /// location.
     pub is_moved: bool,
-    /// The disks that the operator says are gone for good.
+    /// The disks that the operator has declared permanently lost.
     pub lost_disks: DirectorySet,
-    /// The operator gives up the newer state of an outdated directory.
+    /// The operator accepts losing the newer state that a stale directory lacks.
     pub accepts_lost_files: bool,
-    /// The other brokers are a quorum, so they can send the metadata.
+    /// The other brokers form a quorum, so they can send the metadata.
     pub may_copy_metadata: bool,
     /// The broker has a cluster key.
     pub has_key: bool,
 }
 
-/// A directory of the configuration, and its identity if it has one.
+/// A configured directory, and its identity if it has one.
 pub struct Listed<'a> {
     pub path: &'a Path,
     pub identity: Option<Identity>,
@@ -95,9 +98,9 @@ pub fn read_all(paths: &[PathBuf]) -> Result<Vec<Listed<'_>>, StartError> {
     paths.iter().map(|path| Ok(Listed { path, identity: identity::read(path)? })).collect()
 }
 
-/// The identity that the broker has written last.
+/// The identity that the broker wrote most recently.
 pub fn newest(listed: &[Listed<'_>]) -> Option<Identity> {
-    // Reversed, so that the first directory wins among equal ones.
+    // Reversed, so that the first directory wins a tie.
     listed
         .iter()
         .rev()
@@ -105,8 +108,8 @@ pub fn newest(listed: &[Listed<'_>]) -> Option<Identity> {
         .max_by_key(|identity| identity.generation)
 }
 
-/// Reads the identities of a broker's directories, or creates them at the first start. The directories must exist and
-/// be locked.
+/// Reads the identities of a broker's directories, or creates them on first startup. The directories must exist and be
+/// locked.
 pub fn establish(
     paths: &[PathBuf],
     expected: Expected,
@@ -127,7 +130,7 @@ pub fn establish(
         && listed.iter().all(is_of_first_start)
         && newest(&listed).is_none_or(|identity| identity.age <= 1)
     {
-        // A first start was interrupted between two directories. No data was stored yet, so it starts again.
+        // The first startup was interrupted between two directories. No data was stored yet, so start over.
         listed.iter_mut().for_each(|directory| directory.identity = None);
     }
     let known = newest(&listed);
@@ -148,13 +151,13 @@ pub fn establish(
     // Directories are updated one after the other, so a difference of one is normal.
     let age_min = newest_age.saturating_sub(1);
     for directory in &listed {
-        // With outdated metadata the broker would vote although it has forgotten its promises.
+        // With stale metadata, the broker would vote despite having forgotten its promises.
         let has_metadata =
             directory.identity.is_some_and(|it| it.directory_index == last.metadata_directory.0);
         let may_be_outdated = expected.accepts_lost_files && !has_metadata;
         check_directory(directory, &last, if may_be_outdated { 0 } else { age_min })?;
     }
-    // A recovery has given up the directories that it was not shown. Their lanes have started empty elsewhere.
+    // A recovery abandons the directories that it was not given. Their lanes have restarted empty elsewhere.
     for Listed { path, identity } in &listed {
         if let Some(old) = identity.filter(|identity| identity.cluster != last.cluster) {
             return Err(foreign(path, &name(old.cluster), &name(last.cluster)));
@@ -181,8 +184,8 @@ pub fn establish(
             (next.in_use, next.metadata_directory) != (last.in_use, last.metadata_directory);
         next.generation += u32::from(has_changed);
     }
-    // New directories are written before the old ones name them as in use. At a first start the first one is written last:
-    // until it has its identity, an interrupted start begins again.
+    // Write new directories before the existing ones list them as in use. On first startup the first directory is
+    // written last, so until it has its identity, an interrupted startup simply starts over.
     let mut writes: Vec<_> = listed.iter().zip(numbers).rev().collect();
     writes.sort_by_key(|(it, _)| it.identity.is_some());
     for (it, directory_index) in writes {
@@ -222,13 +225,13 @@ fn first_identity(path: &Path, expected: Expected, mut random: impl FnMut() -> u
     }
 }
 
-/// Refuses a copy of a member of a cluster. It would call the brokers in its metadata, and pass for that member.
+/// Rejects a copy of a cluster member, which would connect to the brokers in its metadata and impersonate that member.
 fn check_not_copied(
     listed: &[Listed<'_>],
     last: &Identity,
     expected: Expected,
 ) -> Result<(), StartError> {
-    // A single broker calls no other one. Recovered directories may still have to travel to their hosts.
+    // A standalone broker connects to no other broker. Recovered directories may still have to be moved to their hosts.
     let is_member = !matches!(last.number, 0 | STANDALONE);
     let is_recovered = listed.iter().any(|directory| recover::is_pending(directory.path));
     if !is_member || is_recovered || expected.is_moved {
@@ -251,8 +254,8 @@ fn check_not_copied(
     Ok(())
 }
 
-/// Returns the broker's number for its identity, from the `stored` and the `configured` one. `has_identity`: the first
-/// `directory` had an identity before this start.
+/// Returns the broker number to store in the identity, given the `stored` and `configured` numbers. `has_identity` is
+/// whether the first `directory` had an identity before this startup.
 fn number_to_store(
     directory: &Path,
     has_identity: bool,
@@ -276,15 +279,15 @@ fn number_to_store(
     Ok(number)
 }
 
-/// Checks that a directory is empty, or belongs to the broker of `last`. One with an age below `age_min` is an outdated
-/// copy, unless it was drained and taken away.
+/// Checks that a directory is empty or belongs to the same broker as `last`. A directory with an age below `age_min` is
+/// a stale copy, unless it was drained and removed.
 pub fn check_directory(
     &Listed { path, identity }: &Listed<'_>,
     last: &Identity,
     age_min: u32,
 ) -> Result<(), StartError> {
     match identity {
-        // Metadata without an identity is an interrupted copy from another directory, unless this is the first start.
+        // Metadata without an identity is an interrupted copy from another directory, unless this is the first startup.
         None if holds_data_lanes(path) || holds_lanes(path) && last.directory_count == 0 => {
             Err(foreign(path, "no broker (it holds data without an identity)", "a broker"))
         }
@@ -348,7 +351,7 @@ fn assign_numbers(
     }
 }
 
-/// Gives the `first` directory the metadata, unless it has it. The identities then switch to that copy.
+/// Puts the metadata in the `first` directory, unless it is already there. The identities then switch to that copy.
 fn bring_metadata(
     directories: &Directories,
     last: &Identity,
@@ -388,7 +391,7 @@ fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     sync_folders(to)
 }
 
-/// Writes a manifest that lists a missing segment. The broker then waits for the metadata of the other brokers.
+/// Writes a manifest that lists a missing segment, which makes the broker wait for the metadata from the other brokers.
 fn mark_metadata_lost(directory: &Path, identity: &Identity) -> io::Result<()> {
     clear_for_metadata(directory)?;
     let mut block = [0; BLOCK_BYTES];
@@ -405,7 +408,7 @@ fn clear_for_metadata(directory: &Path) -> io::Result<()> {
         .try_for_each(|it| identity::make_private_folder(&directory.join(it)))
 }
 
-/// Removes the log of the metadata, if the directory has one.
+/// Removes the metadata log, if the directory has one.
 pub fn remove_metadata(directory: &Path) -> io::Result<()> {
     let (folder, manifest) = (directory.join(METADATA_FOLDER), directory.join(METADATA_MANIFEST));
     let recovered = directory.join(recover::METADATA_FILE);
@@ -415,7 +418,7 @@ pub fn remove_metadata(directory: &Path) -> io::Result<()> {
     [manifest, recovered].iter().filter(|file| file.exists()).try_for_each(fs::remove_file)
 }
 
-/// Makes the changes to the folders of the metadata durable.
+/// Makes changes to the metadata folders durable.
 pub fn sync_folders(directory: &Path) -> io::Result<()> {
     let folders = [METADATA_FOLDER, "lanes", MANIFESTS, ""].map(|it| directory.join(it));
     folders
@@ -432,7 +435,7 @@ fn has_lost_metadata(holder: &Path, directories: &Directories) -> bool {
         && directories.iter().any(|(_, path)| names_in(&path.join(MANIFESTS)).next().is_some())
 }
 
-/// True if the directory has files of a data lane. Those of the metadata may be an unfinished copy.
+/// Whether the directory has files of a data lane. Metadata files do not count, because they may be an unfinished copy.
 fn holds_data_lanes(directory: &Path) -> bool {
     let mut names =
         ["lanes", MANIFESTS].into_iter().flat_map(|folder| names_in(&directory.join(folder)));

@@ -1,7 +1,8 @@
-//! Notices files that are removed, replaced or cut while the broker runs.
+//! Detects files that are removed, replaced or truncated while the broker is running.
 //!
-//! Linux lets a process write to a file that has no name any more. Every flush succeeds, and the data is gone at the next
-//! start. So a thread checks that the names still lead to the open files. If one does not, its data directory has failed.
+//! Linux lets a process keep writing to an unlinked file. Every fsync succeeds, but the data is gone at the next
+//! startup. A thread therefore checks that each path still refers to the open file. If one does not, its data directory
+//! is treated as failed.
 
 use std::fs::{
     Metadata, {self},
@@ -22,7 +23,7 @@ use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
-/// A file under the name by which the next start will look for it.
+/// A file and the path at which the next startup will look for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamedFile {
     pub path: PathBuf,
@@ -32,7 +33,7 @@ pub struct NamedFile {
 }
 
 impl NamedFile {
-    /// False if the name is gone, or leads to another file or to a shorter one. Other errors prove nothing.
+    /// Returns false if the path is gone, or refers to a different or shorter file. Other errors are inconclusive.
     fn is_in_place(&self) -> bool {
         match fs::metadata(&self.path) {
             Ok(found) => found.ino() == self.inode && found.len() >= self.bytes,
@@ -88,8 +89,8 @@ pub fn start(
     .map_err(StartError::thread)
 }
 
-/// Returns the mount point that `fstab` promises for a new data directory, if nothing is mounted there. The directory
-/// would be on another disk, and look like that of a new broker. `mounts` has the format of `fstab`.
+/// Returns the mount point that `fstab` lists for a new data directory, if nothing is mounted there. The directory
+/// would then end up on the wrong disk and look like a new broker's. `mounts` has the same format as `fstab`.
 pub fn missing_mount<'a>(directory: &Path, fstab: &'a str, mounts: &str) -> Option<&'a Path> {
     fn mount_points(table: &str) -> impl Iterator<Item = &Path> {
         let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));

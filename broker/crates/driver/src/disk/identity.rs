@@ -10,15 +10,16 @@
 //! 256 inode u64        264 birth time u64              272 address u32     276 zeros to 4096
 //! ```
 //!
-//! Inode and birth time are those of this file itself, so they expose a copy that was made file by file. A snapshot of
-//! the whole disk keeps both, and is exposed by its other address.
+//! The inode and birth time are those of this file itself, so they reveal a file-by-file copy. A whole-disk snapshot
+//! preserves both, and is detected by its different address instead.
 //!
-//! The *age* detects disks that were restored from an old copy. It grows soon after each start and regularly while the
-//! broker runs. It is written to all directories before the cluster learns it, and it grows only when the cluster has
-//! registered the previous value. A restored disk therefore stays younger than the registered age. The two copies are
-//! overwritten in turn, since a full disk has no room for a new file.
+//! The age is a counter that detects disks restored from an old copy. It is incremented soon after each startup and
+//! periodically while the broker runs. It is written to all directories before the cluster learns it, and is
+//! incremented only once the cluster has registered the previous value, so a restored disk always stays below the
+//! registered age. To update the age, the two copies are overwritten one after the other, because a full disk has no
+//! space for a new file.
 //!
-//! `directories.rs` compares the identities of a broker's directories at a start.
+//! `directories.rs` compares the identities of a broker's directories at startup.
 
 use std::fs::{
     File, {self},
@@ -37,17 +38,17 @@ use corelog_protocol::message::DISKS_MAX;
 use super::directories::Directories;
 use crate::process::start_error::StartError;
 
-/// The format of data directories. Any other one is refused.
+/// The data directory format version. Any other version is rejected.
 pub const FORMAT: u32 = 6;
 
 pub const FILE: &str = "corelog.meta";
 
 /// The folders of a data directory.
 pub const FOLDERS: [&str; 3] = ["lanes", MANIFESTS, "votes"];
-/// This folder is made before the identity, so a directory without it has lost something.
+/// This folder is created before the identity, so a directory without it has lost data.
 pub const MANIFESTS: &str = "manifests";
 
-/// Mode of the files in a data directory. They hold records and the verifiers of passwords.
+/// The mode of files in a data directory. They hold records and password verifiers.
 pub const FILE_MODE: u32 = 0o600;
 /// Mode of a data directory and of its folders.
 pub const FOLDER_MODE: u32 = 0o700;
@@ -65,41 +66,42 @@ pub struct Identity {
     /// Random id, the same in all directories of one broker.
     pub broker: u128,
     pub incarnation: Incarnation,
-    /// Number of this directory, and how many the broker has had. A number is never used again.
+    /// This directory's number, and how many directories the broker has ever had. Numbers are never reused.
     pub directory_index: u16,
     pub directory_count: u16,
-    /// Grows while the broker runs; see the module's documentation.
+    /// Increases while the broker runs. See the module documentation.
     pub age: u32,
-    /// The broker's number in its cluster. Fixed once the cluster has registered the broker; 0 before that. [`STANDALONE`]:
-    /// the broker has run without a cluster.
+    /// The broker's number in its cluster. It is 0 until the cluster registers the broker, and fixed after that.
+    /// [`STANDALONE`] means that the broker has run without a cluster.
     pub number: u32,
     /// The broker has started with a cluster key, and never starts without one again.
     pub is_secured: bool,
-    /// The cluster that the headers of the segments name. A recovery gives the broker another `cluster`.
+    /// The cluster id in the segment headers. A recovery gives the broker a different `cluster`.
     pub files_cluster: ClusterId,
-    /// Grows with each change of the directories or of the cluster. The directory with the highest one is right.
+    /// Increases whenever the set of directories or the cluster changes. The directory with the highest generation is
+    /// authoritative.
     pub generation: u32,
     pub metadata_directory: DirectoryId,
-    /// The directories of the broker's last start.
+    /// The directories in use at the broker's last startup.
     pub in_use: DirectorySet,
-    /// Checksum of the `host:port` that the broker has advertised at its last start in a cluster. 0: unknown.
+    /// A checksum of the `host:port` that the broker advertised when it last started in a cluster, or 0 if unknown.
     pub address: u32,
-    /// Found out when the file is read. A file that is written is an original from then on.
+    /// Determined when the file is read. Writing a file makes it an original.
     pub origin: Origin,
 }
 
-/// Whether an identity is in the file to which a broker has written it.
+/// Whether an identity is still in the file that a broker wrote it to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
     Original,
     Copy,
 }
 
-/// The facts about a file that no program can copy.
+/// The properties of a file that no program can copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Stamp {
     inode: u64,
-    /// Nanoseconds since the Unix epoch. 0 if the file system does not tell.
+    /// Nanoseconds since the Unix epoch, or 0 if the file system does not report it.
     born_ns: u64,
 }
 
@@ -112,7 +114,8 @@ impl Stamp {
 
     /// Compares the stored stamp with the `actual` one of its file.
     fn origin(self, actual: Self) -> Origin {
-        // Some file systems number their inodes anew at each mount, and a fresh one may give a copy the same number.
+        // Some file systems renumber inodes on each mount, and a fresh file system may give a copy the same inode
+        // number.
         let is_same = match (self.born_ns, actual.born_ns) {
             (0, _) | (_, 0) => self.inode == actual.inode,
             (stored, actual) => stored == actual,
@@ -143,7 +146,7 @@ impl FromIterator<u8> for DirectorySet {
     }
 }
 
-/// Stands for a broker without a cluster. Such a broker can later only become broker 1 of a cluster.
+/// The number stored by a standalone broker. Such a broker can later join a cluster only as broker 1.
 pub const STANDALONE: u32 = u32::MAX;
 
 /// Why one of the two copies cannot be used.
@@ -282,12 +285,13 @@ pub fn write(
     outcome.map_err(|error| StartError::directory(directory, "write the identity of", error))
 }
 
-/// Creates a folder with its parents, for this user only. One that exists keeps its mode.
+/// Creates a folder and its parents, accessible only to this user. An existing folder keeps its mode.
 pub fn make_private_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
-/// Overwrites both copies in turn. A damaged copy is written first, so that one copy is valid at any time.
+/// Overwrites the two copies one after the other. A damaged copy is written first, so that one copy is valid at all
+/// times.
 fn write_over(directory: &Path, identity: &Identity) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(directory.join(FILE))?;
     let [first, second] = COPIES;

@@ -1,7 +1,7 @@
-//! Files: the data directories, and the execution of the shards' disk orders.
+//! File handling: the data directories, and executing the shards' disk requests.
 //!
-//! An order waits in `orders` until `workers` executes it. `directories` and `identity` check the directories at a start.
-//! `inspect` and `recover` work on the files of a stopped broker, and `restore` makes them from a bucket.
+//! A request waits in `orders` until `workers` executes it. `directories` and `identity` check the directories at
+//! startup. `inspect` and `recover` work on a stopped broker's files, and `restore` creates those files from a bucket.
 
 pub(crate) mod delays;
 pub(crate) mod directories;

@@ -1,4 +1,4 @@
-//! The disk orders of one shard that are not complete yet, and its open files.
+//! One shard's outstanding disk requests and open files.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,17 +18,18 @@ use super::reclaim::Reclaimer;
 use crate::config::FlushMethod;
 use crate::executor::clock;
 
-/// Files that one check of names takes besides the written ones: 10,000 files have their turn within two minutes.
+/// How many files one path check covers in addition to the recently written ones. At this rate, 10,000 files are
+/// checked within two minutes.
 const FILES_PER_CHECK: usize = 256;
 
 /// A file that the shard has open.
 pub struct OpenFile {
     pub direct: DirectFile,
     pub path: PathBuf,
-    /// False once a file with `O_DSYNC` was flushed: each later write is durable when it completes. The first flush is
-    /// needed for the file's allocation, and for writes of an earlier process.
+    /// False once a file opened with `O_DSYNC` has been fsynced, because each later write is durable when it completes.
+    /// The first fsync is needed for the file's allocation and for writes by an earlier process.
     pub needs_flush: Cell<bool>,
-    /// The file was written since the last check of names.
+    /// Whether the file was written since the last path check.
     pub was_written: Cell<bool>,
     pub paced: PacedFile,
 }
@@ -39,14 +40,15 @@ impl OpenFile {
     }
 }
 
-/// The queue of orders, and the open files.
+/// The request queue and the open files.
 pub struct Disks {
     directories: Directories,
     pub flush: FlushMethod,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
-    /// The open files that should have their name now. A file is not listed while the shard renames or replaces it.
+    /// The open files that should currently be at their paths. A file is not listed while the shard is renaming or
+    /// replacing it.
     named: BTreeMap<FileId, NamedFile>,
-    /// Where the next check of names goes on.
+    /// Where the next path check resumes.
     next_checked: FileId,
     queue: VecDeque<(OpId, DiskOrder)>,
     pacing: Pacing,
@@ -111,7 +113,7 @@ impl Disks {
         }
     }
 
-    /// Ready with the next order for a worker.
+    /// Polls for the next request for a worker.
     pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(OpId, DiskOrder)> {
         match self.queue.pop_front() {
             Some(order) => {
@@ -165,24 +167,24 @@ impl Disks {
         }
     }
 
-    /// An open file has got this name.
+    /// Called when an open file has been given this path.
     pub fn on_named(&mut self, file: FileId, place: &DiskPath, bytes: u64) {
         let Some(open) = self.files.get(&file) else { return };
         let (path, inode) = (open.path.clone(), open.direct.inode());
         self.named.insert(file, NamedFile { path, directory: place.directory, inode, bytes });
     }
 
-    /// The shard is about to close or rename this file. Returns its size.
+    /// Called before the shard closes or renames this file. Returns its size.
     pub fn forget_name(&mut self, file: FileId) -> u64 {
         self.named.remove(&file).map_or(0, |named| named.bytes)
     }
 
-    /// The shard is about to remove or replace the file of this name.
+    /// Called before the shard removes or replaces the file at this path.
     pub fn forget_path(&mut self, path: &Path) {
         self.named.retain(|_, named| named.path.as_os_str() != path.as_os_str());
     }
 
-    /// Returns the files that were written since the last call, and the next [`FILES_PER_CHECK`] files in turn.
+    /// Returns the files written since the last call, plus the next [`FILES_PER_CHECK`] files in round-robin order.
     pub fn files_to_check(&mut self) -> Vec<(FileId, NamedFile)> {
         let mut in_turn = self.named.range(self.next_checked..).map(|(id, _)| *id);
         let mut ids: Vec<FileId> = in_turn.by_ref().take(FILES_PER_CHECK).collect();
@@ -193,7 +195,8 @@ impl Disks {
         ids.into_iter().filter_map(|id| Some((id, self.named.get(&id)?.clone()))).collect()
     }
 
-    /// A check has missed this file. True if it should still have that name. The loss is logged then, once.
+    /// Called when a check did not find this file. Returns true if the file should still be at that path, and in that
+    /// case logs the loss once.
     pub fn confirm_loss(&mut self, id: FileId, missed: &NamedFile) -> bool {
         let is_lost = self.named.get(&id) == Some(missed);
         if is_lost {
@@ -203,12 +206,12 @@ impl Disks {
         is_lost
     }
 
-    /// Number of orders that have started and not completed.
+    /// The number of requests that have started but not completed.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Drops the orders that have not started, and wakes the idle workers so that they end.
+    /// Drops the requests that have not started, and wakes the idle workers so that they exit.
     pub fn clear_queue(&mut self) {
         self.queue.clear();
         self.pacing.clear();

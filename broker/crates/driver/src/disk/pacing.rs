@@ -1,16 +1,17 @@
-//! Holds reads and bulk writes back, so that the commits of all shards find their device free.
+//! Throttles reads and bulk writes, so that the device is free for the write groups of all shards.
 //!
-//! A device serves its queue roughly in order. Fifty consumers that are behind can order 32 MiB at once, and a flush
-//! behind these would wait for tens of milliseconds. So all shards on a device share two budgets of bytes in flight:
+//! A device serves its queue roughly in order. Fifty lagging consumers can request 32 MiB at once, and an fsync queued
+//! after those reads would wait for tens of milliseconds. All shards on a device therefore share two budgets of bytes
+//! in flight:
 //!
-//! | budget | counts | is in force while any shard |
+//! | budget | counts | is enforced while any shard |
 //! | --- | --- | --- |
-//! | reads | consumers, followers that catch up, uploads, the cleaner, the scrub | flushes on this device |
-//! | bulk writes | large commits, the cleaner, copies between disks | appends small commits to this device |
+//! | reads | consumers, followers that are catching up, uploads, the cleaner, the scrub | fsyncs on this device |
+//! | bulk writes | large write groups, the cleaner, copies between disks | appends small write groups to this device |
 //!
-//! Nothing starves: a shard may always have one order of each budget in flight, and its files take turns. So a shard
-//! never waits for another one, and needs no message from it.
-//! It renews a budget's deadline only ten times a second, so small commits rarely touch shared memory.
+//! Nothing starves, because a shard may always have one request per budget in flight, and serves its files round-robin.
+//! A shard thus never waits for another shard and needs no message from it. It renews a budget's deadline only ten
+//! times a second, so small write groups rarely touch shared memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,17 +26,19 @@ use corelog_runtime::{DISK_CALLS_MAX, RING_WRITE_BYTES_MAX};
 
 use super::directories::Directories;
 
-/// A shard's paced orders in flight at any time. The other workers stay free for small commits and flushes.
+/// The most throttled requests that a shard may have in flight. The other workers stay free for small write groups and
+/// fsyncs.
 const ORDERS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
-/// Bytes in flight of a budget that is in force: about half a millisecond of an SSD. The last order may exceed them.
+/// The bytes in flight allowed by an enforced budget, about half a millisecond of work for an SSD. The last request may
+/// exceed this.
 const BUDGET_BYTES: u64 = 512 << 10;
 /// A shorter read occupies a device about as long as one of this size.
 const READ_BYTES_MIN: u32 = 32 << 10;
-/// Longest append that counts as a sign of a quiet producer.
+/// The largest append that suggests a low-volume producer.
 const SMALL_COMMIT_BYTES_MAX: u32 = 16 << 10;
-/// Small appends in a row that show a quiet producer. A bulk load has single ones too.
+/// How many consecutive small appends indicate a low-volume producer. A bulk load also has isolated small appends.
 const SMALL_APPENDS_MIN: u32 = 4;
-/// After a commit, the next one is expected for this long.
+/// How long after a write group another one is expected.
 const COMMITS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
 const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
 
@@ -72,7 +75,7 @@ impl Devices {
 #[derive(Clone, Debug)]
 pub struct PacedFile {
     directory: DirectoryId,
-    /// End of the last write. A manifest is overwritten in place, and so never counts as appended to.
+    /// The end of the last write. A manifest is overwritten in place, so its writes never count as appends.
     written_end: Cell<u64>,
     small_appends: Cell<u32>,
 }
@@ -82,7 +85,7 @@ impl PacedFile {
         Self { directory, written_end: Cell::new(0), small_appends: Cell::new(0) }
     }
 
-    /// Returns true if this write continues a series of small commits.
+    /// Returns true if this write continues a series of small write groups.
     fn count_write(&self, position: u64, len: u32) -> bool {
         let is_append = self.written_end.replace(position + u64::from(len)) == position;
         if is_append && len <= SMALL_COMMIT_BYTES_MAX {
@@ -94,7 +97,7 @@ impl PacedFile {
     }
 }
 
-/// The paced orders of one shard.
+/// One shard's throttled requests.
 #[derive(Debug)]
 pub struct Pacing(BTreeMap<DirectoryId, DirectoryQueues>);
 
@@ -113,7 +116,7 @@ impl Pacing {
         Self(queues.collect())
     }
 
-    /// Returns an order that need not wait. Held orders come out of [`Self::next_order`].
+    /// Returns the request if it need not wait. Held requests are returned later by [`Self::next_order`].
     pub fn admit(
         &mut self,
         now: Monotonic,
@@ -146,7 +149,7 @@ impl Pacing {
         Some(order)
     }
 
-    /// Takes the next order that may start now.
+    /// Takes the next request that may start now.
     pub fn next_order(&mut self, now: Monotonic) -> Option<(OpId, DiskOrder)> {
         let in_flight: usize = self.queues().map(|queue| queue.started.len()).sum();
         let may_start = |queue: &&mut Queue| {
@@ -160,7 +163,7 @@ impl Pacing {
         self.queues().for_each(|queue| queue.on_done(op));
     }
 
-    /// Drops the orders that are held.
+    /// Drops the held requests.
     pub fn clear(&mut self) {
         self.queues().for_each(|queue| queue.held.clear());
     }
@@ -170,17 +173,17 @@ impl Pacing {
     }
 }
 
-/// One shard's orders for one budget.
+/// One shard's requests for one budget.
 #[derive(Debug)]
 struct Queue {
     budget: Arc<Budget>,
-    /// Files take turns, so that a reader of recent records does not wait for all readers of old ones.
+    /// Files are served round-robin, so that a reader of recent records does not wait for all readers of old ones.
     held: VecDeque<HeldOrders>,
     started: Vec<Charge>,
     next_announcement: Monotonic,
 }
 
-/// The orders for one file, oldest first. Never empty.
+/// The requests for one file, oldest first. Never empty.
 #[derive(Debug)]
 struct HeldOrders {
     file: FileId,
@@ -198,7 +201,7 @@ impl Queue {
         Self { budget, held: VecDeque::new(), started: Vec::new(), next_announcement: Monotonic(0) }
     }
 
-    /// Puts the budget in force for all shards.
+    /// Starts enforcing the budget on all shards.
     fn announce_commit(&mut self, now: Monotonic) {
         if now >= self.next_announcement {
             self.next_announcement = now + ANNOUNCE_INTERVAL;
@@ -213,7 +216,7 @@ impl Queue {
         }
     }
 
-    /// Two shards may find the same room. That only lets one more order start.
+    /// Two shards may both see the same free capacity, but that only lets one extra request start.
     fn has_room(&self, now: Monotonic) -> bool {
         now.0 >= self.budget.in_force_until.load(Relaxed)
             || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES

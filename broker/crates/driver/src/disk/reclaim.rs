@@ -1,7 +1,7 @@
-//! Frees the blocks of removed files in small steps, on a thread of its own.
+//! Frees the blocks of removed files in small steps, on a dedicated thread.
 //!
-//! The last close of a removed file frees all its blocks at once. On a file system that discards them, commits then wait
-//! for the device: 0.8 ms per MiB on a virtual disk, or 200 ms for one segment.
+//! The last close of a removed file frees all its blocks at once. On a file system that discards them, log writes then
+//! wait for the device: 0.8 ms per MiB on a virtual disk, or 200 ms for one segment.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -14,10 +14,11 @@ use std::{io, thread};
 const STEP_BYTES: u64 = 1 << 20;
 /// Length of the pause after a step, as a multiple of the step's time.
 const PAUSE_FACTOR: u32 = 7;
-/// Files that may wait. Further ones are freed at once, so that space returns as fast as files are removed.
+/// How many files may be queued. Any more are freed immediately, so that space is reclaimed as fast as files are
+/// removed.
 const WAITING_MAX: usize = 4;
 
-/// Handle of the thread, which ends after the last handle and the last file.
+/// A handle to the thread, which exits once the last handle is dropped and the last file is freed.
 #[derive(Clone, Debug)]
 pub struct Reclaimer {
     /// Removed files, each with its former folder.
@@ -27,7 +28,7 @@ pub struct Reclaimer {
 impl Reclaimer {
     pub fn start() -> Self {
         let (files, waiting) = sync_channel::<(File, PathBuf)>(WAITING_MAX);
-        // After any error, also without the thread, the close of a file frees its blocks.
+        // After any error, including a failure to spawn the thread, closing the file still frees its blocks.
         let work = move || waiting.iter().for_each(|(file, folder)| _ = shrink(&file, &folder));
         _ = thread::Builder::new().name("reclaim".into()).spawn(work);
         Self { files }
@@ -43,7 +44,7 @@ impl Reclaimer {
         Ok(())
     }
 
-    /// Closes a file that is or was at `path`. A file that still has any name stays as it is. Blocks.
+    /// Closes a file that is or was at `path`. A file that still has any link is left intact. Blocks.
     pub fn close(&self, file: File, path: &Path) {
         if file.metadata().is_ok_and(|it| it.nlink() == 0 && it.len() > STEP_BYTES)
             && let Some(folder) = path.parent()

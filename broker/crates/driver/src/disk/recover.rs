@@ -1,19 +1,20 @@
-//! `corelogd recover`: makes a new cluster from the data directories of stopped brokers. These *survivors* come from a
-//! backup, or from a cluster that has lost its quorum for good.
+//! `corelogd recover`: builds a new cluster from the data directories of stopped brokers. These surviving brokers come
+//! from a backup, or from a cluster that has lost its quorum for good.
 //!
 //! ```text
 //! directories ─▶ Survivor ─▶ Survey ─┐
 //!        surveys from other hosts ───┴─▶ Plan ─▶ `convert` on each survivor's host
 //! ```
-//! The lanes only get a few batches (`mend`). The metadata is replaced by an image that has one copy of each lane and no address. The directories
-//! get a new cluster id, so no broker of the old cluster can ever talk to them. One survivor becomes a single broker.
+//! Only a few batches are appended to the lanes (`mend`). The metadata is replaced with a snapshot that has one replica
+//! of each lane and no addresses. The directories get a new cluster id, so no broker of the old cluster can ever talk
+//! to them. A sole survivor becomes a standalone broker.
 //!
 //! | Step | A broker that starts after it | The command, run again |
 //! | --- | --- | --- |
-//! | 1. Each survey is stored as `recovery.survey`. | goes on as before | begins anew |
-//! | 2. The image is written as `recovery.unfinished`. | refuses | goes on with the stored survey |
-//! | 3. The lanes are mended, the identities are replaced, and the old metadata is removed. | refuses | the same |
-//! | 4. The image is renamed to `recovery.metadata`. | begins its log with it, then deletes it | the same |
+//! | 1. Each survey is stored as `recovery.survey`. | runs as before | starts over |
+//! | 2. The snapshot is written as `recovery.unfinished`. | refuses to start | continues with the stored survey |
+//! | 3. The lanes are patched, the identities are replaced, and the old metadata is removed. | refuses to start | the same |
+//! | 4. The snapshot is renamed to `recovery.metadata`. | begins its log with it, then deletes it | the same |
 
 mod mend;
 mod offline_log;
@@ -53,7 +54,7 @@ const SURVEY_FILE: &str = "recovery.survey";
 const UNFINISHED_FILE: &str = "recovery.unfinished";
 pub const METADATA_FILE: &str = "recovery.metadata";
 
-/// A recovery that is prepared, and holds the locks of its directories. `Display` says what it keeps and what it lacks.
+/// A prepared recovery, which holds the locks on its directories. `Display` reports what it keeps and what is missing.
 #[derive(Debug)]
 pub struct Recovery {
     survivors: Survivors,
@@ -72,10 +73,11 @@ pub struct NewBroker {
 }
 
 impl Recovery {
-    /// Plans the new cluster. Changes nothing. `surveys`: those of all survivors, or none if all survivors are on this host.
+    /// Plans the new cluster without changing anything. `surveys` has the surveys of all survivors, or is empty if all
+    /// survivors are on this host.
     ///
     /// # Errors
-    /// The surveys lack a survivor of this host, are outdated, or are not those of one cluster.
+    /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster.
     pub fn prepare(mut survivors: Survivors, mut surveys: Vec<Survey>) -> Result<Self, StartError> {
         if surveys.is_empty() {
             survivors.check_none_is_left_out()?;
@@ -87,7 +89,7 @@ impl Recovery {
         Ok(Self { survivors, gaps: Gaps::new(plan.metadata(), 1), plan })
     }
 
-    /// Lets new records get the offsets of lost ones.
+    /// Lets new records reuse the offsets of lost ones.
     pub fn reuse_offsets(&mut self) {
         self.gaps = Gaps::new(self.plan.metadata(), 0);
     }
@@ -102,11 +104,11 @@ impl Recovery {
         Some(&record.url)
     }
 
-    /// Compares the survivors with the newest usable point in their bucket.
-    /// Returns a sentence for the operator if they lack nothing, or `None` if the cluster had no bucket.
+    /// Compares the survivors with the newest usable restore point in their bucket. Returns a message for the operator
+    /// if they are missing nothing, or `None` if the cluster had no bucket.
     ///
     /// # Errors
-    /// The bucket has records that the survivors lack, or that cannot be ruled out.
+    /// If the bucket has records that the survivors lack, or if that cannot be ruled out.
     pub fn compare_with_bucket(&self) -> Result<Option<String>, ConfigError> {
         let (Some(url), Some(record)) = (self.bucket_url(), self.plan.metadata().bucket()) else {
             return Ok(None);
@@ -168,12 +170,12 @@ impl Recovery {
         self.plan.members().map(new_broker).collect()
     }
 
-    /// Makes the directories on this host those of the new cluster. Can be repeated after a crash.
+    /// Converts the directories on this host to the new cluster. Can be rerun after a crash.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// If a file cannot be written.
     pub fn carry_out(self) -> Result<Mended, StartError> {
-        // The first conversion destroys metadata that the plan rests on. A repetition then needs the surveys.
+        // The first conversion destroys metadata that the plan is based on, so a rerun needs the surveys.
         for survivor in self.survivors.iter() {
             survivor.survey.write(&survivor.holder.join(SURVEY_FILE))?;
         }
@@ -206,15 +208,15 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// The part that a broker plays in a new cluster.
+/// A broker's role in the new cluster.
 struct Role {
     cluster: ClusterId,
     /// The broker's number, or [`STANDALONE`].
     number: u32,
 }
 
-/// Gives the locked directories of one broker their role. `holder` is the directory for the metadata,
-/// and must already have the new image in [`UNFINISHED_FILE`]. `old` is the broker's identity so far.
+/// Converts one broker's locked directories to their new role. `holder` is the metadata directory, and must already
+/// have the new snapshot in [`UNFINISHED_FILE`]. `old` is the broker's previous identity.
 fn convert(paths: &[PathBuf], holder: &Path, old: Identity, role: &Role) -> Result<(), StartError> {
     let failed = |error| StartError::directory(holder, "write the new metadata to", error);
     let unfinished = holder.join(UNFINISHED_FILE);
@@ -289,7 +291,7 @@ fn read_image(path: &Path) -> Result<Option<State>, StartError> {
     }
 }
 
-/// Refuses a directory whose recovery or restore was interrupted.
+/// Rejects a directory whose recovery or restore was interrupted.
 pub fn check_finished(directory: &Path) -> Result<(), StartError> {
     if directory.join(super::restore::UNFINISHED_FILE).exists() {
         return Err(StartError::RestoreUnfinished { path: directory.to_owned() });
@@ -300,7 +302,7 @@ pub fn check_finished(directory: &Path) -> Result<(), StartError> {
     }
 }
 
-/// The metadata that a recovery has left for the next start.
+/// The metadata that a recovery has left for the next startup.
 pub fn read_metadata(directory: &Path) -> Result<Option<State>, StartError> {
     read_image(&directory.join(METADATA_FILE))
 }
@@ -310,7 +312,7 @@ pub fn read_any_metadata(directory: &Path) -> Result<Option<State>, StartError> 
     Ok(read_image(&directory.join(UNFINISHED_FILE))?.or(read_metadata(directory)?))
 }
 
-/// The broker's log has the recovered metadata now: deletes the files of the recovery, if there are any.
+/// Deletes the recovery's files, if any. Called once the broker's log contains the recovered metadata.
 pub fn forget_metadata(directory: &Path) -> Result<(), StartError> {
     for file in [SURVEY_FILE, METADATA_FILE].map(|name| directory.join(name)) {
         if file.exists() {

@@ -1,7 +1,8 @@
-//! `corelogd restore`: the files and the bucket of a restore. The crate `restore` takes all decisions.
+//! The file and bucket I/O for `corelogd restore`. The `restore` crate makes all the decisions.
 //!
-//! Each directory has the file `restore.unfinished` until all is durable. A broker refuses such a directory, and a repeated
-//! restore empties it. The result is that of `corelogd recover`: a single broker, with an image for its first start.
+//! Each directory contains the file `restore.unfinished` until everything is durable. A broker rejects such a
+//! directory, and rerunning the restore empties it. The result is the same as for `corelogd recover`: a standalone
+//! broker, with a metadata snapshot for its first startup.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -30,10 +31,10 @@ use crate::process::start::{lock, make_directory};
 use crate::process::start_error::StartError;
 
 pub const UNFINISHED_FILE: &str = "restore.unfinished";
-/// Has the end of every partition and all losses, for the operator. No broker reads it.
+/// A report for the operator that lists every partition's end and all losses. No broker reads it.
 pub const REPORT_FILE: &str = "restore.report";
 
-/// A restore takes many orders, and must not begin again because one has failed.
+/// A restore issues many requests, and must not have to start over because one of them failed.
 const RETRIES_MAX: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -56,10 +57,10 @@ struct Files<'a> {
 }
 
 impl Restore {
-    /// Fills the directories. Can be repeated after a crash or an error.
+    /// Fills the directories. Can be rerun after a crash or an error.
     ///
     /// # Errors
-    /// A directory is not empty or cannot be written, or the restore refuses or fails.
+    /// If a directory is not empty or cannot be written, or if the restore is refused or fails.
     pub fn run(&self, mut on_progress: impl FnMut(Progress)) -> Result<Restored, StartError> {
         check_url(&self.url, &self.directories)?;
         if !(1..=DISKS_MAX).contains(&self.directories.len()) {
@@ -97,10 +98,10 @@ impl Restore {
     }
 }
 
-/// The restore points of a bucket, the oldest first.
+/// The restore points in a bucket, oldest first.
 ///
 /// # Errors
-/// The URL is wrong, the bucket has no point, or it fails.
+/// If the URL is invalid, the bucket has no restore point, or a request to the bucket fails.
 pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
     check_url(url, &[])?;
     let bucket = Bucket::new(0).at(url);
@@ -124,7 +125,7 @@ fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
     checked.map_err(|error| ConfigError(format!("Cannot use the bucket: {error}.")))
 }
 
-/// Runs work on the bucket to its end.
+/// Runs a bucket operation to completion.
 pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     let worker = Worker::new(Vec::new(), || {});
     let copy = |pending: &PendingOrder| (pending.url.clone(), pending.order.clone());
@@ -154,7 +155,8 @@ fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
     let is_marked = |directory: &Path| directory.join(UNFINISHED_FILE).exists();
     let broker_of = |directory: &Path| Some(identity::read(directory).ok()??.broker);
 
-    // An attempt may have ended while it removed the marks. That of the first directory goes last.
+    // An earlier attempt may have been interrupted while removing the marker files. The first directory's marker is
+    // removed last.
     let unfinished = broker_of(&directories[0]).filter(|_| is_marked(&directories[0]));
     for directory in directories {
         let is_own =
@@ -179,7 +181,7 @@ fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
         .try_for_each(|directory| clear(directory).map_err(|error| failed(directory, error)))
 }
 
-/// The entries of a directory, without the one that a new file system has.
+/// The entries of a directory, except the one that a freshly created file system has.
 fn entries_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;

@@ -1,5 +1,5 @@
-//! Measures the data directories for the shards: free space every few seconds, and the size of all files as often as that
-//! is cheap.
+//! Measures the data directories for the shards: free space every few seconds, and the total file size as often as can
+//! be done cheaply.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,10 +12,10 @@ use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The walk over all files takes at most one part in so many of the time.
+/// Scanning all files takes at most 1/N of the time, where N is this value.
 const WALK_SHARE: u32 = 200;
 
-/// Reports to all shards now, and then regularly from a thread.
+/// Reports to all shards now, and then periodically from a thread.
 pub fn start(
     directories: Directories,
     shards: Vec<ShardHandle>,
@@ -42,7 +42,8 @@ pub fn start(
     PeriodicThread::start("corelog-space", measure(), measure)
 }
 
-/// Size of all files below a folder. Files that vanish meanwhile count as empty. Adds their number to `files`.
+/// The total size of all files under a folder. Also adds the file count to `files`. Files that vanish during the scan
+/// count as empty.
 fn file_bytes(folder: &Path, files: &mut u64) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => file_bytes(&entry.path(), files),

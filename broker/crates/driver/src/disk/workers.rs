@@ -1,8 +1,8 @@
-//! Executes disk orders. A fixed set of worker tasks takes them from a queue, so that a
-//! commit spawns no task. Reads and writes are direct and at most 1 MiB each.
+//! Executes disk requests. A fixed set of worker tasks takes them from a queue, so that writing a write group spawns no
+//! task. Reads and writes use direct I/O and are at most 1 MiB each.
 //!
-//! Operations on names (creating folders, listings, removals) always run on the blocking pool. An
-//! order that has started is always awaited, also during an abort: memory that the kernel reads must outlive the write.
+//! Directory operations (creating folders, listing, removing) always run on the blocking pool. A request that has
+//! started is always awaited, even during an abort, because memory that the kernel reads must outlive the write.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -23,15 +23,16 @@ use super::pacing::PacedFile;
 use crate::config::FlushMethod;
 use crate::executor::core::{Core, Life};
 
-/// Largest single read or write. Longer orders are split.
+/// The largest single read or write. Longer requests are split.
 const IO_BYTES_MAX: usize = 1 << 20;
 
-/// Shortest read that its slot adopts. Shorter ones are cheap to copy, and would split up glommio's registered memory.
+/// The smallest read whose buffer the slot adopts instead of copying. Smaller reads are cheap to copy, and would
+/// fragment glommio's registered memory.
 const ADOPTED_BYTES_MIN: usize = 64 << 10;
 
 type Outcome = Result<DiskDone, DiskError>;
 
-/// One worker: executes orders until the shard ends.
+/// One worker, which executes requests until the shard exits.
 pub async fn work(core: Rc<Core>) {
     while let Some((op, order)) =
         std::future::poll_fn(|cx| core.with(|inner| inner.poll_disk_order(cx))).await
@@ -56,7 +57,7 @@ pub async fn work(core: Rc<Core>) {
 
 async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
     match order {
-        // The two orders of the commit path come first.
+        // The two requests on the append path come first.
         DiskOrder::Write { file, position, slot, len } => {
             let written = write(core, file, position, slot, len as usize).await;
             core.with(|inner| inner.memory.release(slot));
@@ -149,10 +150,10 @@ async fn close(core: &Core, file: FileId) -> Outcome {
     core.with(|inner| inner.disks.forget_name(file));
     let open = core.with(|inner| inner.disks.files.remove(&file));
     let open = open.ok_or(DiskError::Missing)?;
-    // The table must hold the only reference: otherwise an order for this file is still in flight.
+    // The table must hold the only reference. Otherwise a request for this file is still in flight.
     let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
 
-    // The last close of a replaced file frees its blocks, which takes milliseconds: not on the shard's thread.
+    // The last close of a replaced file frees its blocks, which takes milliseconds, so keep it off the shard's thread.
     let last = open.direct.as_fd().try_clone_to_owned();
     open.direct.close().await.map_err(disk_error)?;
     let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
@@ -172,7 +173,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     check_full_length(written, first_len)?;
 
     for done in (first_len..len).step_by(IO_BYTES_MAX) {
-        // Only commits above 1 MiB get here. Each further part is copied.
+        // Only write groups larger than 1 MiB get here. Each additional part is copied.
         let part = (len - done).min(IO_BYTES_MAX);
         let mut buffer = Buffer::new(part);
         core.with(|inner| {
@@ -195,8 +196,8 @@ async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) 
     for done in (0..len).step_by(IO_BYTES_MAX) {
         let part = (len - done).min(IO_BYTES_MAX);
         let result = file.direct.read_at(position + done as u64, part).await.map_err(disk_error)?;
-        // For an aligned read the length is the kernel's count. Fewer bytes than requested mean that the file ends
-        // before.
+        // For an aligned read, the length is the count that the kernel returned. A short read means that the file ends
+        // early.
         check_full_length(result.len(), part)?;
         core.with(|inner| match part == len && len >= ADOPTED_BYTES_MIN {
             true => inner.memory.adopt(slot, result),
@@ -221,7 +222,7 @@ async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
 
 /// Returns `len` zeros for a write, at most [`IO_BYTES_MAX`].
 fn zeros(core: &Core, len: usize) -> WriteBytes {
-    // Registered memory is reserved for commits.
+    // Registered memory is reserved for write groups.
     let allocate = || Buffer::unregistered(IO_BYTES_MAX);
     core.with(|inner| inner.disks.zeros.get_or_insert_with(allocate).prefix(len))
 }
@@ -255,7 +256,7 @@ fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError
         let open = inner.disks.files.get_mut(&file).ok_or(DiskError::Missing)?;
         match Rc::get_mut(open) {
             Some(open) => open.path = path,
-            // Another order for this file is in flight and keeps the old path.
+            // Another request for this file is in flight, and keeps the old path.
             None => {
                 let direct = open.direct.try_clone().map_err(disk_error)?;
                 *open = Rc::new(OpenFile::new(direct, path, open.paced.clone()));
@@ -340,7 +341,7 @@ fn list(path: &Path) -> io::Result<Vec<ListedFile>> {
     Ok(files)
 }
 
-/// Closes the remaining open files, at the end of a shard.
+/// Closes the remaining open files when a shard exits.
 pub async fn close_all(core: &Core) {
     for file in core.with(|inner| std::mem::take(&mut inner.disks.files)).into_values() {
         if let Some(file) = Rc::into_inner(file) {
@@ -366,7 +367,7 @@ pub async fn probe(directory: &Path) -> io::Result<()> {
     file.close().await
 }
 
-/// Spawns [`DISK_CALLS_MAX`] workers, more than a device needs. Further orders wait in the queue.
+/// Spawns [`DISK_CALLS_MAX`] workers, which is more than a device needs. Additional requests wait in the queue.
 pub fn spawn_workers(core: &Rc<Core>) {
     for _ in 0..DISK_CALLS_MAX {
         spawn(work(Rc::clone(core)));

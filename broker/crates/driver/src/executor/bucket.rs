@@ -1,4 +1,4 @@
-//! Takes a shard's orders to the broker's thread for the bucket, and their results back.
+//! Carries a shard's requests to the broker's bucket thread, and the results back.
 
 use std::sync::Arc;
 
@@ -15,15 +15,16 @@ pub struct BucketHandle {
     shard: ShardHandle,
 }
 
-/// The worker's threads will run on the cores of the calling thread, and not on that of the shard that starts them.
+/// The worker's threads will run on the calling thread's cores, not on the core of the shard that starts them.
 pub fn new_worker(directories: &Directories, shard_cores: &[Option<usize>]) -> Arc<Worker> {
     let cores = spare_or_all(allowed_cores(), shard_cores);
     let paths = directories.iter().map(|(_, path)| path.to_owned()).collect();
-    // A sandbox may forbid the call. Then no shard is pinned either.
+    // A sandbox may forbid the call, in which case no shard is pinned either.
     Arc::new(Worker::new(paths, move || _ = pin_thread(&cores)))
 }
 
-/// The kernel spreads the dozens of threads that read a directory evenly, and so would put some beside each shard.
+/// Prefers cores without a shard. The kernel spreads the dozens of threads that read a directory evenly, so it would
+/// otherwise put some on every shard's core.
 fn spare_or_all(cores: Vec<usize>, shard_cores: &[Option<usize>]) -> Vec<usize> {
     let mut spare = cores.clone();
     spare.retain(|core| !shard_cores.contains(&Some(*core)));

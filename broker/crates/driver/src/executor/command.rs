@@ -1,4 +1,4 @@
-//! Commands from the thread that owns the broker to the shards' executors, and their reports.
+//! Commands from the thread that owns the broker to the shards' executors, and the reports that they send back.
 
 use std::collections::VecDeque;
 use std::io::{
@@ -29,73 +29,76 @@ use crate::net::connections::Stream;
 /// Commands from the thread that owns the [`Driver`](crate::Driver), and from its other threads.
 #[derive(Debug)]
 pub enum Command {
-    /// All shards have recovered: accept connections.
+    /// Accept connections, now that all shards have recovered.
     Serve(TcpListener, Protocol),
     /// Stop gracefully.
     Stop,
-    /// All shards have stopped, or their time is up.
+    /// All shards have stopped, or the shutdown has timed out.
     Exit,
     Counters(mpsc::Sender<ShardCounters>),
-    /// Asks for the counters of a status reply.
+    /// Asks for the counters that go in a status reply.
     Status(mpsc::SyncSender<Vec<(String, u64)>>),
-    /// Collects a slice of the inventory, with at most so many groups. Answers whether the inventory is complete.
+    /// Collects one slice of the inventory, covering at most this many groups. Replies with whether the inventory is
+    /// complete.
     PrepareInventory(usize, mpsc::SyncSender<bool>),
     Observe(Depth, mpsc::SyncSender<Observation>),
-    /// Asks for the metadata that the shard has applied. `None` until it has caught up.
+    /// Asks for the metadata that the shard has applied. The reply is `None` until the shard has caught up.
     View(mpsc::SyncSender<Option<Arc<View>>>),
     /// This broker's encoded report, for the other brokers.
     HealthReport(Vec<u8>),
     HealthEvaluated(Box<HealthReply>),
     DiskQuotasMeasured(Arc<DiskQuotas>),
     SyncMeasured(Arc<OutOfSync>),
-    /// Host names of brokers have new addresses.
+    /// Brokers' host names have resolved to new addresses.
     Located(Vec<(BrokerId, SocketAddr)>),
-    /// The age of the data directories has grown.
+    /// The data directories' age counter has increased.
     Aged(u32),
     ClockAhead(std::time::Duration),
     Delays(crate::Delays),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<corelog_shard::event::DirectoryMeasure>),
-    /// Asks for the open files whose names are due for a check. The answer repeats the number.
+    /// Asks for the open files whose paths are due for a check. The reply echoes the number.
     ListFiles(usize, mpsc::Sender<(usize, Vec<(FileId, NamedFile)>)>),
-    /// The name of a listed file does not lead to it. The shard itself may have changed that meanwhile.
+    /// A listed file is no longer at its path. The shard itself may have moved it in the meantime.
     FileMissed(FileId, NamedFile),
     DirectoryLost(DirectoryId),
-    /// From the gate: an accepted connection for this shard.
+    /// From the handshake thread: an accepted connection for this shard.
     Admit {
         stream: Stream,
         protocol: Protocol,
         peer: SocketAddr,
         transport: Transport,
-        /// Time that the connection has spent at the gate.
+        /// The time that the connection spent on the handshake thread.
         handshake: std::time::Duration,
     },
-    /// From the gate: the end of this shard's connection attempt.
+    /// From the handshake thread: the result of this shard's connection attempt.
     Dialed(DialId, Option<Stream>),
-    /// From the gate: the answer to `Effect::Verify`.
+    /// From the handshake thread: the result of `Effect::Verify`.
     Verified(Conn, Verdict),
-    /// From the helper thread: the answer to `Effect::Offload`.
+    /// From the helper thread: the result of `Effect::Offload`.
     Offloaded {
         has_panicked: bool,
     },
-    /// From the thread of the bucket: the answer to `Effect::Bucket`.
+    /// From the bucket thread: the result of `Effect::Bucket`.
     BucketDone(OpId, Box<BucketResult>),
-    /// From the gate: it has rejected this many further connections.
+    /// From the handshake thread: it has rejected this many more connections.
     Rejected(u64),
-    /// From the gate: authorities or revocations have changed, so the certificates of open connections need a check.
+    /// From the handshake thread: the CAs or revocation lists have changed, so the certificates of open connections
+    /// must be rechecked.
     TrustChanged(Arc<Keyring>),
 }
 
-/// Reports from a shard to that thread.
+/// Reports from a shard to the thread that owns the broker.
 #[derive(Debug)]
 pub enum ShardReport {
     Ready,
     Stopped,
-    /// The executor cannot start its shard. The text continues "Shard N", and has the next step.
+    /// The executor cannot start its shard. The text completes a sentence that begins "Shard N", and tells the operator
+    /// what to do next.
     Failed(String),
     /// A log has failed during recovery, because this file could not be read.
     Unreadable(PathBuf),
-    /// The executor has ended. No I/O of it is in flight.
+    /// The executor has exited, and has no I/O in flight.
     Ended,
 }
 
@@ -137,7 +140,7 @@ impl ShardHandle {
 
     pub fn send(&self, command: Command) {
         self.commands.push(command);
-        // Fails if the shard has already ended, which needs no action.
+        // This fails if the shard has already exited, which needs no action.
         _ = (&*self.wake_socket).write_all(&[1]);
     }
 }

@@ -1,4 +1,4 @@
-//! State of one shard on its executor: the state machine, its memory, its connections and its disk orders.
+//! State of one shard on its executor: the state machine, its memory, its connections and its disk requests.
 //!
 //! Events come in at [`Core::deliver`], which applies the effects of each step before it returns. An effect that
 //! completes immediately, such as a send that the kernel accepts in full, is reported to the shard in the same call.
@@ -64,15 +64,16 @@ pub struct Core {
 pub struct Inner {
     machine: Box<dyn Machine>,
     pub memory: DmaMemory,
-    /// Buffer into which all connections receive, unless the shard names another one.
+    /// The buffer that all connections receive into, unless the shard specifies another.
     pub receive: Slot,
-    /// Buffer into which all connections with TLS receive, before they decrypt.
+    /// The buffer that all TLS connections receive into before decrypting.
     pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
-    /// Present if the broker has a cluster key. Then no connection bypasses it.
+    /// The handle to the handshake thread. Present if the broker has a cluster key, in which case every connection goes
+    /// through it.
     pub gate: Option<GateHandle>,
-    /// Leads to the helper thread, until the shard ends.
+    /// The channel to the helper thread, until the shard exits.
     helper: Option<Sender<Task>>,
-    /// Leads to the thread of the bucket, until the shard ends.
+    /// The handle to the bucket thread, until the shard exits.
     pub bucket: Option<BucketHandle>,
     audit: Arc<AuditLog>,
     pub connections: Connections,
@@ -90,7 +91,7 @@ pub struct Inner {
     lifecycle: Lifecycle,
     step_timer: StepTimer,
     effects: Effects,
-    /// Completions that occurred while an effect was applied, for the next steps.
+    /// Completions that occurred while an effect was being applied, queued for the next steps.
     pub pending: VecDeque<Event>,
 }
 
@@ -170,7 +171,7 @@ impl Inner {
         self.lifecycle.life
     }
 
-    /// Ready when the lifecycle has left the state `known`.
+    /// Becomes ready once the lifecycle state differs from `known`.
     pub fn poll_life(&mut self, known: Life, cx: &Context<'_>) -> Poll<Life> {
         match self.lifecycle.life {
             life if life != known => Poll::Ready(life),
@@ -288,7 +289,7 @@ impl Inner {
         }
     }
 
-    /// Returns the next disk order for a worker, or `None` after an abort.
+    /// Returns the next disk request for a worker, or `None` after an abort.
     pub fn poll_disk_order(&mut self, cx: &Context<'_>) -> Poll<Option<(OpId, DiskOrder)>> {
         if self.life() == Life::Dead {
             return Poll::Ready(None);
@@ -299,13 +300,13 @@ impl Inner {
         })
     }
 
-    /// Reports a completed disk order to the shard.
+    /// Reports a completed disk request to the shard.
     pub fn on_disk_done(&mut self, op: OpId, done: DiskDone) {
         self.disks.finish_order(self.schedule.now().monotonic, op);
         self.deliver(Event::Disk { op, done });
     }
 
-    /// Ends all work: the shard gets no further events, and no queued disk order is started.
+    /// Stops all work: the shard gets no further events, and no queued disk request is started.
     pub fn mark_dead(&mut self) {
         self.lifecycle.set(Life::Dead);
         self.disks.clear_queue();
@@ -316,7 +317,7 @@ impl Inner {
         self.dials.clear();
     }
 
-    /// Stops accepting connections. The sockets are shut down rather than closed, because the task that accepts has a
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the accept task has a
     /// duplicate of each.
     fn stop_accepting(&mut self) {
         for listener in self.listeners.drain(..) {
@@ -326,15 +327,15 @@ impl Inner {
         }
     }
 
-    /// Takes out everything that holds a waker or a descriptor, at the end of an executor. The caller drops the result
-    /// after the borrow has ended.
+    /// Takes everything that holds a waker or a descriptor when the executor shuts down. The caller drops the result
+    /// after releasing the borrow.
     pub fn take_resources(&mut self) -> impl Sized + use<> {
         let connections: Vec<Connection> = self.connections.drain().collect();
         (connections, std::mem::take(&mut self.dials), std::mem::take(&mut self.lifecycle.task))
     }
 }
 
-/// Names the event of a long step in the log.
+/// The event name to log for a long step.
 fn cause_of(event: &Event) -> &'static str {
     match event {
         Event::Received { .. } => "received bytes",

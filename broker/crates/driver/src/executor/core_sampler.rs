@@ -1,5 +1,5 @@
 //! Samples how the kernel schedules a shard's thread: one system call per sample, whatever the load. Also passes the
-//! driver's counters to the shard, which answers status requests.
+//! driver's counters to the shard, which serves status requests.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -22,7 +22,7 @@ pub async fn sample_loop(core: Rc<Core>) {
     let (mut before, mut sampled_at) = (read(), Instant::now());
     let mut reported = None;
     while core.life() != Life::Dead {
-        // Comes before the first sleep, so that all shards know the names at their first request.
+        // Do this before the first sleep, so that every shard knows the counter names by its first request.
         let counted = core.with(|inner| inner.counters);
         if reported.replace(counted) != Some(counted) {
             let mut counters = Vec::new();
@@ -33,7 +33,7 @@ pub async fn sample_loop(core: Rc<Core>) {
         let (sums, elapsed) = (read(), sampled_at.elapsed());
         let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));
         (before, sampled_at) = (sums, sampled_at + elapsed);
-        // A paused process or virtual machine waits in no run queue, but its timer is late.
+        // A paused process or virtual machine does not show up as run queue time, but its timer fires late.
         let late = elapsed.saturating_sub(INTERVAL).as_nanos() as u64;
         core.deliver(Event::CoreSampled(CoreSample {
             elapsed: Nanos(elapsed.as_nanos() as u64),
@@ -53,10 +53,10 @@ fn read_schedstat(file: &File) -> Option<[u64; 3]> {
     Some([next()?, next()?, next()?]).filter(|sums| *sums != [0; 3])
 }
 
-/// Processor time of the calling thread.
+/// The calling thread's CPU time.
 pub fn cpu_time_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` has room for the result.
+    // SAFETY: `time` is large enough for the result.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }

@@ -9,7 +9,7 @@ pub struct ShardCounters {
     pub values: Vec<(String, u64)>,
 }
 
-/// The counters of all shards that answered.
+/// The counters of all shards that responded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub shards: Vec<ShardCounters>,
@@ -29,14 +29,14 @@ impl ShardCounters {
     }
 }
 
-/// Counters of the driver, beside those of the shard.
+/// The driver's counters, in addition to the shard's.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct DriverCounters {
     /// The shard runs on epoll and threads, not on io_uring.
     pub io_threads: bool,
-    /// Processor time of the longest step in the last 30 to 60 s, with its sends.
+    /// The CPU time of the longest step in the last 30 to 60 s, including its sends.
     pub step_longest_us: u64,
-    /// Steps with more than 5 ms of processor time.
+    /// Steps that took more than 5 ms of CPU time.
     pub steps_long: u64,
     pub receives: u64,
     pub send_calls: u64,
@@ -54,7 +54,7 @@ pub struct DriverCounters {
     pub preambles_refused: u64,
     /// Connections with TLS, accepted or dialed.
     pub tls_connections: u64,
-    /// Connections closed because their certificate was revoked, or its authority dropped.
+    /// Connections closed because their certificate was revoked or its CA was removed.
     pub tls_distrusted: u64,
     /// Connections closed because a TLS record stayed incomplete.
     pub tls_timed_out: u64,

@@ -1,13 +1,14 @@
-//! The one loop of a shard. It alone reads connections and mail, gives the shard its turns, and lets the thread sleep.
+//! A shard's event loop. It is the only code that reads connections and cross-shard messages, runs the shard's turns,
+//! and puts the thread to sleep.
 //!
 //! A lone durable record takes three passes, and six system calls:
 //!
 //! ```text
 //! 1. epoll_wait, recv ─▶ Received, Turn ─▶ io_uring_enter submits the write, and waits
-//! 2. the write is complete ─▶ Disk      ─▶ io_uring_enter submits the flush, and waits
-//! 3. the flush is complete ─▶ Disk, send ─▶ io_uring_enter waits for the next request
+//! 2. the write is complete ─▶ Disk      ─▶ io_uring_enter submits the fsync, and waits
+//! 3. the fsync is complete ─▶ Disk, send ─▶ io_uring_enter waits for the next request
 //! ```
-//! Under load each pass serves many records, in all three stages. Decision 40 has the reasons.
+//! Under load each pass serves many records, in all three stages. See decision 40 for the reasons.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -26,7 +27,7 @@ pub async fn run(core: Rc<Core>) {
     let reactor = Reactor::current();
     let mut is_busy = false;
     loop {
-        // Completions go first: the workers order the flushes, and send the acknowledgments.
+        // Handle completions first, so that the workers can issue the fsyncs and send the acknowledgments.
         reactor.take_completions();
         reactor.run_tasks().await;
         // A shard without a backlog submits only once, together with its wait.
@@ -39,7 +40,7 @@ pub async fn run(core: Rc<Core>) {
         core.with(Inner::serve_schedule);
         let mut are_tasks_idle = reactor.run_tasks().await;
 
-        // Large transfers come last, and run while the disk has the commits of this pass.
+        // Large transfers come last, and run while the disk is busy with this pass's write groups.
         for priority in [Priority::Link, Priority::Backlog] {
             if core.with(|inner| inner.connections.has_ready_in(priority)) {
                 reactor.submit();
@@ -72,7 +73,7 @@ impl Inner {
         });
     }
 
-    /// Each source has a quantum of its own, so that none can starve another.
+    /// Each source has its own time quantum, so that none can starve another.
     fn serve_input(&mut self) {
         self.serve_quantum(
             |inner| inner.mailbox.take_next(),
@@ -89,7 +90,7 @@ impl Inner {
         );
     }
 
-    /// Ends early for a completed write or flush, but always serves one connection.
+    /// Stops early if a write or fsync has completed, but always serves at least one connection.
     fn serve_transfers(&mut self, priority: Priority, reactor: &Reactor) {
         let began = Instant::now();
         while let Some(conn) = self.connections.take_ready(priority) {
@@ -116,7 +117,7 @@ impl Inner {
         }
     }
 
-    /// The turn follows the input, so that its commits take the records of all connections.
+    /// The turn comes after the input, so that its write groups include the records from all connections.
     fn serve_schedule(&mut self) {
         if self.schedule.take_due_deadline() {
             self.deliver(Event::Woken);

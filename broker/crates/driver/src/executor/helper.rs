@@ -1,4 +1,4 @@
-//! The helper thread of a shard. It runs the tasks of `Effect::Offload`, in their order.
+//! A shard's helper thread, which runs `Effect::Offload` tasks in order.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,10 +9,10 @@ use corelog_base::io::task::Task;
 
 use super::command::{Command, ShardHandle};
 
-/// On a core that the thread shares with a busy shard, it gets a tenth of the time.
+/// With this niceness, the thread gets a tenth of the time on a core that it shares with a busy shard.
 const NICENESS: i32 = 10;
 
-/// The thread ends when its sender is dropped.
+/// The thread exits when its sender is dropped.
 pub struct Helper {
     pub tasks: mpsc::Sender<Task>,
     pub thread: JoinHandle<()>,
@@ -23,7 +23,8 @@ impl Helper {
     pub fn start(index: usize, shard: ShardHandle) -> io::Result<Self> {
         let (tasks, queue) = mpsc::channel::<Task>();
         let work = move || {
-            // SAFETY: the call takes no pointer. On Linux it concerns only this thread, which also works if it fails.
+            // SAFETY: the call takes no pointer. On Linux it affects only this thread, which still works if the call
+            // fails.
             unsafe { libc::nice(NICENESS) };
 
             for task in queue {

@@ -9,7 +9,7 @@ use super::shard_thread::IdleExecutor;
 use crate::config::{Config, IoChoice};
 use crate::process::start_error::StartError;
 
-/// The backend that `runtime.io` leads to on this host.
+/// The backend that `runtime.io` resolves to on this host.
 #[derive(Clone, Debug)]
 pub enum ChosenIo {
     AsConfigured(IoBackend),
@@ -19,9 +19,9 @@ pub enum ChosenIo {
 
 impl ChosenIo {
     /// # Errors
-    /// When the setting demands io_uring, and the host does not allow it.
+    /// If the setting requires io_uring but the host does not allow it.
     pub fn new(choice: IoChoice) -> Result<Self, StartError> {
-        // Not even a probe: a seccomp filter may kill the process for a call of io_uring.
+        // Do not even probe, because a seccomp filter may kill the process for any io_uring call.
         if choice == IoChoice::Threads {
             return Ok(Self::AsConfigured(IoBackend::Threads));
         }
@@ -47,7 +47,7 @@ impl ChosenIo {
         }
     }
 
-    /// After a fallback: its reason, and how to get io_uring.
+    /// After a fallback, returns the reason and how to enable io_uring.
     pub fn warning(&self) -> Option<String> {
         let Self::Fallback(Finding { sentence, .. }) = self else { return None };
         Some(format!("I/O runs on threads, which is as durable but slower. {sentence}"))
@@ -71,7 +71,8 @@ impl ChosenIo {
         let backend = self.backend();
         match IdleExecutor::start_all(cores, backend, config) {
             Ok(executors) => Ok((backend, executors)),
-            // The rings of all processes of a user share one limit of locked memory. Only this attempt shows whether they fit.
+            // All of a user's processes share one locked-memory limit for their rings, so only an actual attempt shows
+            // whether these fit.
             Err(error) if backend == IoBackend::IoUring => {
                 let finding = Finding::of_io_uring_error(&error);
                 Self::fall_back(config.runtime.io, finding)?.start_executors(config, cores)

@@ -1,6 +1,7 @@
 //! Messages from one shard's executor to another's.
 //!
-//! A mailbox signals through an eventfd in its shard's epoll instance. So every wait that a request ends, a message ends too.
+//! A mailbox signals through an eventfd in its shard's epoll instance. A message therefore wakes the shard from any
+//! wait that a request would.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,13 +24,14 @@ pub enum Mail {
     Message(Box<ShardMessage>),
 }
 
-/// One shard's incoming messages, and its way to the other shards. The messages of one sender keep their order.
+/// One shard's incoming messages, and its means of sending to the other shards. Messages from the same sender stay in
+/// order.
 pub struct Mailbox {
     shard: ShardId,
     incoming: mpsc::Receiver<(ShardId, Mail)>,
     /// One for each shard, this one included.
     recipients: Arc<[Recipient]>,
-    /// True from a signal until the mailbox is found empty.
+    /// Set by a signal, and cleared when the mailbox is found empty.
     may_have_mail: bool,
 }
 
@@ -37,7 +39,7 @@ struct Recipient {
     sender: mpsc::Sender<(ShardId, Mail)>,
     /// An eventfd. It is watched edge-triggered, so each write is an event, and it is never read.
     signal: OwnedFd,
-    /// The recipient will look at its messages without a further signal.
+    /// Whether the recipient will check its messages without another signal.
     is_signaled: AtomicBool,
 }
 
@@ -63,7 +65,7 @@ impl Mailbox {
         Ok(mailboxes.collect())
     }
 
-    /// The descriptor after whose events the shard must call [`Self::on_signal`].
+    /// The descriptor to poll. The shard must call [`Self::on_signal`] after each event on it.
     pub fn signal(&self) -> BorrowedFd<'_> {
         self.own().signal.as_fd()
     }
@@ -92,7 +94,7 @@ impl Mailbox {
             return None;
         }
         let next = self.incoming.try_recv().or_else(|_| {
-            // A sender that has found the flag set gave no signal. The swap makes its message visible to the second look.
+            // A sender that found the flag set did not signal. The swap makes its message visible to the second check.
             self.own().is_signaled.swap(false, Ordering::SeqCst);
             self.incoming.try_recv()
         });

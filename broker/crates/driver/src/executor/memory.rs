@@ -1,18 +1,20 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
 //! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
-//! its free list, until the idle buffers together exceed `IDLE_BYTES_MAX`, or until it has long been unused.
+//! its free list, until the idle buffers together exceed `IDLE_BYTES_MAX`, or until it has been unused for a long time.
 //!
-//! A disk read returns a buffer of its own. A slot *adopts* such a buffer in place of its block, so that the bytes reach the
-//! socket without a copy. In the same way, a slot keeps the vector in which bytes came from another shard.
+//! A disk read returns its own buffer. A slot adopts that buffer in place of its block, so that the bytes reach the
+//! socket without a copy. In the same way, a slot keeps the vector in which bytes arrived from another shard.
 
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
-/// Idle bytes of all size classes together. The budget does not count them, so they must stay small beside it.
+/// The limit on idle bytes across all size classes. The memory budget does not count them, so they must stay small
+/// relative to it.
 const IDLE_BYTES_MAX: usize = 24 << 20;
-/// Bytes of each class that one call of [`DmaMemory::free_unused`] frees, or one larger block. This keeps the call short.
+/// How many bytes of each class one call to [`DmaMemory::free_unused`] frees, or one block if that is larger. This
+/// keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
 
 /// The memory of a slot.
@@ -109,7 +111,8 @@ impl IdleBlocks {
         self.bytes += block.len();
         self.classes[class_of(block.len())].blocks.push(block);
 
-        // The fullest class gives way. So the blocks of an earlier load cannot keep out those of the present one.
+        // Evict from the fullest class, so that blocks from an earlier workload cannot crowd out those of the current
+        // one.
         while self.bytes > IDLE_BYTES_MAX
             && let Some(fullest) = self.classes.iter_mut().max_by_key(|class| class.bytes())
             && let Some(block) = fullest.pop()
@@ -156,13 +159,13 @@ impl DmaMemory {
         }
     }
 
-    /// Frees some of the blocks that were idle ever since the last call. Otherwise each class would keep the blocks of
-    /// its largest burst, and disk reads would find no registered memory.
+    /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
+    /// from its largest burst, and disk reads would find no registered memory.
     pub fn free_unused(&mut self) {
         self.idle.free_unused();
     }
 
-    /// Gives `contents` a free slot, with one reference.
+    /// Puts `contents` in a free slot, with a reference count of one.
     fn occupy(&mut self, contents: Contents, capacity: usize) -> Slot {
         let index = self.free_slots.pop().unwrap_or_else(|| {
             let contents = Contents::None;
@@ -213,20 +216,20 @@ impl DmaMemory {
         self.idle.put(replaced);
     }
 
-    /// Marks the slot as read by the kernel until [`Self::give_back`]. It must not change meanwhile.
+    /// Marks the slot as being read by the kernel until [`Self::give_back`]. It must not change in the meantime.
     pub fn lend(&mut self, slot: Slot) {
         self.state_mut(slot).lent += 1;
     }
 
-    /// Counts `bytes` outside of the pool as used, in place of the `counted` bytes of the same owner. The owner is a
-    /// connection with TLS buffers.
+    /// Counts `bytes` allocated outside the pool as used, replacing the `counted` bytes for the same owner. The owner
+    /// is a connection with TLS buffers.
     #[inline]
     pub fn count_external(&mut self, counted: &mut usize, bytes: usize) {
         self.used_bytes = self.used_bytes - *counted + bytes;
         *counted = bytes;
     }
 
-    /// Ends [`Self::lend`].
+    /// Ends the loan started by [`Self::lend`].
     pub fn give_back(&mut self, slot: Slot) {
         let state = self.state_mut(slot);
         assert!(state.lent > 0, "given back more often than lent");
@@ -242,7 +245,8 @@ impl Memory for DmaMemory {
     }
 
     fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
-        // Callers reserve memory by the length. A vector with much unused room would take more, so it is copied.
+        // Callers reserve memory by length. A vector with a lot of spare capacity would use more than that, so it is
+        // copied.
         let (len, capacity) = (bytes.len(), slot_bytes(bytes.capacity()));
         if capacity > slot_bytes(len) {
             return self.copy_in(&bytes);

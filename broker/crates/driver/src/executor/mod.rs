@@ -1,6 +1,7 @@
 //! The thread of one shard: the loop around `Shard::step`, and its memory, clock and messages.
 //!
-//! Start reading at `event_loop`. `core` has the state, and applies the effects of each step. `tasks` starts and ends it all.
+//! Start reading at `event_loop`. `core` holds the state and applies the effects of each step. `tasks` handles startup
+//! and shutdown.
 
 pub(crate) mod bucket;
 pub(crate) mod clock;

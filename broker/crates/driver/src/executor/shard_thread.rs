@@ -14,15 +14,16 @@ use super::tasks::{
 use crate::config::Config;
 use crate::process::periodic_thread::wait_finished;
 
-/// A thread whose executor has all that it needs from the kernel, and waits for its shard. It ends if this is dropped.
+/// A thread whose executor has all the kernel resources it needs and is waiting for its shard. Dropping this makes the
+/// thread exit.
 pub struct IdleExecutor {
     setup: mpsc::Sender<Setup>,
     thread: JoinHandle<()>,
 }
 
 impl IdleExecutor {
-    /// Starts one executor for each entry of `cores`, pinned if the entry has a core.
-    /// After an error, those that have started have ended again, and released their descriptors.
+    /// Starts one executor for each entry in `cores`, pinned if the entry has a core. On error, any executors that had
+    /// started have exited and released their descriptors.
     pub fn start_all(
         cores: &[Option<usize>],
         backend: IoBackend,
@@ -96,16 +97,16 @@ pub struct ShardThread {
     thread: Option<JoinHandle<()>>,
 }
 
-/// How a shard's executor thread has ended.
+/// How a shard's executor thread ended.
 pub enum End {
     Ended,
     Panicked,
-    /// The thread still runs and is left behind.
+    /// The thread is still running, and has been abandoned.
     Hangs,
 }
 
 impl ShardThread {
-    /// Waits for the end of the thread. `None` if it was waited for before.
+    /// Waits for the thread to exit. Returns `None` if it has already been joined.
     pub fn join(&mut self, deadline: Instant) -> Option<End> {
         let thread = self.thread.take()?;
         Some(match wait_finished(&thread, deadline) {
@@ -116,7 +117,7 @@ impl ShardThread {
     }
 }
 
-/// Reports on drop that a shard's thread has ended, so also after a panic.
+/// Reports on drop that a shard's thread has exited, so that this also happens after a panic.
 struct EndReporter {
     shard: usize,
     reports: mpsc::Sender<(usize, ShardReport)>,

@@ -1,25 +1,25 @@
-//! Measures the processor time of the longest steps. Wall time would also count the time that other processes take.
+//! Measures the CPU time of the longest steps. Wall time would also include the time used by other processes.
 //!
-//! Reading the processor time is a system call, too slow for every step. So a step is measured from a recent reading,
-//! and only if its wall time could make it the longest.
+//! Reading the CPU time is a system call, which is too slow to do for every step. A step is therefore measured from a
+//! recent reading, and only if its wall time could make it the longest.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::counters::DriverCounters;
 
-/// A step begins with a new reading if the thread may have worked this long since the last one. A result is too high
-/// by about this much at most.
+/// A step starts with a fresh reading if the thread may have worked this long since the last one. A measurement
+/// overestimates by at most about this much.
 const UNREAD_WORK_MAX: Nanos = Nanos::from_millis(1);
 /// Allowance for the system calls between two steps.
 const WORK_BETWEEN_STEPS: Nanos = Nanos(20_000);
-/// The counter of the longest step covers the current period, and the one before it.
+/// The longest-step counter covers the current period and the previous one.
 const PERIOD: Nanos = Nanos::from_secs(30);
 const LONG_STEP: Nanos = Nanos::from_millis(5);
 
 #[derive(Debug, Default)]
 pub struct StepTimer {
     began_at: Monotonic,
-    /// Work that may still pass before the next reading, in nanoseconds.
+    /// How much more work may be done before the next reading, in nanoseconds.
     until_reading_ns: u64,
     read_cpu_ns: u64,
     period_end: Monotonic,

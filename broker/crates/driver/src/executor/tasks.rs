@@ -33,7 +33,7 @@ use crate::net::readiness;
 use crate::net::serve::{check_progress_loop, close_distrusted};
 use crate::process::audit::AuditLog;
 
-/// Interval of a shard's heartbeats to the watchdog.
+/// The interval between a shard's heartbeats to the watchdog.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A buffer that was idle for this long may be freed.
@@ -47,7 +47,7 @@ pub struct Setup {
     pub directories: Directories,
     pub devices: Devices,
     pub flush: FlushMethod,
-    /// Started outside the executor, whose core its thread would inherit.
+    /// Started outside the executor, because its thread would otherwise inherit the executor's core.
     pub reclaimer: Reclaimer,
     pub helper: Helper,
     pub bucket: BucketHandle,
@@ -108,15 +108,16 @@ pub async fn run(setup: Setup) {
 
     drop(core.with(|inner| inner.take_resources()));
     workers::close_all(&core).await;
-    // glommio never drops a task that sleeps when its executor ends. That would leak the shard's memory and descriptors.
+    // glommio never drops a task that is asleep when its executor exits, which would leak the shard's memory and
+    // descriptors.
     for task in tasks {
         task.cancel().await;
     }
     _ = setup.helper.thread.join();
 }
 
-/// Executes commands until [`Command::Exit`], and then ends the shard. Its queued disk orders are dropped, and the
-/// results of started ones are not reported.
+/// Executes commands until [`Command::Exit`], and then stops the shard. Its queued disk requests are dropped, and the
+/// results of those in flight are not reported.
 async fn command_loop(
     core: Rc<Core>,
     mut wake_socket: Socket,
@@ -205,7 +206,7 @@ fn counters(core: &Core, shard: usize) -> ShardCounters {
     ShardCounters { shard: shard as u16, values }
 }
 
-/// Lets the pool of buffers give back the memory of past bursts.
+/// Periodically makes the buffer pool release memory left over from past bursts.
 async fn shrink_pool_loop(core: Rc<Core>) {
     loop {
         sleep(SHRINK_INTERVAL).await;
@@ -225,10 +226,10 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
     let mut known = Life::Recovering;
     loop {
         known = poll_fn(|cx| core.with(|inner| inner.poll_life(known, cx))).await;
-        // Fails if the broker was dropped, which needs no action.
+        // Sending fails if the broker was dropped, which needs no action.
         match known {
             Life::Ready => {
-                // Recovery gets past single bad sectors, so a read error alone does not end the start.
+                // Recovery can get past isolated bad sectors, so a read error alone does not abort startup.
                 let has_failed = counters(&core, shard).get("failures") > 0;
                 let path = core.with(|inner| inner.disks.unreadable.take()).filter(|_| has_failed);
                 _ = reports.send((shard, path.map_or(ShardReport::Ready, ShardReport::Unreadable)));

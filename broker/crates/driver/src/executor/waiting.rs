@@ -2,12 +2,12 @@
 
 use std::task::{Context, Poll, Waker};
 
-/// The waker of a task that waits for a change of its shard's state.
+/// The waker of a task that is waiting for its shard's state to change.
 #[derive(Debug, Default)]
 pub struct WaitingTask(Option<Waker>);
 
 impl WaitingTask {
-    /// Registers the current task for the next [`Self::wake`]. Always returns `Pending`: the result of the task's poll.
+    /// Registers the current task for the next [`Self::wake`]. Always returns `Pending`, for the task's poll to return.
     pub fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
         match &self.0 {
             Some(waker) if waker.will_wake(cx.waker()) => {}
@@ -16,7 +16,7 @@ impl WaitingTask {
         Poll::Pending
     }
 
-    /// Wakes the task, if one waits.
+    /// Wakes the task, if one is waiting.
     pub fn wake(&mut self) {
         if let Some(waker) = self.0.take() {
             waker.wake();

@@ -1,7 +1,7 @@
-//! Accepts connections. On the native port it reads exactly the preamble, and passes the socket to the shard that the
-//! preamble names. All later bytes are read by that shard. A Kafka client stays on the shard that has accepted it.
+//! Accepts connections. On the native port, it reads exactly the preamble and passes the socket to the shard that the
+//! preamble names, which reads all later bytes. A Kafka client stays on the shard that accepted it.
 //!
-//! A broker with a cluster key passes each socket to the `gate` instead, unread.
+//! A broker with a cluster key instead passes each socket, unread, to the handshake thread (`gate`).
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -30,11 +30,12 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The kernel drops a connection whose data or probes are not acknowledged for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A socket takes no more while so many of its bytes wait for the peer's window (`TCP_NOTSENT_LOWAT`). Otherwise the shard
-/// would copy up to 4 MiB into the kernel for each frozen consumer, outside its budget. Bytes in flight do not count.
+/// A socket accepts no more data while this many bytes are waiting for the peer's window (`TCP_NOTSENT_LOWAT`).
+/// Otherwise the shard would copy up to 4 MiB into the kernel for each frozen consumer, outside its budget. Bytes in
+/// flight do not count.
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
-/// Pause before a socket is offered again to a gate that is behind.
+/// Backoff before offering a socket again to a handshake thread that has fallen behind.
 const GATE_PAUSE: Duration = Duration::from_millis(1);
 
 const DISPLACED: &str = "too many connections without a preamble, and this address has the most: \
@@ -69,7 +70,7 @@ impl AcceptConfig {
     }
 }
 
-/// Accepts connections until the shard ends.
+/// Accepts connections until the shard exits.
 pub async fn accept_loop(
     core: Rc<Core>,
     listener: std::net::TcpListener,
@@ -105,7 +106,7 @@ pub async fn accept_loop(
                     continue;
                 }
                 if protocol == Protocol::Kafka {
-                    // The shard applies its limits on connections at once.
+                    // The shard applies its connection limits immediately.
                     match take_socket(&stream) {
                         Ok(socket) => core.with(|inner| inner.open_plain(socket, protocol, peer)),
                         Err(reason) => refuse(&core, peer, &reason),
@@ -134,7 +135,7 @@ pub async fn accept_loop(
     }
 }
 
-/// Waits before the next attempt to accept, since descriptors or memory may have run out.
+/// Backs off before accepting again, because descriptors or memory may have run out.
 async fn pause_after(core: &Core, error: &std::io::Error) {
     if let Some(left_out) = core.with(|inner| inner.rejection_log.pass(clock::monotonic())) {
         tracing::warn!(%error, left_out, "cannot accept a connection");
@@ -142,7 +143,7 @@ async fn pause_after(core: &Core, error: &std::io::Error) {
     sleep(SHORTAGE_PAUSE).await;
 }
 
-/// Waits while the gate is behind. Further connections stay in the kernel's backlog meanwhile.
+/// Waits while the handshake thread is behind. Meanwhile, new connections stay in the kernel's backlog.
 async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
     while let Err(returned) = gate.accept(arrival) {
         arrival = returned;
@@ -152,7 +153,8 @@ async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
 
 fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, config: AcceptConfig) {
     let wanted = usize::from(preamble.shard.0);
-    // A client may name any shard, or a shard number from a time when the broker had more shards: both are served here.
+    // A client may send `ShardId::ANY`, or a shard number from when the broker had more shards. In both cases this
+    // shard serves it.
     if wanted == config.shard || wanted >= config.shards {
         return core.with(|inner| inner.open_plain(socket, Protocol::Native, peer));
     }
@@ -162,7 +164,7 @@ fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, con
     });
 }
 
-/// Why a connection got no shard.
+/// Why a connection was not handed to a shard.
 enum PreambleFailure {
     /// Closed without sending a byte, as port scanners and health checks do.
     Silent,
@@ -227,7 +229,7 @@ async fn read_preamble(
     Ok((preamble, take_socket(&stream)?))
 }
 
-/// Sets the options of an accepted connection. Returns a duplicate, for which no task waits.
+/// Sets the socket options on an accepted connection. Returns a duplicate descriptor that no task is waiting on.
 fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
     let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
     let keepalive = TcpKeepalive::new().with_time(IDLE_TIME_MAX).with_interval(PROBE_INTERVAL);

@@ -1,4 +1,4 @@
-//! The connections of one shard: where their next bytes are read to, and which bytes are still to be sent.
+//! One shard's connections: where their next bytes are read into, and which bytes are still to be sent.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -13,13 +13,13 @@ use rustix::net::{RecvFlags, recv};
 use super::tls::{CIPHERTEXT_BYTES, SocketWriter, Tls};
 use crate::executor::memory::DmaMemory;
 
-/// Pieces in one system call. A step produces few replies; Linux accepts up to 1,024 pieces.
+/// The most pieces sent in one system call. A step produces few replies, and Linux accepts up to 1,024 pieces.
 const PIECES_PER_SEND: usize = 64;
 
-/// Bytes that a connection receives or sends at once: about 0.1 ms of copying. Then other work has its turn.
+/// The most bytes that a connection receives or sends before yielding to other work, about 0.1 ms of copying.
 pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 
-/// Connections in the lingering close at the same time. They count towards no other limit.
+/// The most connections in a lingering close at one time. They count toward no other limit.
 const LINGERING_MAX: usize = 256;
 
 /// Memory limit for the incomplete TLS records of one shard. Above it, only a complete record counts as progress.
@@ -39,15 +39,16 @@ pub enum Reading {
 /// Whether a read of the socket would return something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The last read has emptied the socket. Further bytes cause an event: see `readiness`.
+    /// The last read emptied the socket. New bytes will trigger an event; see `readiness`.
     Drained,
     Available,
-    /// The peer has closed or reset the connection. No further event follows, so reads go on until they report that.
+    /// The peer has closed or reset the connection. No further event will come, so we keep reading until a read reports
+    /// it.
     Ended,
 }
 
 impl Input {
-    /// Reads from the socket without blocking, and notes whether that has emptied it. The end of the stream is an error.
+    /// Reads from the socket without blocking, and notes whether that emptied it. End of stream is an error.
     fn receive(&mut self, socket: &OwnedFd, target: &mut [u8]) -> io::Result<usize> {
         let room = target.len();
         match recv(socket, target, RecvFlags::DONTWAIT) {
@@ -70,15 +71,16 @@ impl Input {
 /// Result of reading from a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
-    /// So many bytes are in the target. 0: the bytes from the socket have completed no TLS record with data.
+    /// This many bytes were written to the target. 0 means that the bytes from the socket did not complete a TLS record
+    /// with data.
     Bytes(usize),
-    /// The connection has no input. Its next input causes an event.
+    /// The connection has no input. New input will trigger an event.
     Nothing,
     /// The peer has closed the connection, or it is broken.
     Ended,
 }
 
-/// A connection that is ready for a shard: its handshake and its preamble, if it has any, are complete.
+/// A connection that is ready for a shard, having completed any handshake and preamble.
 #[derive(Debug)]
 pub struct Stream {
     pub socket: OwnedFd,
@@ -103,9 +105,9 @@ struct Outgoing {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Flushed {
     Empty,
-    /// The socket has taken a part of the queue, and may take more at once.
+    /// The socket has taken part of the queue, and may take more right away.
     Partly,
-    /// The socket's send buffer is full. Room in it causes an event.
+    /// The socket's send buffer is full. An event will signal when it has space.
     Blocked,
     /// The connection is broken. Its queue was discarded, but the bytes that it has received can still be read.
     Broken,
@@ -117,17 +119,17 @@ pub struct Connection {
     pub reading: Reading,
     input: Input,
     pub closing: Closing,
-    /// The connection waits in one of the queues of [`Priority`].
+    /// Whether the connection is waiting in one of the [`Priority`] queues.
     is_ready: bool,
     /// The queue in which its large transfers wait.
     transfer_priority: Priority,
     queue: VecDeque<Outgoing>,
     tls: Option<Box<Tls>>,
-    /// Sends that are encrypted in full, but whose ciphertext the kernel has not taken yet.
+    /// Sends that are fully encrypted, but whose ciphertext the kernel has not taken yet.
     encrypted_sends: u32,
     /// Bytes of the TLS buffers that the memory pool counts as used.
     counted_bytes: usize,
-    /// Bytes have moved without an event for the shard, since the last [`Connections::take_progress`].
+    /// Whether bytes were transferred since the last [`Connections::take_progress`] without the shard getting an event.
     has_progressed: bool,
 }
 
@@ -163,12 +165,12 @@ impl Connection {
         self.tls.as_ref().map(|tls| tls.session())
     }
 
-    /// Whether a read may return something, although no further event announces it.
+    /// Whether a read may return something even though no further event will announce it.
     pub fn has_input(&self) -> bool {
         self.input != Input::Drained || self.tls.as_ref().is_some_and(|tls| tls.has_input())
     }
 
-    /// Reads without blocking, and with at most one system call. `scratch` takes the ciphertext.
+    /// Reads without blocking, using at most one system call. `scratch` receives the ciphertext.
     pub fn read(&mut self, target: &mut [u8], scratch: &mut [u8; CIPHERTEXT_BYTES]) -> Received {
         let Self { socket, input, tls, .. } = self;
         let result = match tls {
@@ -196,7 +198,7 @@ impl Connection {
         }
     }
 
-    /// If the kernel refuses this, the connection ends in the ordinary way.
+    /// If the kernel rejects this, the connection closes normally.
     pub fn reset_on_close(&self) {
         _ = socket2::SockRef::from(&self.socket).set_linger(Some(std::time::Duration::ZERO));
     }
@@ -268,7 +270,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Encrypts more only when the kernel has all earlier ciphertext. A send is complete at that time too.
+    /// Encrypts more only once the kernel has taken all earlier ciphertext, which is also when a send counts as
+    /// complete.
     fn flush_encrypted(
         &mut self,
         memory: &mut DmaMemory,
@@ -294,7 +297,7 @@ impl Connection {
         }
     }
 
-    /// Ends TLS, and releases all unsent pieces and all buffers. Returns the socket.
+    /// Shuts down TLS, and releases all unsent pieces and buffers. Returns the socket.
     pub fn release(mut self, memory: &mut DmaMemory) -> OwnedFd {
         if let Some(tls) = &mut self.tls {
             tls.close(&self.socket);
@@ -330,7 +333,7 @@ fn first_pieces<'a, 'm>(
     &slices[..count]
 }
 
-/// Removes `taken` bytes from the head of the queue. Returns the number of sends that end in them.
+/// Removes `taken` bytes from the head of the queue. Returns the number of sends that this completes.
 fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMemory) -> u32 {
     let mut sends = 0;
     while let Some(outgoing) = queue.front_mut() {
@@ -350,12 +353,14 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
     sends
 }
 
-/// The queues of connections that have work for the loop. A small request so never waits behind many large transfers.
+/// The queues of connections that have work for the event loop. They are separate so that a small request never waits
+/// behind many large transfers.
 #[derive(Clone, Copy, Debug)]
 pub enum Priority {
     /// New input has arrived.
     New,
-    /// Like `Backlog`, for a link to another broker. It carries the small commits of all clients between its large ones.
+    /// Like `Backlog`, but for a link to another broker, which carries all clients' small write groups in between its
+    /// large ones.
     Link,
     /// Input or output was left over, or the connection must close.
     Backlog,
@@ -368,7 +373,7 @@ pub struct Connections {
     free: Vec<u32>,
     /// One queue for each [`Priority`].
     ready: [VecDeque<Conn>; 3],
-    /// Has one further reference for each closed connection whose last reply may still be on its way.
+    /// Has one extra reference for each closed connection whose last reply may still be in transit.
     lingering: Rc<()>,
 }
 
@@ -394,7 +399,8 @@ impl Connections {
         }
     }
 
-    /// Returns the connection, or `None` if it has closed: an effect may name a connection that closed just before.
+    /// Returns the connection, or `None` if it has closed, because an effect may refer to a connection that has just
+    /// closed.
     pub fn get(&mut self, conn: Conn) -> Option<&mut Connection> {
         let entry = self.entries.get_mut(conn.index as usize)?;
         if entry.generation != conn.generation {
@@ -403,7 +409,7 @@ impl Connections {
         entry.connection.as_mut()
     }
 
-    /// Sets where the next bytes go. `None`: into the buffer that all connections share.
+    /// Sets where the next bytes go. `None` means the buffer that all connections share.
     pub fn receive(&mut self, conn: Conn, target: Option<Piece>) {
         let Some(connection) = self.get(conn) else { return };
         if connection.closing != Closing::No {
@@ -414,7 +420,7 @@ impl Connections {
         self.resume_reading(conn);
     }
 
-    /// Queues the connection if it may read input that no further event announces.
+    /// Queues the connection if it may have input that no further event will announce.
     pub fn resume_reading(&mut self, conn: Conn) {
         let Some(connection) = self.get(conn) else { return };
         if connection.reading != Reading::Paused && connection.has_input() {
@@ -422,7 +428,7 @@ impl Connections {
         }
     }
 
-    /// The socket has new input, or room to send if `input` is `None`.
+    /// Called when the socket has new input or, if `input` is `None`, space to send.
     pub fn on_ready(&mut self, conn: Conn, input: Option<Input>) {
         let Some(connection) = self.get(conn) else { return };
         if let Some(input) = input {
@@ -440,7 +446,7 @@ impl Connections {
     /// Stops reading, and lets the loop close the connection.
     pub fn close(&mut self, conn: Conn, closing: Closing) {
         let Some(connection) = self.get(conn) else { return };
-        // A connection that must close at once never waits for its sends again.
+        // Once a connection must close immediately, it never goes back to waiting for its sends.
         if connection.closing != Closing::Now {
             connection.closing = closing;
         }
@@ -448,7 +454,7 @@ impl Connections {
         self.push_transfer(conn);
     }
 
-    /// Lets the transfers of a link to another broker pass those of clients.
+    /// Gives the transfers of a link to another broker priority over those of clients.
     pub fn prioritize(&mut self, conn: Conn) {
         if let Some(connection) = self.get(conn) {
             connection.transfer_priority = Priority::Link;
@@ -462,7 +468,7 @@ impl Connections {
         }
     }
 
-    /// Queues a connection for the loop. One that is queued already keeps its place.
+    /// Queues a connection for the event loop. One that is already queued keeps its position.
     fn push_ready(&mut self, conn: Conn, priority: Priority) {
         if let Some(connection) = self.get(conn)
             && !std::mem::replace(&mut connection.is_ready, true)
@@ -499,7 +505,7 @@ impl Connections {
         Some(connection)
     }
 
-    /// The connections whose peer has shown a certificate.
+    /// The connections whose peer has presented a certificate.
     pub fn with_certificates(&self) -> Vec<Conn> {
         let mut found = Vec::new();
         for (index, entry) in (0..).zip(&self.entries) {
@@ -511,9 +517,10 @@ impl Connections {
         found
     }
 
-    /// Returns the connections with progress since the last call, and lets those with unsent bytes try again.
+    /// Returns the connections that have made progress since the last call, and lets those with unsent bytes try again.
     ///
-    /// The kernel announces room in a socket only when much of it is free, which takes a slow link too long.
+    /// The kernel signals that a socket is writable only when much of its buffer is free, which takes too long on a
+    /// slow link.
     pub fn take_progress(&mut self) -> Vec<Conn> {
         let mut progressed = Vec::new();
         let mut sending = Vec::new();
@@ -527,7 +534,7 @@ impl Connections {
         progressed
     }
 
-    /// The connections that the peer has closed, and whose end no read will find, since they are paused.
+    /// The connections that the peer has closed but that are paused, so no read will detect the close.
     pub fn paused_and_ended(&self) -> Vec<Conn> {
         let is_chosen = |it: &Connection| it.reading == Reading::Paused && it.input == Input::Ended;
         let chosen = (0..)
@@ -536,8 +543,8 @@ impl Connections {
         chosen.map(|(index, entry)| Conn { index, generation: entry.generation }).collect()
     }
 
-    /// Closes the connections in which more than `stalls_max` calls have found an incomplete TLS record, and no progress.
-    /// Time in which the shard does not read is not counted. Returns the number of closed connections.
+    /// Closes the connections on which more than `stalls_max` calls have found an incomplete TLS record and no
+    /// progress. Time during which the shard is not reading does not count. Returns the number of connections closed.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
         let sessions =
             self.entries.iter().filter_map(|entry| entry.connection.as_ref()?.tls.as_ref());

@@ -1,5 +1,5 @@
-//! Opens connections to other brokers: connects, sends the preamble, and passes the socket to the shard.
-//! With a cluster key the `gate` takes the connected socket, and sends the preamble inside TLS.
+//! Opens connections to other brokers: connects, sends the preamble, and passes the socket to the shard. With a cluster
+//! key, the handshake thread (`gate`) takes the connected socket and sends the preamble inside TLS.
 //!
 //! If the shard no longer wants a connection when it is established, the shard closes it.
 
@@ -22,13 +22,13 @@ use super::dial_queue::Dial;
 use super::tls::SocketWriter;
 use crate::executor::core::{Core, Life};
 
-/// A connection ends when the other host has not acknowledged sent data for this long (`TCP_USER_TIMEOUT`).
+/// A connection is dropped when the other host has not acknowledged sent data for this long (`TCP_USER_TIMEOUT`).
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Timeout of a connection attempt.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Opens the ordered connections until the shard ends.
+/// Opens the requested connections until the shard exits.
 pub async fn dial_loop(core: Rc<Core>) {
     loop {
         let next = poll_fn(|cx| {
@@ -70,7 +70,7 @@ async fn connect(dial: Dial) -> io::Result<OwnedFd> {
 }
 
 fn send_preamble(socket: &OwnedFd, dial: Dial) -> io::Result<()> {
-    // These are the first bytes of the connection: even the smallest send buffer takes them.
+    // These are the connection's first bytes, so they fit in even the smallest send buffer.
     match SocketWriter::new(socket).write(&Preamble { shard: dial.shard }.encode())? {
         PREAMBLE_BYTES => Ok(()),
         _ => Err(io::Error::other("the preamble does not fit into the socket")),

@@ -1,4 +1,4 @@
-//! Connections to other brokers that a shard has ordered.
+//! The connections to other brokers that a shard has requested.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,11 +9,11 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::executor::waiting::WaitingTask;
 
-/// Connection attempts of one shard in flight. Further ones are queued, so that a shard with many links to open does not
-/// exhaust the process's descriptors.
+/// The most connection attempts that one shard may have in flight. Any more are queued, so that a shard with many links
+/// to open does not exhaust the process's descriptors.
 const DIALS_MAX: usize = 64;
 
-/// An ordered connection.
+/// A requested connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Dial {
     pub dial: DialId,
@@ -22,7 +22,7 @@ pub struct Dial {
     pub shard: ShardId,
 }
 
-/// The ordered connections of one shard.
+/// One shard's requested connections.
 #[derive(Debug, Default)]
 pub struct DialQueue {
     queue: VecDeque<Dial>,
@@ -36,7 +36,7 @@ impl DialQueue {
         self.task.wake();
     }
 
-    /// Ready with the next connection to open, when fewer than `DIALS_MAX` attempts are in flight.
+    /// Polls for the next connection to open. Ready only while fewer than `DIALS_MAX` attempts are in flight.
     pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<Dial> {
         if self.in_flight < DIALS_MAX
             && let Some(dial) = self.queue.pop_front()
@@ -53,7 +53,7 @@ impl DialQueue {
         self.task.wake();
     }
 
-    /// Drops the connections that are not started yet, and wakes the task so that it sees the end of the shard.
+    /// Drops the attempts that have not started, and wakes the task so that it notices the shard's shutdown.
     pub fn clear(&mut self) {
         self.queue.clear();
         self.task.wake();

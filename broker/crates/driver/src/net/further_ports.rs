@@ -1,4 +1,4 @@
-//! Binds the ports of `listeners` and `kafka.listeners`, and tells through which of them a connection has come.
+//! Binds the ports in `listeners` and `kafka.listeners`, and determines which of them a connection arrived on.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -15,7 +15,7 @@ use crate::config::{Config, ConfigError, Listener};
 use crate::process::fatal::FatalReason;
 use crate::process::start_error::StartError;
 
-/// The bound ports of a broker's further listeners. They do not listen yet.
+/// The bound ports of a broker's additional listeners. They are not listening yet.
 #[derive(Debug, Default)]
 pub struct FurtherPorts {
     ports: Vec<BoundPort>,
@@ -32,7 +32,7 @@ struct BoundPort {
     first_shard: usize,
 }
 
-/// The name of the further listener on each address.
+/// The name of the additional listener on each address.
 #[derive(Debug, Default)]
 pub struct ListenerNames(Vec<(SocketAddr, ListenerName)>);
 
@@ -68,7 +68,7 @@ impl FurtherPorts {
         Ok(further)
     }
 
-    /// Binds one port for each node, in a row. The nodes divide the shards: one has all, or each has one.
+    /// Binds consecutive ports, one per node. Either a single node has all the shards, or each node has one.
     fn bind_nodes(
         &mut self,
         listener: &Listener,
@@ -100,10 +100,10 @@ impl FurtherPorts {
         ListenerNames(self.ports.iter().map(|port| (port.address, port.name)).collect())
     }
 
-    /// Begins to listen, and passes each socket on with its shard. The main ports must listen already.
+    /// Starts listening, and hands over each socket together with its shard. The main ports must already be listening.
     ///
     /// # Errors
-    /// If another listener has a port, also one of this broker. See [`port::check`].
+    /// If another listener is using one of the ports, even one that belongs to this broker. See [`port::check`].
     pub fn listen(
         self,
         mut serve: impl FnMut(usize, TcpListener, Protocol),
@@ -121,7 +121,8 @@ impl FurtherPorts {
 }
 
 impl ListenerNames {
-    /// The listener of an accepted connection. The socket knows it, so the gate and other shards need not pass it on.
+    /// The listener that a connection was accepted on. This is read from the socket, so the handshake thread and other
+    /// shards need not pass it along.
     pub fn of_socket(&self, socket: &OwnedFd) -> ListenerName {
         if self.0.is_empty() {
             return ListenerName::MAIN;

@@ -1,10 +1,10 @@
-//! Binds the ports for Kafka's clients, and works out what the broker advertises to them.
+//! Binds the ports for Kafka clients, and works out what the broker advertises to them.
 //!
-//! With a node per broker the shards outside the pools share a port, and the kernel spreads the connections. With a node
-//! per shard every shard has a port of its own, one above that of the previous shard.
+//! With one node per broker, the shards outside the pools share a port, and the kernel spreads the connections. With
+//! one node per shard, every shard has its own port, one higher than the previous shard's.
 //!
-//! The automatic port gives way to another program, but only until the broker has served on it once. From then on clients
-//! rely on it, and a file in the data directory says so.
+//! If another program is using the automatic port, the broker picks a different one, but only until it has served on
+//! the automatic port once. From then on clients rely on that port, which a file in the data directory records.
 
 use std::fs::{
     File, {self},
@@ -26,10 +26,10 @@ use crate::disk::identity::FILE_MODE;
 use crate::process::fatal::FatalReason;
 use crate::process::start_error::StartError;
 
-/// Distance of the automatic port from the broker's own. With the defaults it is Kafka's usual port.
+/// The offset of the automatic port from the broker's own. With the defaults, this gives Kafka's usual port.
 pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
 
-/// Attempts to find free ports in a row, if the kernel chooses the first.
+/// How many times to try finding consecutive free ports when the kernel chooses the first.
 const RANGE_ATTEMPTS: usize = 32;
 
 /// Holds the automatic port as text, if the broker has served on it.
@@ -43,17 +43,19 @@ pub struct KafkaPorts {
     /// One per node.
     addresses: Vec<SocketAddr>,
     endpoint: KafkaEndpoint,
-    /// The file to write once the ports listen. `None` unless the broker has its automatic port for the first time.
+    /// The file to write once the ports are listening. `None` unless this is the first time that the broker has its
+    /// automatic port.
     new_claim: Option<PathBuf>,
 }
 
 type Bound = (Vec<Socket>, Vec<SocketAddr>);
 
 impl KafkaPorts {
-    /// Returns `None` if the listener is switched off. `directory`: the broker's first data directory.
+    /// Returns `None` if the listener is disabled. `directory` is the broker's first data directory.
     ///
     /// # Errors
-    /// If a port is taken that the operator has named or that the broker has had before, or a node would get no id or port.
+    /// If a port that the operator configured or that the broker used before is taken, or if a node would get no id or
+    /// port.
     pub fn bind(
         config: &Config,
         shards: usize,
@@ -66,7 +68,7 @@ impl KafkaPorts {
         let ordinary = config.ordinary_shards(shards);
         let (sockets, addresses) = match (config.kafka.listen, layout) {
             (Listen::Off, _) => return Ok(None),
-            // The configuration's check has refused this with a node per shard.
+            // Configuration validation has already rejected this with one node per shard.
             (Listen::Auto, _) if is_claimed => bind_shared(near, ordinary)?,
             (Listen::Auto, _) => bind_near(near, ordinary)?,
             (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, ordinary)?,
@@ -93,7 +95,7 @@ impl KafkaPorts {
         &self.endpoint
     }
 
-    /// Begins to listen. Returns one listener per shard.
+    /// Starts listening. Returns one listener per shard.
     ///
     /// # Errors
     /// If another broker has taken a port meanwhile, see [`port::check`].
@@ -138,7 +140,7 @@ fn bind_near(near: SocketAddr, shards: usize) -> Result<Bound, StartError> {
     })
 }
 
-/// The file is not flushed: a power loss frees the port too.
+/// The file is not fsynced, because a power loss frees the port too.
 fn write_claim(path: &Path, port: u16) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
@@ -151,7 +153,7 @@ fn bind_shared(address: SocketAddr, shards: usize) -> Result<Bound, StartError> 
     Ok((sockets, vec![bound]))
 }
 
-/// Binds one port for each shard, in a row.
+/// Binds consecutive ports, one per shard.
 fn bind_range(first: SocketAddr, shards: usize) -> Result<Bound, StartError> {
     let is_named = first.port() != 0;
     let attempt = || {
@@ -184,14 +186,15 @@ fn failed(address: SocketAddr, error: &io::Error) -> StartError {
     StartError::Host { reason: FatalReason::Listen, sentence }
 }
 
-/// The host to advertise if the operator has named none for Kafka's clients. `bound`: the address of their port.
+/// The host to advertise to Kafka clients if the operator has not configured one. `bound` is the address of the Kafka
+/// port.
 pub fn default_host(config: &Config, bound: IpAddr) -> String {
     let cluster = &config.cluster;
     let named = cluster.named_brokers().unwrap_or_default();
     let own_entry = named.iter().find(|broker| broker.number == cluster.broker);
     let native = Advertised::parse(&cluster.advertise)
         .or_else(|| Advertised::parse(&own_entry?.address))
-        // The name of the native port leads to this one only if that listens on the same interface.
+        // The native port's host name reaches the Kafka port only if both listen on the same interface.
         .filter(|_| bound.is_unspecified() || bound == config.listen.ip());
     match native {
         Some(native) => native.host.into(),

@@ -1,7 +1,7 @@
-//! Sockets: ports, connections of clients and of other brokers, and TLS.
+//! Networking: ports, client and inter-broker connections, and TLS.
 //!
-//! A connection begins in `accept` or `dial`. With TLS it passes the `gate`, a thread for handshakes and password checks.
-//! Then `serve` reads and writes it on its shard, whenever `readiness` reports it.
+//! A connection begins in `accept` or `dial`. With TLS it passes through the `gate`, a thread for handshakes and
+//! password checks. Then `serve` reads and writes it on its shard, whenever `readiness` reports it as ready.
 
 pub(crate) mod accept;
 pub(crate) mod connections;

@@ -1,10 +1,11 @@
-//! Resolves the host names of brokers: those in the configuration, and those that brokers have registered in the metadata.
+//! Resolves brokers' host names, both those in the configuration and those that brokers have registered in the
+//! metadata.
 //!
-//! A name without an address is no wrong setting: name servers fail, and a new container gets its entry late. The start
-//! waits for the broker's own names, and goes on without those of other brokers.
+//! A name that does not resolve is not a configuration error, because name servers fail and a new container gets its
+//! DNS entry late. Startup waits for the broker's own names, but continues without those of other brokers.
 //!
-//! A separate thread resolves all names again and again, because the address of a container changes with each start.
-//! Literal addresses are not resolved again.
+//! A separate thread re-resolves all names periodically, because a container's address changes on every restart.
+//! Literal addresses are not re-resolved.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
@@ -15,19 +16,20 @@ use corelog_protocol::ids::BrokerId;
 use crate::config::{ClusterSettings, Config, ConfigError};
 use crate::process::periodic_thread::PeriodicThread;
 
-/// Interval of name resolution.
+/// How often names are resolved.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Replaces that interval during the start, and for `STARTING_TIME` after it.
+/// The interval used during startup and for `STARTING_TIME` after it.
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after a start in which name servers may still lack the addresses of new containers, or have the former ones.
+/// How long after startup name servers may still have missing or stale addresses for new containers.
 const STARTING_TIME: Duration = Duration::from_secs(60);
-/// A start that waits for a name logs that once in so many attempts.
+/// While startup is waiting for a name, it logs a warning once per this many attempts.
 const ATTEMPTS_PER_WARNING: u64 = 30;
 
 /// Addresses of the cluster's brokers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerAddresses {
-    /// The brokers of `[cluster]`, ordered by number. `None`: the name has no address now. Empty: there is no cluster.
+    /// The brokers in `[cluster]`, ordered by number, with `None` for a name that does not currently resolve. Empty if
+    /// there is no cluster.
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     /// The address at which other brokers and clients reach this broker.
     pub advertise: SocketAddr,
@@ -60,7 +62,7 @@ pub fn resolve(
     Ok(BrokerAddresses { brokers, advertise })
 }
 
-/// The setting that says where this broker is reached, and its `host:port`.
+/// The setting that gives this broker's address, and its `host:port`.
 fn own_entry(settings: &ClusterSettings) -> Option<(&'static str, String)> {
     if !settings.advertise.is_empty() {
         return Some(("cluster.advertise", settings.advertise.clone()));
@@ -79,10 +81,10 @@ fn is_name(text: &str) -> bool {
     text.parse::<SocketAddr>().is_err()
 }
 
-/// Sets `cluster.broker`, if it is 0 in a cluster, to the number of the entry that has this broker's address.
+/// If `cluster.broker` is 0 in a cluster, sets it to the number of the entry that has this broker's address.
 ///
 /// # Errors
-/// If not exactly one entry of `cluster.brokers` leads to `listen` on this host.
+/// Unless exactly one entry in `cluster.brokers` resolves to `listen` on this host.
 pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     let named = config.cluster.named_brokers()?;
     if config.cluster.broker != 0 || named.is_empty() {
@@ -108,7 +110,7 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     )))
 }
 
-/// Like [`find_own_number`], but waits while this broker's entry may be one whose name has no address yet.
+/// Like [`find_own_number`], but waits while this broker's entry may be one whose name does not resolve yet.
 ///
 /// # Errors
 /// As [`find_own_number`].
@@ -133,7 +135,7 @@ pub fn await_own_number(config: &mut Config) -> Result<(), ConfigError> {
 
 /// Whether a connection to `address` reaches a broker on this host that listens on `listen`.
 fn is_own(address: SocketAddr, listen: SocketAddr) -> bool {
-    // The kernel binds only the addresses of this host.
+    // The kernel allows binding only to this host's addresses.
     let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
     let is_served =
         if listen.ip().is_unspecified() { is_local() } else { address.ip() == listen.ip() };
@@ -177,7 +179,7 @@ fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
 struct WatchedNames {
     me: BrokerId,
     configured: BTreeMap<BrokerId, String>,
-    /// The address that the shards have got last for each broker.
+    /// The address last sent to the shards for each broker.
     known: BTreeMap<BrokerId, SocketAddr>,
 }
 
@@ -198,8 +200,8 @@ impl WatchedNames {
 
     /// Resolves all names and returns the changed addresses. A broker without an address keeps its last known one.
     ///
-    /// `registered` has the names in the metadata. One is used if the configuration has no name for that broker, or one
-    /// without an address.
+    /// `registered` has the names in the metadata. A registered name is used if the configuration has no name for that
+    /// broker, or has one that does not resolve.
     fn resolve_changed(
         &mut self,
         registered: Vec<(BrokerId, String)>,
@@ -228,8 +230,8 @@ impl WatchedNames {
     }
 }
 
-/// Starts a thread that resolves the names regularly and calls `tell` with changed addresses. It ends when the result
-/// is dropped. `registered` returns the names in the metadata. A broker without a cluster needs no such thread.
+/// Starts a thread that resolves the names periodically and calls `tell` with changed addresses. The thread exits when
+/// the result is dropped. `registered` returns the names in the metadata. A standalone broker needs no such thread.
 pub fn watch(
     settings: &ClusterSettings,
     known: &BrokerAddresses,

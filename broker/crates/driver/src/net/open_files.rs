@@ -1,10 +1,10 @@
-//! Limits connections by the open files of the process. Clients must not use up the descriptors that the log needs: if
-//! no new segment can be created, all appends stop.
+//! Derives connection limits from the process's open file limit. Clients must not use up the descriptors that the log
+//! needs: if no new segment can be created, all appends stop.
 
 /// The kernel's table for this many descriptors takes 1 MiB.
 const RESERVED_DESCRIPTORS_MAX: u64 = 1 << 17;
 
-/// Raises the soft limit of open files to the hard limit, which needs no privilege. Returns the resulting limit.
+/// Raises the soft open file limit to the hard limit, which needs no privilege. Returns the resulting limit.
 fn raise_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the struct is valid for the call that fills it.
@@ -19,28 +19,28 @@ fn raise_limit() -> u64 {
     }
 }
 
-/// Grows the kernel's table of descriptors before any client is served. Each doubling waits for an RCU grace period,
-/// which would stop the accepting shard for about 20 ms. The table never shrinks.
+/// Grows the kernel's descriptor table before any client is served. Each doubling waits for an RCU grace period, which
+/// would stall the accepting shard for about 20 ms. The table never shrinks.
 fn reserve_descriptors(open_files_max: u64) {
     let highest = open_files_max.clamp(1, RESERVED_DESCRIPTORS_MAX) - 1;
     // If this fails, the table grows when it is needed.
     _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), highest as i32);
 }
 
-/// Limits of one shard that depend on the open files of the process.
+/// The per-shard limits that depend on the process's open file limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// The configured number, or as many as leave a quarter of the descriptors for everything else.
+    /// The configured number, capped so that a quarter of the descriptors are left for everything else.
     pub connections: u32,
     /// Connections that have not sent their preamble yet. All shards together may use an eighth of the descriptors for
     /// them.
     pub preambles: usize,
-    /// Descriptors that the connections of all shards leave for the logs.
+    /// The descriptors left for the logs after all shards' connections.
     pub log_files: u64,
 }
 
 impl ConnectionLimits {
-    /// Raises the limit of open files, and derives the limits of each shard from it.
+    /// Raises the open file limit, and derives each shard's limits from it.
     pub fn new(configured: u32, shards: usize) -> Self {
         let open_files_max = raise_limit();
         reserve_descriptors(open_files_max);

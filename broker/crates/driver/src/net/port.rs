@@ -36,8 +36,8 @@ impl ReservedPorts {
     }
 }
 
-/// Binds the port, and retries for a while if it is in use. The kernel tears down the rings of a killed broker after
-/// its process has ended, and until then they hold its listening sockets.
+/// Binds the port, and retries for a while if it is in use. The kernel tears down a killed broker's io_uring rings only
+/// after its process has exited, and until then they hold its listening sockets.
 pub fn bind_with_retry(
     address: SocketAddr,
     shards: usize,
@@ -114,7 +114,8 @@ mod tests {
             reserved.push(ports.reserve(address).expect("beside the broker"));
         }
 
-        // The kernel chooses among about 7,000 ports, so it would hit some 30 released ones.
+        // The kernel chooses among about 7,000 ports, so if the reserved ones had been released, it would pick them
+        // about 30 times.
         for _ in 0..4_000 {
             let (_, chosen) = bind(any, 1).expect("a free port");
             assert!(!reserved.contains(&chosen), "{chosen}");

@@ -1,6 +1,8 @@
-//! Connections that have not sent their preamble yet. They are limited in total and by address, and an abort ends them.
+//! Connections that have not sent their preamble yet. They are limited both in total and per address, and an abort
+//! closes them.
 //!
-//! A client sends its preamble at once. So at a limit the oldest connection makes way, and slow ones keep no client out.
+//! A real client sends its preamble immediately, so when a limit is reached the oldest connection is evicted, and slow
+//! connections cannot lock clients out.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +19,8 @@ pub struct PendingPreambles {
 }
 
 impl PendingPreambles {
-    /// Returns the number of a new connection. At a limit it displaces the oldest one of the address that has the most.
+    /// Returns the number assigned to a new connection. At a limit, evicts the oldest connection of the address that
+    /// has the most.
     pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> u64 {
         let own = self.by_address.get_key_value(&address);
         let mut crowded = own.filter(|(_, tasks)| tasks.len() >= per_address_max as usize);
@@ -36,13 +39,13 @@ impl PendingPreambles {
         self.next_number
     }
 
-    /// Remembers the task that reads the preamble of a connection. Returns false if the connection was displaced.
+    /// Remembers the task that reads a connection's preamble. Returns false if the connection was evicted.
     pub fn set_task(&mut self, number: u64, address: IpAddr, waker: &Waker) -> bool {
         let task = self.by_address.get_mut(&address).and_then(|tasks| tasks.get_mut(&number));
         task.map(|task| task.clone_from(waker)).is_some()
     }
 
-    /// Called when the preamble has arrived, or the connection has ended.
+    /// Called when the preamble has arrived or the connection has closed.
     pub fn unregister(&mut self, number: u64, address: IpAddr) -> Option<Waker> {
         let tasks = self.by_address.get_mut(&address)?;
         let task = tasks.remove(&number)?;
@@ -53,7 +56,7 @@ impl PendingPreambles {
         Some(task)
     }
 
-    /// Wakes all tasks, so that they see the end of the shard.
+    /// Wakes all tasks, so that they notice the shard's shutdown.
     pub fn wake_all(&mut self) {
         for task in self.by_address.values_mut().flat_map(BTreeMap::values_mut) {
             std::mem::replace(task, Waker::noop().clone()).wake();

@@ -1,4 +1,4 @@
-//! Tells the connections of a shard when they have bytes to read, or room to send.
+//! Notifies a shard's connections when they are readable or writable.
 //!
 //! All sockets are in the reactor's edge-triggered epoll instance. This module translates its tokens and flags.
 
@@ -11,13 +11,13 @@ use rustix::event::epoll::EventFlags;
 
 use super::connections::Input;
 
-/// The token of the shard's mailbox. No table of connections grows so large.
+/// The token for the shard's mailbox. The connection table never grows this large.
 const MAILBOX: u64 = TOKEN_MAX;
 
 /// The source of an event.
 pub enum Ready {
     Mailbox,
-    /// The connection has new input, or else room to send.
+    /// The connection has new input or, failing that, space to send.
     Connection(Conn, Option<Input>),
 }
 

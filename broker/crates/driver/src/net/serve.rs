@@ -1,4 +1,4 @@
-//! The life of one connection: how it opens, what the loop does when it is ready, and how it ends.
+//! The lifecycle of one connection: how it opens, what the event loop does when it is ready, and how it closes.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -26,11 +26,11 @@ use super::tls::is_still_trusted;
 use crate::executor::clock;
 use crate::executor::core::{Core, Inner, Life};
 
-/// Ticks between two checks of the progress. Each check visits all connections of the shard.
+/// Ticks between progress checks. Each check visits all of the shard's connections.
 const PROGRESS_CHECK_TICKS: u32 = 2;
 
 impl Inner {
-    /// Registers an accepted connection. The preamble of a native connection was read.
+    /// Registers an accepted connection. For a native connection, the preamble has already been read.
     pub fn open(
         &mut self,
         stream: Stream,
@@ -54,7 +54,7 @@ impl Inner {
         self.open(Stream::plain(socket), protocol, peer, Transport::Plain, Duration::ZERO);
     }
 
-    /// Reports a connection to another broker, whose preamble was sent. `None`: the attempt has failed.
+    /// Reports a connection to another broker after its preamble was sent. `None` means that the attempt failed.
     pub fn on_dialed(&mut self, dial: DialId, stream: Option<Stream>) {
         self.dials.finish_attempt();
         let event = |conn| Event::Dialed { dial, conn: Some(conn) };
@@ -107,11 +107,11 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Tells the shard of the progress that it cannot see: in long sends, and within TLS records. Also tells it of the
-/// paused connections whose client has left.
+/// Reports progress that the shard cannot see, namely within long sends and within TLS records. Also reports paused
+/// connections whose client has disconnected.
 ///
-/// An incomplete TLS record also gets the timeout of an incomplete frame here. It holds memory of the budget as well, but
-/// the shard has not seen its bytes.
+/// This also applies the incomplete-frame timeout to incomplete TLS records, which hold budgeted memory too even though
+/// the shard has not seen their bytes.
 pub async fn check_progress_loop(core: Rc<Core>) {
     while core.life() != Life::Dead {
         sleep(Duration::from_millis(TICK_MS) * PROGRESS_CHECK_TICKS).await;
@@ -140,7 +140,7 @@ fn remote_addr(address: SocketAddr) -> RemoteAddr {
 }
 
 impl Inner {
-    /// Sends a short message at once, and leaves a long one to the loop.
+    /// Sends a short message immediately, and leaves a long one to the event loop.
     pub(crate) fn send(&mut self, conn: Conn, pieces: &[Piece]) {
         let Some(connection) = self.connections.get(conn) else {
             for piece in pieces {
@@ -151,11 +151,12 @@ impl Inner {
         let waits = connection.has_queue();
         connection.enqueue(pieces, &mut self.memory);
         if waits {
-            // The connection already waits for its turn, or for room in the socket.
+            // The connection is already queued, or is waiting for the socket to become writable.
             return;
         }
 
-        // One step may answer many fetches. Their sends would make it several times as long.
+        // One step may respond to many fetches, and sending all the responses inline would make it several times as
+        // long.
         let bytes: usize = pieces.iter().map(|piece| piece.len as usize).sum();
         if bytes > TRANSFER_BYTES_MAX {
             self.connections.push_transfer(conn);
@@ -189,7 +190,7 @@ impl Inner {
         }
     }
 
-    /// Gives a ready connection one turn: it sends its queued bytes, and then closes or reads once.
+    /// Serves a ready connection once: sends its queued bytes, and then either closes it or does one read.
     pub fn serve_connection(&mut self, conn: Conn) {
         if self.life() == Life::Dead {
             return;
@@ -253,7 +254,7 @@ impl Inner {
     }
 }
 
-/// Limits of the lingering close: time, and bytes read from the peer.
+/// Limits on a lingering close: its duration, and the bytes read from the peer.
 const LINGER_TIME: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 1 << 20;
 

@@ -1,8 +1,8 @@
-//! Encrypts and decrypts an established connection on its shard. The handshake has run on the `gate`.
+//! Encrypts and decrypts an established connection on its shard. The handshake has already run on the `gate` thread.
 //!
-//! rustls is given complete records only, and only as many as fill the read's target. All other ciphertext stays in
-//! [`Tls::unread`]. So this module always knows how many bytes a connection holds, and whether it has input that no epoll
-//! event will announce.
+//! rustls is given complete records only, and only enough of them to fill the read's target. All other ciphertext stays
+//! in [`Tls::unread`], so this module always knows how many bytes a connection holds, and whether it has input that no
+//! epoll event will announce.
 
 use std::io::{
     IoSlice, Read, Write, {self},
@@ -24,7 +24,7 @@ pub const CIPHERTEXT_BYTES: usize = 65 << 10;
 /// Plaintext that is encrypted ahead of the socket.
 const SEND_AHEAD_BYTES: usize = 64 << 10;
 
-/// Records without plaintext that may follow each other, in bytes. A key update has 27. The limit keeps a peer from
+/// The limit, in bytes, on consecutive records without plaintext. A key update is 27 bytes. The limit keeps a peer from
 /// parking an unfinished handshake message in rustls.
 const EMPTY_BYTES_MAX: usize = 4 << 10;
 
@@ -35,7 +35,8 @@ const EMPTY_RECORD_PRICE: usize = 64 << 10;
 /// The credit of a new connection, and the most that one can save up: enough for 16 records without plaintext.
 const CREDIT_BYTES_MAX: usize = 16 * EMPTY_RECORD_PRICE;
 
-/// Most records of one read. Tiny records would never fill the target, and so keep other connections waiting.
+/// The most records processed per read. Tiny records would never fill the target, and would keep other connections
+/// waiting.
 const RECORDS_PER_READ_MAX: usize = 128;
 
 /// The TLS state of one connection.
@@ -44,13 +45,13 @@ pub struct Tls {
     session: Session,
     /// Ciphertext that rustls has not seen. Starts at a record, and has no capacity when it is empty.
     unread: Vec<u8>,
-    /// Calls of [`Self::count_stall`] since the last complete record, or the last progress.
+    /// Calls to [`Self::count_stall`] since the last complete record or other progress.
     stalls: u32,
-    /// Decrypted bytes that wait in rustls: the rest of one record.
+    /// Decrypted bytes buffered in rustls, which are the remainder of one record.
     plaintext_bytes: usize,
     /// Size of the records since the last one with plaintext.
     empty_bytes: usize,
-    /// Plaintext that has not yet paid for a record without any: see [`EMPTY_RECORD_PRICE`].
+    /// Plaintext bytes not yet spent on records without plaintext. See [`EMPTY_RECORD_PRICE`].
     credit_bytes: usize,
     /// The peer has sent `close_notify`.
     has_peer_closed: bool,
@@ -59,7 +60,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// `session` has completed its handshake, and has got whole records only. `unread`: the bytes that followed them.
+    /// `session` must have completed its handshake and been given only whole records. `unread` holds the bytes that
+    /// followed them.
     ///
     /// # Errors
     /// If the session has failed.
@@ -95,12 +97,13 @@ impl Tls {
         self.has_peer_closed && self.plaintext_bytes == 0
     }
 
-    /// Size of the record whose rest has yet to arrive. 0 without such a record.
+    /// The size of the partially received record, or 0 if there is none.
     pub fn incomplete_bytes(&self) -> usize {
         if self.has_input() { 0 } else { self.unread.len() }
     }
 
-    /// Returns how many calls in a row have found the same incomplete record, and no progress. 0 without such a record.
+    /// Returns how many consecutive calls have found the same incomplete record and no progress, or 0 if there is no
+    /// such record.
     pub fn count_stall(&mut self, has_progressed: bool) -> u32 {
         if has_progressed || self.incomplete_bytes() == 0 {
             self.stalls = 0;
@@ -110,7 +113,7 @@ impl Tls {
         self.stalls
     }
 
-    /// Bytes in this connection's buffers, beyond those that an idle connection has too.
+    /// The bytes in this connection's buffers, beyond what an idle connection holds.
     pub fn held_bytes(&self) -> usize {
         // rustls frees a record's plaintext when its last byte is read.
         let plaintext = if self.plaintext_bytes > 0 { RECORD_BYTES_MAX } else { 0 };
@@ -128,15 +131,15 @@ impl Tls {
         Ok(count)
     }
 
-    /// Lets `receive` fill a part of `scratch` from the socket, and decrypts into `target`. Returns the number of bytes,
-    /// which is 0 while a record is incomplete. Must be called only without [`Self::has_input`].
+    /// Lets `receive` fill a part of `scratch` from the socket, and decrypts into `target`. Returns the number of
+    /// bytes, which is 0 while a record is incomplete. Must be called only when [`Self::has_input`] is false.
     pub fn receive(
         &mut self,
         scratch: &mut [u8; CIPHERTEXT_BYTES],
         target: &mut [u8],
         receive: impl FnOnce(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        // More ciphertext than fills the target would have to be copied aside.
+        // Any ciphertext beyond what fills the target would have to be copied aside.
         let wanted = (target.len() + target.len() / 256).clamp(RECORD_BYTES_MAX, CIPHERTEXT_BYTES);
         let kept = self.unread.len();
         assert!(kept < RECORD_BYTES_MAX, "only an incomplete record is kept");
@@ -198,7 +201,7 @@ impl Tls {
         Ok(count)
     }
 
-    /// Whether the kernel has yet to take ciphertext of the last [`Self::encrypt`].
+    /// Whether the kernel has yet to take some ciphertext from the last [`Self::encrypt`].
     pub fn has_unsent(&self) -> bool {
         self.unsent_bytes > 0
     }
@@ -227,7 +230,8 @@ impl Tls {
         self.unsent_bytes = 0;
     }
 
-    /// Tells the peer that the connection ends on purpose, or why it has failed. Gives up if the socket has no room.
+    /// Notifies the peer that the connection is closing on purpose, or of why it failed. This is skipped if the
+    /// socket's send buffer is full.
     pub fn close(&mut self, socket: &OwnedFd) {
         if !self.has_unsent() {
             self.session.send_close_notify();
@@ -236,7 +240,7 @@ impl Tls {
     }
 }
 
-/// Whether the keyring would still accept the peer's certificate. True if a client has shown none.
+/// Whether the keyring would still accept the peer's certificate. True if a client presented none.
 pub fn is_still_trusted(session: &Session, keyring: &Keyring) -> bool {
     match session {
         Session::Server(accepted) => keyring.still_trusts(accepted),
@@ -256,7 +260,7 @@ pub fn first_record(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     Ok(bytes.get(..len))
 }
 
-/// Passes one record to rustls, which must hold no plaintext of an earlier one.
+/// Passes one record to rustls, which must not be holding plaintext from an earlier one.
 pub fn process_record(session: &mut Session, mut record: &[u8]) -> io::Result<rustls::IoState> {
     // rustls takes at most 4 KiB at a time.
     while !record.is_empty() {
@@ -275,7 +279,8 @@ pub fn send_records(session: &mut Session, writer: &mut SocketWriter<'_>) -> io:
     Ok(())
 }
 
-/// Returns the receive buffer of rustls to 4 KiB. It grows for a long record, and shrinks only when the next read begins.
+/// Shrinks the rustls receive buffer back to 4 KiB. It grows for a long record, and shrinks only when the next read
+/// begins.
 fn shrink_buffer(session: &mut Session) {
     struct NoInput;
 

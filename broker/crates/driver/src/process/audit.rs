@@ -1,9 +1,9 @@
-//! [`AuditLog`]: the events that wait for the writer of the audit log. It merges repeats, and bounds their memory.
+//! [`AuditLog`] buffers events for the audit log writer. It merges repeated events and bounds their memory.
 //!
 //! ```text
 //! shards, admin port ─ record ─▶ repeats of this window ─▶ LineQueue ─ take ─▶ writer
 //! ```
-//! The first event of its kind becomes a line at once. Its repeats become one more line when the *window* of 10 s ends.
+//! The first event of its kind becomes a line immediately. Its repeats become one more line when the 10 s window ends.
 //! Recording never waits for the writer's I/O: the writer holds the lock only to swap two collections.
 
 use std::collections::{HashMap, VecDeque};
@@ -16,14 +16,14 @@ pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);
 
-/// Different events in one window that keep their details. As many more are merged by client and result, and the rest
-/// is dropped. So a client without any rights cannot fill a disk by inventing names.
+/// How many distinct events per window keep their details. The same number again are merged by client and result, and
+/// the rest are dropped, so a client without any permissions cannot fill a disk by inventing names.
 const REJECTIONS_MAX: usize = 256;
 const OTHERS_MAX: usize = 4_096;
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// Health reports a loss for this long.
+/// How long the health checks report lost events.
 const LOSS_REPORT: Duration = Duration::from_secs(60);
 
 /// One line of the audit log.
@@ -36,11 +36,11 @@ pub struct AuditLine {
     pub count: u64,
 }
 
-/// Numbers of events since the broker's start.
+/// Event counts since the broker started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AuditCounts {
     pub recorded: u64,
-    /// Events that are in no line.
+    /// Events that are not represented in any line.
     pub dropped: u64,
     /// Events whose line is in the broker's log, but was dropped on its way to the topic.
     pub unstored: u64,
@@ -88,7 +88,7 @@ impl AuditLog {
         }
     }
 
-    /// Takes the lines that wait, oldest first.
+    /// Takes the pending lines, oldest first.
     pub fn take_lines(&self) -> Vec<AuditLine> {
         let mut lines = std::mem::take(&mut self.lock().lines);
         std::iter::from_fn(|| lines.pop()).collect()
@@ -163,7 +163,7 @@ impl Window {
     }
 }
 
-/// Lines in bounded memory. A full queue drops rejections first, then other events, and changes last.
+/// A memory-bounded queue of lines. When full, it drops rejections first, then other events, and changes last.
 #[derive(Debug, Default)]
 pub struct LineQueue {
     /// One queue for each [`rank`], in the order of arrival.
@@ -181,13 +181,13 @@ fn rank(line: &AuditLine) -> usize {
 }
 
 impl LineQueue {
-    /// Adds a line. Returns the number of events that were dropped for lack of room, which may be those of this line.
+    /// Adds a line. Returns the number of events dropped for lack of space, which may include this line's.
     #[must_use]
     pub fn push(&mut self, line: AuditLine) -> u64 {
         self.bytes += line.event.bytes();
         self.ranks[rank(&line)].push_back(line);
         let mut dropped = 0;
-        // The newest line goes, so that a flood cannot push out the events before it.
+        // Drop the newest line, so that a flood cannot push out the events that preceded it.
         while self.bytes > QUEUE_BYTES_MAX
             && let Some(line) = self.ranks.iter_mut().find_map(VecDeque::pop_back)
         {

@@ -1,16 +1,16 @@
-//! Reasons for which a broker process ends, each with its own exit code. A supervisor or an operator can tell them
-//! apart without reading the log.
+//! The reasons why a broker process exits, each with its own exit code, so that a supervisor or operator can
+//! distinguish them without reading the log.
 
-/// Why the process could not start, or had to end.
+/// Why the process could not start or had to exit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FatalReason {
     /// A setting is unknown or wrong.
     Config,
-    /// `runtime.io` demands io_uring, which is disabled or missing.
+    /// `runtime.io` requires io_uring, which is disabled or missing.
     IoUring,
-    /// `runtime.io` demands io_uring, and the limit of locked memory (`RLIMIT_MEMLOCK`) is too low.
+    /// `runtime.io` requires io_uring, and the locked memory limit (`RLIMIT_MEMLOCK`) is too low.
     Memlock,
-    /// A data directory's file system has no direct I/O.
+    /// A data directory's file system does not support direct I/O.
     DirectIo,
     /// The port is in use, or the process may not bind it.
     Listen,
@@ -30,7 +30,7 @@ pub enum FatalReason {
     Directory,
     /// The runtime could not start its executors.
     Runtime,
-    /// Recovery or a graceful stop did not finish in time.
+    /// Recovery or a graceful shutdown did not finish in time.
     TimedOut,
 }
 

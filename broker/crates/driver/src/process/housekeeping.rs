@@ -1,4 +1,4 @@
-//! Keeps the broker's other threads off the cores of the shards.
+//! Keeps the broker's other threads off the shards' cores.
 
 use corelog_tuning::{allowed_cores, parse_cores, pin_thread};
 
@@ -6,7 +6,8 @@ use super::fatal::FatalReason;
 use super::start_error::StartError;
 use crate::config::Config;
 
-/// Pins the calling thread to the housekeeping cores until it is dropped. Threads that start meanwhile stay there.
+/// Pins the calling thread to the housekeeping cores until this is dropped. Threads started in the meantime stay on
+/// those cores.
 #[derive(Debug)]
 pub struct HousekeepingPin {
     previous: Vec<usize>,
@@ -41,7 +42,7 @@ impl Drop for HousekeepingPin {
     }
 }
 
-/// Warns if the shards of pools have no physical cores of their own. `cores`: of each shard, if it is pinned.
+/// Warns if pool shards do not have dedicated physical cores. `cores` has each shard's core, if it is pinned.
 pub(crate) fn warn_of_shared_pool_cores(config: &Config, cores: &[Option<usize>]) {
     let (ordinary, reserved) = cores.split_at(config.ordinary_shards(cores.len()));
     if reserved.contains(&None) {

@@ -1,10 +1,10 @@
 //! The bounded queue between the threads that log and stderr, whose reader may stop at any time.
 //!
 //! A thread that logs never waits: if the queue is full, its line is dropped and counted. Only the thread `corelog-log`
-//! writes to stderr. A process that ends waits a limited time for the queued lines.
+//! writes to stderr. An exiting process waits a limited time for the queued lines.
 //!
-//! `tracing-appender` does not fit. It bounds lines instead of bytes, only the owner of its guard can flush it, and that
-//! flush prints to stdout when the queue is full, which blocks if both streams share a pipe.
+//! `tracing-appender` is not suitable. It bounds lines instead of bytes, only the owner of its guard can flush it, and
+//! that flush prints to stdout when the queue is full, which blocks if both streams share a pipe.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -16,20 +16,20 @@ use std::time::{Duration, Instant};
 
 use corelog_health::report::Fault;
 
-/// Memory of the queued lines: about 20,000 of them, or the largest burst of the audit log.
+/// The memory limit for queued lines, enough for about 20,000 lines or the audit log's largest burst.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// Timeout for output that the process would like to complete before it goes on or ends.
+/// The timeout for output that the process would like to complete before it continues or exits.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long health reports dropped lines.
+/// How long the health checks report dropped lines.
 const LOSS_REPORT: Duration = Duration::from_secs(60);
 
 /// There is one stderr, however many brokers the process runs.
 static STDERR: OnceLock<LogQueue> = OnceLock::new();
 
-/// Starts the thread that writes to stderr, and sends the messages of panics through it. Returns the writer for the
-/// subscriber of `tracing`.
+/// Starts the thread that writes to stderr, and routes panic messages through it. Returns the writer for the `tracing`
+/// subscriber.
 ///
 /// # Errors
 /// If the thread cannot be started.
@@ -57,7 +57,7 @@ pub fn flush() {
     }
 }
 
-/// Writes the reason why the process ends behind the queued lines, even if the queue is full. Waits as [`flush`] does.
+/// Writes the reason for exiting after the queued lines, even if the queue is full. Waits as [`flush`] does.
 pub fn write_last(mut line: String) {
     line.push('\n');
     match STDERR.get() {
@@ -69,7 +69,7 @@ pub fn write_last(mut line: String) {
     }
 }
 
-/// Runs `output`, which may block for ever, on a thread of its own. Waits for its end, or for a timeout.
+/// Runs `output`, which may block forever, on its own thread. Waits until it finishes or times out.
 pub fn with_timeout(output: impl FnOnce() + Send + 'static) {
     let (done, on_done) = mpsc::channel();
     _ = thread::Builder::new().spawn(move || {
@@ -79,12 +79,13 @@ pub fn with_timeout(output: impl FnOnce() + Send + 'static) {
     _ = on_done.recv_timeout(OUTPUT_TIMEOUT);
 }
 
-/// Lines since the start of the process that had no room in the queue, or that stderr has refused.
+/// The number of lines since the process started that did not fit in the queue or that stderr rejected.
 pub fn dropped_lines() -> u64 {
     STDERR.get().map_or(0, |queue| queue.counts.dropped_lines.load(Ordering::Relaxed))
 }
 
-/// Keeps the writing thread off the cores of the shards. It starts before those are known.
+/// Keeps the writer thread off the shards' cores. This is a separate call because the thread starts before those are
+/// known.
 pub(crate) fn pin_to(cores: &[usize]) {
     if let Some(queue) = STDERR.get().filter(|_| !cores.is_empty()) {
         _ = queue.orders.send(Order::Pin(cores.to_vec()));
@@ -108,7 +109,7 @@ impl LogLosses {
     }
 }
 
-/// The sending side. Each `write` takes one whole line, as the subscriber of `tracing` delivers it.
+/// The sending side. Each `write` takes one whole line, which is how the `tracing` subscriber delivers them.
 #[derive(Debug)]
 pub struct LogQueue {
     /// The channel is unbounded, so a send never waits. `counts` bounds it.
@@ -125,7 +126,7 @@ struct Counts {
 
 enum Order {
     Write(Box<[u8]>),
-    /// Answered when all earlier lines are written.
+    /// Acknowledged once all earlier lines are written.
     Flush(Sender<()>),
     Pin(Vec<usize>),
 }
@@ -197,7 +198,8 @@ fn write_lines(
             continue;
         }
 
-        // The notice passes through the queue too, so it waits for room. It is an error, so that no log level hides it.
+        // The notice goes through the queue too, so it has to wait for space. It is logged as an error so that no log
+        // level hides it.
         let lines = counts.dropped_lines.load(Ordering::Relaxed) - reported_lines;
         if lines > 0 && queued_bytes <= bytes_max / 2 {
             reported_lines += lines;

@@ -1,4 +1,4 @@
-//! The process as a whole: its start, its signals and exit codes, and the threads beside the shards.
+//! Process-wide concerns: startup, signals, exit codes, and the threads other than the shards.
 //!
 //! Start reading at `start`, which runs before any executor.
 

@@ -24,14 +24,15 @@ use crate::config::Config;
 use crate::executor::command::{Command, ShardHandle};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Replaces the interval until the broker has caught up, so that its readiness shows soon.
+/// The interval used until the broker has caught up, so that it reports readiness promptly.
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
 const ROUNDS_PER_INVENTORY: u64 = 5;
-/// Time that a round may spend on inventories. Other brokers take a late report for a failure.
+/// The time that one evaluation may spend on inventories. It is limited because other brokers treat a late report as a
+/// failure.
 const INVENTORY_TIME_MAX: Duration = Duration::from_millis(250);
-/// Time limit for a shard's answer, and age at which a result is outdated.
+/// The timeout for a shard's reply, and the age at which a result becomes stale.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Rounds in the history of the shards' load.
+/// The number of evaluations kept in the shard load time series.
 const HISTORY_ROUNDS: usize = 120;
 const CHANGES_MAX: usize = 20;
 
@@ -51,7 +52,7 @@ pub struct Results {
     pub shards: Vec<ShardHandle>,
     /// `None` if the broker is not secured.
     pub keyring: Option<Arc<Keyring>>,
-    /// Busy percent of the shards of each reachable broker, by round, oldest first.
+    /// The busy percentage of each reachable broker's shards, per evaluation, oldest first.
     pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
     /// Changes with their Unix time in ms, newest first.
     pub changes: VecDeque<(i64, Change)>,
@@ -85,18 +86,18 @@ impl Monitor {
         &self.audit
     }
 
-    /// The shards have started on this backend.
+    /// Called when the shards have started on this backend.
     pub(crate) fn on_io_backend(&self, backend: IoBackend) {
         self.lock().io_backend = backend.name();
     }
 
-    /// The data directories have this many files, and the logs may have `files_max` open.
+    /// Records that the data directories have this many files, and that the logs may have `files_max` open.
     pub(crate) fn on_file_count(&self, files: u64, files_max: u64) {
         self.lock().open_files_fault =
             (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
     }
 
-    /// Evaluates now, and then regularly from a thread.
+    /// Evaluates now, and then periodically from a thread.
     pub fn start(
         self: Arc<Self>,
         shards: Vec<ShardHandle>,
@@ -107,7 +108,8 @@ impl Monitor {
         self.lock().keyring = keyring;
         let mut rounds = 0;
         let mut work = move || {
-            // The first report needs an inventory. A later one that is not complete in time continues in the next round.
+            // The first report needs an inventory. A later inventory that does not finish in time continues in the next
+            // evaluation.
             let is_due = rounds % ROUNDS_PER_INVENTORY == 0;
             let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
             let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
@@ -129,13 +131,15 @@ impl Monitor {
     }
 
     /// Asks shard 0 for the metadata. Unlike [`Results::view`], it has every change that this broker has confirmed.
-    /// There is no result until the broker has caught up, since older metadata may have users that are deleted.
+    /// There is no result until the broker has caught up, because older metadata may contain users that have since been
+    /// deleted.
     pub fn current_view(&self) -> Result<Arc<View>, NoResult> {
         let first = self.results()?.shards.first().cloned();
         ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
     }
 
-    /// The host names of the brokers in the last observed metadata. It need not be current: the names help to catch up.
+    /// The brokers' host names in the last observed metadata. That metadata need not be current, because the names are
+    /// what helps the broker catch up.
     pub(crate) fn registered_names(&self) -> Vec<(BrokerId, String)> {
         let view = Arc::clone(&self.lock().view);
         let brokers = view.state().brokers();
@@ -148,7 +152,8 @@ impl Monitor {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None` if a shard does not answer. No report is sent then, so the other brokers find this one unreachable.
+    /// Returns `None` if a shard does not respond. No report is sent in that case, so the other brokers see this one as
+    /// unreachable.
     fn run_round(&self, shards: &[ShardHandle], depth: Depth) -> Option<Membership> {
         let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
         let facts = observations.first_mut()?.cluster.take()?;
@@ -161,7 +166,7 @@ impl Monitor {
             report.faults.extend(self.audit.fault());
         }
 
-        // Brokers of release 0.5 would reject a report with this fault, so until the upgrade only this broker shows it.
+        // 0.5 brokers would reject a report with this fault, so until the upgrade only this broker shows it.
         let mut log_fault = results.log_losses.fault();
         let is_known_to_all = facts.view.state().settings().version > CLUSTER_VERSION_0_5;
         report.faults.extend(log_fault.take_if(|_| is_known_to_all));
@@ -175,7 +180,7 @@ impl Monitor {
         let topic_loads = Some(results.reporter.topic_loads());
         let health = HealthReply { topic_loads, ..results.evaluator.reply() };
         results.evaluated_at = Some(Instant::now());
-        // Sent even if unchanged: a shard refuses to answer with an old result.
+        // Sent even if unchanged, because a shard refuses to respond with a stale result.
         for shard in shards {
             shard.send(Command::HealthEvaluated(Box::new(health.clone())));
             shard.send(Command::DiskQuotasMeasured(Arc::clone(results.evaluator.disk_quotas())));
@@ -222,7 +227,7 @@ pub fn shard_status(shards: &[ShardHandle]) -> Result<Vec<Vec<(String, u64)>>, N
     ask_shards(shards, Command::Status)
 }
 
-/// Sends a command to all shards at once, and returns their answers in order.
+/// Sends a command to all shards concurrently, and returns their replies in order.
 fn ask_shards<T>(
     shards: &[ShardHandle],
     command: impl Fn(mpsc::SyncSender<T>) -> Command,
@@ -241,7 +246,7 @@ fn log(change: &Change) {
     let Finding { condition, severity, summary, advice, .. } = finding;
     match (change, severity) {
         (Change::Ended(_), _) => tracing::info!(target: "health", %condition, "ended: {summary}"),
-        // Every start passes through this state.
+        // Every startup passes through this state.
         _ if condition == Condition::BrokerNotReady.name() => {
             tracing::info!(target: "health", %condition, next = advice, "{summary}");
         }

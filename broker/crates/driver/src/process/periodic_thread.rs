@@ -6,10 +6,10 @@ use std::sync::mpsc::{
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Dropping it ends the thread after its current run, without waiting for it.
+/// Dropping this stops the thread after its current run, without waiting for it.
 #[derive(Debug)]
 pub struct PeriodicThread {
-    /// Never sends: the thread ends when this is dropped.
+    /// Never used to send. The thread exits when this is dropped.
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -31,14 +31,14 @@ impl PeriodicThread {
         Ok(Self { stop, thread })
     }
 
-    /// Stops the thread and waits for its end. Returns false if it has not ended by `deadline`.
+    /// Stops the thread and waits for it to exit. Returns false if it has not exited by `deadline`.
     pub fn end(self, deadline: Instant) -> bool {
         drop(self.stop);
         wait_finished(&self.thread, deadline)
     }
 }
 
-/// Waits until the thread has ended. Returns false if it has not by `deadline`.
+/// Waits for the thread to exit. Returns false if it has not by `deadline`.
 pub fn wait_finished(thread: &JoinHandle<()>, deadline: Instant) -> bool {
     while !thread.is_finished() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));

@@ -15,16 +15,17 @@ use super::start_error::StartError;
 use crate::config::{Advertised, Config, Listen};
 use crate::net::kafka_ports;
 
-/// Interval at which the files of keys and certificates are compared with those in use.
+/// How often the key and certificate files are compared with those in use.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval at which the keyring is asked whether the keys for tokens must be fetched.
+/// How often to check whether the token signing keys need to be fetched.
 const FETCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the settings of security, and reads the keys and certificates that they name. Returns `None` without a cluster key.
+/// Checks the security settings, and reads the keys and certificates that they name. Returns `None` without a cluster
+/// key.
 ///
 /// # Errors
-/// If the settings or a file are wrong, or a broker without a key would listen beyond loopback.
+/// If a setting or a file is invalid, or a broker without a key would listen beyond loopback.
 pub fn open_keyring(config: &Config) -> Result<Option<Arc<Keyring>>, StartError> {
     config.check_security()?;
     if !config.has_key() {
@@ -49,7 +50,7 @@ pub fn open_keyring(config: &Config) -> Result<Option<Arc<Keyring>>, StartError>
     Ok(Some(Arc::new(Keyring::open(settings, SystemTime::now())?)))
 }
 
-/// The hosts under which Kafka's clients and browsers may reach this broker. They verify the host that they have dialed.
+/// The hosts under which Kafka clients and browsers may reach this broker. They verify the host that they connected to.
 fn certified_hosts(config: &Config) -> Vec<String> {
     let named = config.cluster.named_brokers().unwrap_or_default();
     let own = named.iter().find(|broker| broker.number == config.cluster.broker);

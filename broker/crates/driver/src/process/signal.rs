@@ -25,8 +25,8 @@ impl StopSignal {
         Self(())
     }
 
-    /// Runs `start`, which may take long. A stop signal during this time ends the process immediately: a starting broker has
-    /// acknowledged nothing yet, and its data must survive a crash anyway.
+    /// Runs `start`, which may take a long time. A stop signal during this time exits the process immediately: a
+    /// starting broker has acknowledged nothing yet, and its data must survive a crash anyway.
     pub fn during<T>(self, start: impl FnOnce() -> T) -> (T, StopRequest) {
         let (sender, receiver) = mpsc::channel();
         let is_started = Arc::new(AtomicBool::new(false));
@@ -50,7 +50,7 @@ impl StopSignal {
     fn wait(&self) -> &'static str {
         let set = set();
         let mut signal = 0;
-        // SAFETY: the set is initialized, and `signal` has room for the result.
+        // SAFETY: the set is initialized, and `signal` is large enough for the result.
         let result = unsafe { libc::sigwait(&set, &mut signal) };
         assert_eq!(result, 0, "waiting for known signals cannot fail");
         match signal {

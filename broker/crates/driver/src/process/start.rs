@@ -1,5 +1,5 @@
-//! Prepares a start before the first executor runs: checks the host, locks the data directories, binds the port, and
-//! determines the broker's identity and the addresses of its cluster.
+//! Prepares for startup before the first executor runs: checks the host, locks the data directories, binds the port,
+//! and determines the broker's identity and its cluster's addresses.
 
 use std::ffi::CString;
 use std::fs::{
@@ -41,18 +41,18 @@ use crate::net::name_resolution::{
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 
-/// File with the id of a local cluster, beside the folders of its brokers.
+/// The file that holds a local cluster's id, next to its brokers' folders.
 pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
 
 const _: () = assert!(corelog_tuning::SHARD_BYTES_BASE == SHARD_MEMORY_BYTES_DEFAULT as u64);
 
-/// Everything that a start needs.
+/// Everything that startup needs.
 #[derive(Debug)]
 pub struct Prepared {
     pub(crate) resources: Resources,
     pub(crate) identity: Identity,
     pub(crate) directories: Directories,
-    /// Left by `corelogd recover`, for the first start after it.
+    /// Left by `corelogd recover` for the next startup.
     pub(crate) recovered_metadata: Option<State>,
     pub(crate) addresses: BrokerAddresses,
     pub(crate) connection_limits: ConnectionLimits,
@@ -70,13 +70,14 @@ pub struct Resources {
     /// One per ordinary shard, bound and not yet listening.
     pub listeners: Vec<Socket>,
     pub address: SocketAddr,
-    /// `None`: the listener for Kafka's clients is switched off.
+    /// `None` if the Kafka listener is disabled.
     pub kafka: Option<KafkaPorts>,
     pub further: FurtherPorts,
 }
 
 impl Prepared {
-    /// The cores for the threads that are no shards. By default they only avoid the pools. Empty: they are not moved.
+    /// The cores for all threads other than shards. By default these threads only avoid the pools' cores. If empty,
+    /// they are not moved.
     pub fn housekeeping_cores(&self, config: &Config) -> Vec<usize> {
         let sizing = &self.resources.sizing;
         let named = &config.runtime.housekeeping_cores;
@@ -101,7 +102,7 @@ impl Prepared {
         self.identity.cluster
     }
 
-    /// The version of the metadata that `corelogd recover` has kept, if this is the first start after it.
+    /// The version of the metadata that `corelogd recover` kept, if this is the first startup since then.
     pub fn recovered_version(&self) -> Option<u64> {
         self.recovered_metadata.as_ref().map(State::version)
     }
@@ -115,7 +116,7 @@ impl Prepared {
 /// Checks the host, locks the data directories and binds the port.
 ///
 /// # Errors
-/// When the host, the configuration or a data directory does not allow a start.
+/// If the host, the configuration or a data directory prevents startup.
 pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     config.check()?;
     if config.cluster.broker == 0 && !config.cluster.brokers.is_empty() {
@@ -144,7 +145,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         directories::establish(&resources.directories, expected, random_u128)?;
     let recovered_metadata = recover::read_metadata(directories.path(identity.metadata_directory))?;
 
-    // Warn after the checks above, so that a refusal of theirs is the only line.
+    // Warn only after the checks above, so that if one of them fails, its error is the only line.
     for finding in warnings {
         tracing::warn!("{}", finding.sentence);
     }
@@ -207,11 +208,11 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     ))
 }
 
-/// Returns the shards that each of so many brokers in this process would get, and the warnings about them. Touches no
-/// data directory.
+/// Returns the shards that each broker would get with `brokers` brokers in this process, and any warnings about them.
+/// Does not touch the data directories.
 ///
 /// # Errors
-/// When the settings need cores that this process does not have.
+/// If the settings need cores that this process does not have.
 pub fn check_sizing(config: &Config, brokers: usize) -> Result<(Sizing, Vec<Finding>), StartError> {
     let cgroup = Cgroup::of_this_process().divided_by(brokers);
     let (sizing, findings) =
@@ -221,7 +222,7 @@ pub fn check_sizing(config: &Config, brokers: usize) -> Result<(Sizing, Vec<Find
     Ok((sizing, findings))
 }
 
-/// The requirements of one of so many brokers in this process.
+/// The requirements of one broker when this process runs `brokers` of them.
 fn wanted(config: &Config, brokers: usize) -> Wanted {
     Wanted {
         shards: config.shards,
@@ -257,8 +258,8 @@ pub fn make_directory(path: &Path) -> Result<PathBuf, StartError> {
         .map_err(|error| StartError::directory(path, "make data directory", error))
 }
 
-/// Closes the folders of a data directory to other users. Earlier versions have left them open, and the metadata of a
-/// secured cluster holds the verifiers of passwords.
+/// Makes a data directory's folders inaccessible to other users. Earlier versions left them accessible, and a secured
+/// cluster's metadata holds password verifiers.
 fn make_private(directory: &Path) {
     for folder in identity::FOLDERS.map(|name| directory.join(name)) {
         let mode = fs::Permissions::from_mode(identity::FOLDER_MODE);
@@ -287,8 +288,8 @@ fn check_mounted(path: &Path) -> Result<(), StartError> {
     }
 }
 
-/// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process ends, also
-/// when it is killed. Refuses the folder of a local cluster, which would look like an empty broker.
+/// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process exits, even
+/// if it is killed. Rejects a local cluster's folder, which would look like an empty broker.
 pub fn lock(path: &PathBuf) -> Result<File, StartError> {
     if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
         return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });

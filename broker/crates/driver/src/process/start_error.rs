@@ -9,15 +9,16 @@ use corelog_keys::KeyError;
 use super::fatal::FatalReason;
 use crate::config::ConfigError;
 
-/// Why a broker did not start. No socket listens and no executor runs when it is returned.
+/// Why a broker did not start. When this is returned, no socket is listening and no executor is running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The cluster key, a certificate or their file is wrong.
+    /// The cluster key, a certificate or one of their files is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The directory's metadata has users and rules, which a start without the key would not enforce.
+    /// The directory's metadata has users and ACL rules, which would not be enforced if the broker started without the
+    /// key.
     #[error(
         "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name \
          the cluster key, or give --secure to a local cluster."
@@ -76,7 +77,7 @@ pub enum StartError {
          disk. If the directory replaces it, start once with --lost-disk {disk}."
     )]
     DiskReplaced { path: PathBuf, disk: u16 },
-    /// The configuration still names the cluster that a recovery has left.
+    /// The configuration still names the cluster from before a recovery.
     #[error("Data directory {path} was recovered from this cluster, and is {advice}.")]
     RecoveredFromCluster { path: PathBuf, advice: String },
     /// A recovery was not given all directories of the broker.
@@ -135,7 +136,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// The host does not allow a thread or a socket.
+    /// The host refused to create a thread or a socket.
     pub fn thread(error: io::Error) -> Self {
         let sentence = format!(
             "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit \

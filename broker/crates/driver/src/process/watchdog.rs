@@ -1,8 +1,8 @@
-//! A thread that expects heartbeats from every shard, and aborts the process when a shard hangs. A hanging shard would
+//! A thread that expects heartbeats from every shard, and aborts the process when a shard hangs. A hung shard would
 //! otherwise keep its lanes without serving them.
 //!
-//! A gap in the watchdog's own ticks (a paused process, a stolen core) resets all deadlines, so that only a truly
-//! hanging shard is detected. The gap is logged, since it explains lost leaderships and closed connections.
+//! A delay in the watchdog's own ticks (a paused process, a stolen core) resets all deadlines, so that only a shard
+//! that is really hung is detected. The delay is logged, because it explains lost leaderships and closed connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,7 +62,7 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
     PeriodicThread::start("corelog-watchdog", TICK, move || {
         let now = Instant::now();
         if let Some(gap) = watch.gap_until(now) {
-            // On a thread of its own, for the same reason as below.
+            // Log from a separate thread, for the same reason as below.
             let _ = std::thread::Builder::new().spawn(move || {
                 tracing::warn!(
                     seconds = gap.as_secs(),

@@ -28,19 +28,19 @@ use crate::executor::machine::Machine;
 use crate::executor::memory::DmaMemory;
 use crate::process::fatal::FatalReason;
 
-/// Answers each line that a connection sends. The first word is the command:
+/// Replies to each line that a connection sends. The first word is the command:
 ///
-/// - `dial PORT N` connects N times, closes all, and answers how many succeeded and how many were refused.
-/// - `echo` answers with the line itself, `who` with the shard's number, `fill N` with N bytes.
-/// - `tell` sends a message to the next shard, and answers when that has replied.
-/// - `turn` answers after a turn, `wait` after 20 ms, `disk` after a tour of all disk orders.
+/// - `dial PORT N` connects N times, closes all connections, and reports how many succeeded and how many were refused.
+/// - `echo` replies with the line itself, `who` with the shard's number, `fill N` with N bytes.
+/// - `tell` sends a message to the next shard, and replies once that shard has responded.
+/// - `turn` replies after a turn, `wait` after 20 ms, `disk` after running every kind of disk request.
 /// - `block ADDRESS` blocks the shard until the listener at that address hangs up.
-/// - `count` increments the counter `counted`, and does not answer.
-/// - `bye` answers and closes the connection.
+/// - `count` increments the counter `counted`, and does not reply.
+/// - `bye` replies and closes the connection.
 struct TestMachine {
     config: ShardConfig,
     lines: BTreeMap<Conn, Vec<u8>>,
-    /// Connections that wait for an answer, in order.
+    /// Connections waiting for a reply, in order.
     waiting_tell: Vec<Conn>,
     waiting_turn: Vec<Conn>,
     waiting_wake: Vec<Conn>,
@@ -52,7 +52,7 @@ struct TestMachine {
     stays: bool,
 }
 
-/// The connections that one `dial` command has ordered.
+/// The connections requested by one `dial` command.
 struct Dialing {
     asked: Conn,
     left: u64,
@@ -60,7 +60,7 @@ struct Dialing {
     made: Vec<Conn>,
 }
 
-/// A tour of the disk orders for one connection.
+/// Runs through every kind of disk request for one connection.
 struct Tour {
     conn: Conn,
     stage: u64,
@@ -69,7 +69,7 @@ struct Tour {
 
 const FILE: FileId = FileId(7);
 const FILE_BYTES: u64 = 4 << 20;
-/// More than one I/O, and not a multiple of its size.
+/// Larger than a single I/O, and not a multiple of the I/O size.
 const WRITE_BYTES: usize = (2 << 20) + 4096;
 
 fn place(path: &str) -> DiskPath {
@@ -129,7 +129,7 @@ impl TestMachine {
                 let bytes: usize = rest.parse().expect("a number");
                 let slot = memory.allocate(bytes);
                 memory.bytes_mut(slot)[..bytes].fill(b'x');
-                // More pieces than one system call takes.
+                // More pieces than fit in one system call.
                 let pieces: Vec<Piece> = (0..bytes.div_ceil(1000))
                     .map(|i| Piece::new(slot, i * 1000, (bytes - i * 1000).min(1000)))
                     .collect();
@@ -181,12 +181,12 @@ impl TestMachine {
         }
     }
 
-    /// Gives the next order of the tour. `done` is the result of the previous one.
+    /// Issues the tour's next disk request. `done` is the result of the previous one.
     fn tour_on(&mut self, done: DiskDone, memory: &mut DmaMemory, effects: &mut Effects) {
         let tour = self.tour.as_mut().expect("a tour is on");
         let path = "lanes/1/a.seg";
         let whole = WRITE_BYTES as u32;
-        // These stages check a result of their own.
+        // These stages check the result themselves.
         if ![2, 4, 5, 10, 13, 14, 16, 20].contains(&tour.stage) {
             assert_eq!(done, DiskDone::Done, "before stage {}", tour.stage);
         }
@@ -231,7 +231,7 @@ impl TestMachine {
                 for (index, word) in memory.bytes(slot)[..WRITE_BYTES].chunks_exact(8).enumerate() {
                     assert_eq!(word, (index as u64).to_le_bytes());
                 }
-                // Beyond the end: fewer bytes than asked for.
+                // Reading past the end returns fewer bytes than requested.
                 DiskOrder::Read { file: FILE, position: FILE_BYTES - 4096, slot, len: 8192 }
             }
             10 => {
@@ -257,7 +257,7 @@ impl TestMachine {
                 DiskOrder::Close { file: FILE }
             }
             17 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
-            // Removing a missing file is no error.
+            // Removing a missing file is not an error.
             18 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
             19 => DiskOrder::Space { directory: DirectoryId(0) },
             20 => {
@@ -384,7 +384,7 @@ fn on_executor(backend: IoBackend, test: impl AsyncFn()) {
     }
 }
 
-/// The loop of a thread without a shard.
+/// The event loop for a thread without a shard.
 async fn drive_reactor(is_done: Rc<Cell<bool>>) {
     let reactor = Reactor::current();
     loop {
@@ -505,7 +505,7 @@ fn loop_sleeps_between_requests() {
         for _ in 0..10 {
             assert_eq!(ask(&mut stream, "wait"), "woken");
         }
-        // A loop that spins would make tens of thousands of passes, with the same few steps.
+        // A spinning loop would make tens of thousands of passes for the same few steps.
         let counters = broker.counters();
         assert!(
             counters.total("driver_loop_passes") < 10 * counters.total("steps"),
@@ -550,7 +550,7 @@ fn last_reply_arrives_although_the_broker_left_bytes_unread() {
         for _ in 0..20 {
             let mut stream = connect(&broker, ShardId::ANY);
             let mut text = b"bye\n".to_vec();
-            // More than one read takes, so that some bytes are unread when the connection ends.
+            // More than fits in one read, so that some bytes are still unread when the connection closes.
             text.resize(256 << 10, b'x');
             stream.write_all(&text).expect("sent");
             assert_eq!(read_line(&mut stream), "bye");
@@ -566,7 +566,7 @@ fn bytes_that_have_arrived_are_delivered_although_a_send_fails() {
         let broker = start(&config, 1);
         let mut stream = connect(&broker, ShardId::ANY);
 
-        // While the shard is blocked, a further line arrives and the client resets the connection. So the echo fails.
+        // While the shard is blocked, another line arrives and the client resets the connection, so the echo fails.
         let block = block_shard(&mut stream, "echo late\n");
         stream.write_all(b"count\n").expect("sent");
         reset(stream);
@@ -655,7 +655,7 @@ fn connection_with_invalid_preamble_is_closed_without_reply() {
             let answered = read(&mut stream, &mut [0; 16]).unwrap_or(0);
             assert_eq!(answered, 0, "{bytes:?}");
         }
-        // The client may see the end of the connection slightly before the counter changes.
+        // The client may see the connection close slightly before the counter changes.
         let refused = || broker.counters().total("driver_preambles_refused");
         let given_up = std::time::Instant::now() + Duration::from_secs(20);
         while refused() < cases.len() as u64 && std::time::Instant::now() < given_up {
@@ -694,7 +694,7 @@ fn directory_can_be_reopened_after_stop_and_after_abort() {
             let mut stream = connect(&broker, ShardId::ANY);
             assert_eq!(ask(&mut stream, "echo again"), "echo again");
             broker.abort();
-            // The client sees the end immediately.
+            // The client sees the close immediately.
             assert_eq!(read(&mut stream, &mut [0]).unwrap_or(0), 0);
         }
     });

@@ -1,4 +1,4 @@
-//! The runtime on both backends, under a loop without a shard.
+//! Tests the runtime on both backends, using an event loop without a shard.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -56,7 +56,7 @@ fn timers_fire_while_a_call_hangs_and_the_call_completes_beside_a_busy_task() {
         sleep(Duration::from_millis(2)).await;
         assert!(!is_complete.get());
 
-        // The signal of a mailbox reaches the ring's eventfd from within another eventfd.
+        // A mailbox's signal is an eventfd, so it notifies the ring's eventfd from within another eventfd.
         let mailboxes = Mailbox::connect_all(1).unwrap();
         watch_mailbox(mailboxes[0].signal()).unwrap();
         let signal = mailboxes[0].signal().try_clone_to_owned().unwrap();
@@ -79,7 +79,7 @@ fn timers_fire_while_a_call_hangs_and_the_call_completes_beside_a_busy_task() {
     });
 }
 
-/// A shard must not go on after a failed assertion, even in a build whose panics unwind.
+/// A shard must not continue after a failed assertion, even in a build whose panics unwind.
 #[test]
 fn panic_of_a_task_ends_the_executor_before_another_task_runs() {
     for backend in IoBackend::ALL.into_iter().filter(|backend| is_available(*backend)) {

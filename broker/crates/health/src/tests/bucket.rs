@@ -1,4 +1,4 @@
-//! The findings about the bucket.
+//! Tests the health checks for tiered storage.
 
 use corelog_controller::bucket::{
     BucketChange, BucketCondition, BucketSettings, DefectStage, Defects, InspectionResult,
@@ -10,7 +10,7 @@ use super::*;
 use crate::bucket::{BucketReport, FailedRead, LaneUse};
 
 impl Rig {
-    /// Three brokers that own a bucket, with a restore point of the time 0.
+    /// Three brokers that own a bucket, with a restore point taken at time 0.
     fn with_bucket() -> Self {
         let mut rig = Self::new(3, 3);
 

@@ -1,4 +1,4 @@
-//! The timing of the rules, in virtual time. `tests/health` produces each condition on real brokers.
+//! Tests the timing of the health checks in virtual time. `tests/health` produces each condition on real brokers.
 
 mod bucket;
 mod shares;
@@ -22,7 +22,7 @@ use crate::activity::{Backlog, ShardTotals};
 /// A cluster with one lane per broker and ten topics, as broker 1 sees it.
 struct Rig {
     facts: ClusterFacts,
-    /// The report of each broker. Brokers beyond the end are silent.
+    /// Each broker's report. Brokers past the end of the list send none.
     reports: Vec<BrokerReport>,
     evaluator: Evaluator,
     changes: usize,
@@ -70,7 +70,7 @@ impl Rig {
         self.facts.now.monotonic = self.facts.now.monotonic + Nanos::from_secs(seconds);
     }
 
-    /// Runs one round per second, and returns the conditions.
+    /// Runs one evaluation per second, and returns the conditions.
     fn after(&mut self, seconds: u64) -> String {
         let others = (2..).map(BrokerId).zip(&self.reports[1..]);
         self.facts.reports = others.map(|(id, it)| (id, (Wall(0), it.encode()))).collect();
@@ -468,7 +468,7 @@ fn certificate_warns_before_its_end_and_is_critical_on_its_last_day() {
     );
     rig.reports[1].faults = vec![Fault::KeysNotReloaded { problem: "own.pem is empty.".into() }];
     assert_eq!(rig.after(1), "keys_not_reloaded");
-    // The text must also hold for a first fetch that has failed, which leaves no former keys.
+    // The text must also be correct if the very first fetch failed, in which case there are no earlier keys.
     assert_eq!(
         rig.evaluator.reply().findings[0].summary,
         "broker 2 has a problem with keys or certificates: own.pem is empty"

@@ -1,4 +1,4 @@
-//! From a ledger of broker 2, through its report, to the findings of broker 1.
+//! Tests the path from a ledger on broker 2, through its report, to the problems that broker 1 reports.
 
 use corelog_base::account::{Account, Charge, Ledger, Use};
 use corelog_protocol::ids::ShardId;
@@ -15,7 +15,7 @@ struct Scene {
     rig: Rig,
     reporter: Reporter,
     resource: Resource,
-    /// One account alone gets 63 of its 96 MiB.
+    /// Has 96 MiB, of which a lone account gets 63 MiB.
     ledger: Ledger,
     refusals: u64,
 }
@@ -38,7 +38,7 @@ impl Scene {
         charge
     }
 
-    /// Charges 2,000 accounts of one address.
+    /// Charges 2,000 accounts that share one address.
     fn crowd(&self, host: u8, amount: usize) -> Vec<Charge> {
         let name = |number: u32| format!("{number:b}").replace('0', "x").replace('1', "y");
         (0..2_000).map(|number| self.charge(host, &name(number), Use::Groups, amount)).collect()

@@ -1,11 +1,12 @@
-//! The *inspection* checks that the objects of the lanes' present roots and of restore points exist.
-//! Then it *sweeps*: it deletes what no point needs.
+//! An inspection checks that all objects referenced by the lanes' current roots and by restore points exist. It then
+//! sweeps the bucket, deleting the objects that no restore point needs.
 //!
-//! The oldest point that is kept guides the sweep. An object goes if that point does not reach it, and its number is not
-//! above that of the point's root. No later root can reach such an object, see [`Root`].
+//! The sweep is based on the oldest retained restore point. An object is deleted if it is unreachable from that restore
+//! point and its number is not above the number of the restore point's root. No later root can reach such an object,
+//! see [`Root`].
 //!
-//! The bucket has the only copy of old records. So nothing is deleted while a present root or the newest point has a defect, and nothing
-//! in a lane with an unreadable root or catalog.
+//! The bucket holds the only copy of old records, so nothing is deleted while a current root or the newest restore
+//! point has a defect. Nothing is deleted in a lane with an unreadable root or catalog either.
 
 mod survey;
 
@@ -24,28 +25,28 @@ use crate::damage::confirmed;
 use crate::point::{self, LanePoint, ListedPoint, PointId, RestorePoint};
 use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, Root};
 
-/// Defects that one inspection reports.
+/// Maximum number of defects that one inspection reports.
 pub const DEFECTS_MAX: usize = 4_096;
-/// Objects that one sweep deletes. That bounds its memory.
+/// Maximum number of objects that one sweep deletes. This bounds the sweep's memory use.
 const SWEPT_MAX: usize = 500_000;
-/// Objects in one order to delete. S3 takes no more in a request.
+/// Objects per delete request. This is S3's limit.
 const DELETED_AT_ONCE: usize = 1_000;
 
-/// An object that a root or a point needs, and that is missing or damaged.
+/// A missing or damaged object that a root or a restore point needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Defect {
     pub lane: LaneId,
     pub object: ObjectId,
     pub error: BucketError,
-    /// For a pack: its unreadable records, of its first partitions.
+    /// For a pack: the unreadable offsets, listed only for its first few partitions.
     pub offsets: Vec<(PartitionId, Range<Offset>)>,
-    /// For a pack: the number of all its partitions.
+    /// For a pack: the total number of its partitions.
     pub partition_count: usize,
-    /// A repair has found no other copy of the records.
+    /// Whether a repair has searched for another copy of the records and found none.
     pub is_lost: bool,
 }
 
-/// Ranges of offsets that do not touch. Each partition and first offset has the offset behind its range.
+/// Disjoint, non-adjacent offset ranges. Maps each partition and start offset to the exclusive end of the range.
 #[derive(Debug, Default)]
 pub struct LostOffsets(BTreeMap<(PartitionId, Offset), Offset>);
 
@@ -72,16 +73,17 @@ pub struct Progress {
     pub lane_count: u32,
 }
 
-/// The values that an inspection and its caller exchange while it runs.
-/// A thorough inspection that gets those of a failed one goes on where that has ended.
+/// State shared between a running inspection and its caller. A thorough inspection that is given the state of a failed
+/// one resumes where that one stopped.
 #[derive(Debug, Default)]
 pub struct Controls {
     pub progress: Cell<Progress>,
-    /// Checked before each order to delete.
+    /// Checked before each delete request.
     pub may_delete: Cell<bool>,
-    /// An accepted pack is no defect, although no repair has looked at it.
+    /// If set, a pack whose loss was accepted does not count as a defect, even if no repair has examined it.
     pub trusts_accepted: Cell<bool>,
-    /// The nonces of the objects that have had a defect. Any inspection reads these, and adds those that it finds.
+    /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any new defective
+    /// ones.
     pub suspects: RefCell<BTreeSet<u64>>,
     /// The catalogs whose packs a thorough inspection has read.
     verified: RefCell<BTreeSet<ObjectId>>,
@@ -92,33 +94,34 @@ pub struct Inspection {
     /// Knows the packs whose loss the operator has accepted.
     pub bucket: Bucket,
     pub claim: Claim,
-    /// The newest point in the metadata, and the lanes' present roots.
+    /// The newest restore point recorded in the metadata, and the lanes' current roots.
     pub newest: PointId,
     pub roots: BTreeMap<LaneFolder, ObjectRef>,
-    /// The broker's clock at the beginning of the inspection.
+    /// The broker's wall-clock time when the inspection started.
     pub now: Wall,
-    /// A point expires when it is older than this, and has at least `successors_min` successors. So neither a clock that
-    /// jumps nor a burst of points lets the points expire early.
+    /// A restore point expires when it is older than this and has at least `successors_min` successors, so that neither
+    /// a clock jump nor a burst of restore points can expire it early.
     pub points_kept_ms: u64,
     pub successors_min: usize,
-    /// Checks all kept points, and reads all their objects. Otherwise it looks up those of the oldest and the newest one,
-    /// or of all if there are [suspects](Controls::suspects).
+    /// Whether to check all retained restore points and read all their objects. Otherwise the inspection only looks up
+    /// the objects of the oldest and newest restore points, or of all of them if there are
+    /// [suspects](Controls::suspects).
     pub is_thorough: bool,
     pub controls: Rc<Controls>,
 }
 
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The defects of the present roots and of the newest point, and the offsets in their packs.
+    /// Defects of the current roots and the newest restore point, and the offsets stored in the affected packs.
     pub defects: Vec<Defect>,
     pub offsets: LostOffsets,
-    /// The object of the newest point is missing or damaged.
+    /// Whether the newest restore point's own object is missing or damaged.
     pub lacks_newest_point: bool,
-    /// The nonces of the further objects that earlier points lack, and the latest point that is
-    /// incomplete. No point ever changes, so no repair helps these.
+    /// Nonces of any other objects that earlier restore points are missing, and the latest incomplete restore point.
+    /// Restore points are immutable, so a repair cannot fix these.
     pub earlier_defects: Vec<u64>,
     pub incomplete_point: Option<PointId>,
-    /// The lanes that were swept to the end, each with its last erasure that has left no object.
+    /// The lanes that were swept completely, each with the latest erasure whose objects are all gone.
     pub erased: Vec<(LaneId, u64)>,
 }
 
@@ -129,10 +132,10 @@ struct Unused {
     is_complete: bool,
 }
 
-/// Looks up all objects of a point, for a restore.
+/// Looks up all objects of a restore point, in preparation for a restore.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn find_defects(
     bucket: &Bucket,
     point: &RestorePoint,
@@ -147,10 +150,10 @@ pub async fn find_defects(
     Ok(defects)
 }
 
-/// Looks up all objects of these roots, for an attachment. Leaves out the losses that are known.
+/// Looks up all objects of these roots when a bucket is being attached. Ignores known losses.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn first_defect(
     bucket: &Bucket,
     roots: &BTreeMap<LaneFolder, ObjectRef>,
@@ -166,16 +169,16 @@ pub async fn first_defect(
     Ok(None)
 }
 
-/// A lane's part of some points, the newest first.
+/// One lane's entries in several restore points, newest first.
 type LanePoints = Vec<(PointId, LanePoint)>;
 
 impl Inspection {
     /// # Errors
-    /// The bucket fails, or lacks the cluster's claim.
+    /// A bucket request fails, or the cluster's claim is missing from the bucket.
     pub async fn run(self) -> Result<Report, BucketError> {
         self.read_claim().await?;
         let mut points = point::list(&self.bucket).await?;
-        // A point that is not checked must not make its predecessors expire.
+        // An unchecked restore point must not cause its predecessors to expire.
         points.retain(|point| point.id <= self.newest);
         let mut expired_count = self.expired_count(&points);
         while self.is_first_void(&points[expired_count..]).await? {
@@ -191,12 +194,12 @@ impl Inspection {
         for (folder, lanes) in by_folder {
             let survey = self.survey(folder, &lanes, &mut report).await?;
 
-            // After a restore from an older point, the later points of the former owner lack objects
-            // that this one needs. Those points are not read, so none of them is a guide.
+            // After a restore from an older restore point, the previous owner's later restore points do not reference
+            // all the objects that this cluster needs. They are not read, so the sweep is never based on one of them.
             if let Some(&(oldest, guide)) = lanes.last()
                 && kept.first().is_some_and(|first| first.id == oldest)
             {
-                // A repair may have begun an erasure again.
+                // A repair may have restarted an erasure.
                 let erased = lanes.iter().map(|(_, lane)| lane.erased).fold(guide.erased, u64::min);
                 let room =
                     SWEPT_MAX - unused.iter().map(|found| found.objects.len()).sum::<usize>();
@@ -212,7 +215,8 @@ impl Inspection {
         Ok(report)
     }
 
-    /// Reads the claim. If it is missing, the broker may see a wrong folder or an error page, where all objects seem lost.
+    /// Reads the claim. If it is missing, the broker may be seeing the wrong folder or an error page, which would make
+    /// all objects look lost.
     async fn read_claim(&self) -> Result<Claim, BucketError> {
         confirmed(async || claim::read(&self.bucket, self.claim.generation).await).await?
     }
@@ -233,7 +237,7 @@ impl Inspection {
             self.roots.keys().map(|folder| (*folder, Vec::new())).collect();
         for id in visited.into_iter().rev() {
             let Some(point) = point::find(&self.bucket, id).await? else {
-                // The nonce of a point is its number.
+                // A restore point's number serves as its nonce.
                 self.controls.suspects.borrow_mut().insert(id.number);
                 report.add_earlier(id, id.number);
                 report.lacks_newest_point |= id == self.newest;
@@ -246,7 +250,7 @@ impl Inspection {
         Ok(by_folder)
     }
 
-    /// Visits the newest objects first, so that they get the blame for the defects that they share.
+    /// Visits the newest objects first, so that a shared defect is attributed to them.
     async fn survey(
         &self,
         folder: LaneFolder,
@@ -263,7 +267,7 @@ impl Inspection {
         if let Some((_, lane)) = lanes.next_if(|(id, _)| *id == self.newest) {
             survey.visit_point(lane, depth(Depth::Backup)).await?;
         }
-        // A lane is reported as a whole, so that the offsets belong to the objects.
+        // Report all of a lane's defects or none, so that the reported offsets match the reported objects.
         let mut defects = std::mem::take(&mut survey.defects);
         if report.defects.len() + defects.len() <= DEFECTS_MAX {
             report.defects.append(&mut defects);
@@ -283,13 +287,13 @@ impl Inspection {
     fn expired_count(&self, points: &[ListedPoint]) -> usize {
         let successors_min = self.successors_min.max(1);
 
-        // The points have their times from the bucket's clock. A broker whose clock is behind must not keep them longer,
-        // since erasures wait for them.
+        // Restore points are timestamped by the bucket's clock. A broker with a slow clock must not retain them for
+        // longer, because erasures wait for them to expire.
         let now = points.last().map_or(self.now, |newest| newest.written_at.max(self.now));
         let expired_before = Wall(now.0.saturating_sub_unsigned(self.points_kept_ms));
 
         let candidates = &points[..points.len().saturating_sub(successors_min)];
-        // A point that has arrived after its successor may have come after the sweep of its objects too.
+        // A restore point that arrived after its successor may also have arrived after its objects were swept.
         let with_successors = candidates.iter().zip(points.iter().skip(1));
         with_successors
             .take_while(|(point, next)| {
@@ -298,8 +302,9 @@ impl Inspection {
             .count()
     }
 
-    /// Whether the first point has arrived after a successor, and after a sweep of its objects. Its writer had given it
-    /// up, so it goes even if it has few successors. The times alone prove nothing: a copy of the bucket changes them.
+    /// Whether the first restore point arrived after a successor and after its objects were swept. Its writer had
+    /// abandoned it, so it is deleted even if it has too few successors. Timestamps alone prove nothing, because
+    /// copying the bucket changes them.
     async fn is_first_void(&self, points: &[ListedPoint]) -> Result<bool, BucketError> {
         let Some((first, later)) = points.split_first() else { return Ok(false) };
         let is_late = later.iter().any(|next| next.written_at < first.written_at);
@@ -307,7 +312,7 @@ impl Inspection {
             return Ok(false);
         }
 
-        // A pack may be missing because it is lost. Only a missing root shows the sweep.
+        // A missing pack may simply be lost. Only a missing root is evidence of a sweep.
         let Some(point) = point::find(&self.bucket, first.id).await? else { return Ok(false) };
         for lane in point.lanes {
             let root =
@@ -326,10 +331,11 @@ impl Inspection {
         self.controls.progress.set(progress);
     }
 
-    /// Returns the lanes whose unused objects are all gone, each with its last erasure.
+    /// Returns the lanes whose unused objects are all deleted, each with its latest erasure.
     ///
-    /// A restore first claims the bucket, and then chooses a point. This deletes the points, and then looks for a claim.
-    /// So either the restore cannot choose an expired point, or no object is deleted.
+    /// A restore claims the bucket first and then chooses a restore point, whereas the sweep deletes restore points
+    /// first and then checks for a claim. So either the restore cannot choose an expired restore point, or no object is
+    /// deleted.
     async fn sweep(
         &self,
         expired: &[ListedPoint],
@@ -355,7 +361,7 @@ impl Inspection {
         Ok(standing == Standing::Owner)
     }
 
-    /// Deletes objects while [`Controls::may_delete`] holds. Returns false if it no longer does.
+    /// Deletes objects as long as [`Controls::may_delete`] is set. Returns false if it was cleared.
     async fn delete(&self, names: impl Iterator<Item = String>) -> Result<bool, BucketError> {
         let mut names = names.map(String::into_boxed_str).peekable();
         while self.controls.may_delete.get() && names.peek().is_some() {

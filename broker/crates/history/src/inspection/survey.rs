@@ -1,4 +1,4 @@
-//! Checks the objects in one lane's folder, and notes which of them are reached.
+//! Checks the objects in one lane's folder and records which of them are reachable.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,15 @@ use crate::{
     Root, Table,
 };
 
-/// Partitions that a defect names.
+/// Maximum number of partitions listed in a defect.
 const DEFECT_PARTITIONS_MAX: usize = 16;
 
-/// The objects that a visit reads, besides roots, tables and suspects. Other objects need only be in the folder's listing.
+/// Which objects a visit reads in addition to roots, tables and suspects. The rest only have to appear in the folder
+/// listing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Depth {
     Index,
-    /// The state and the backup too. No consumer would ever notice their damage.
+    /// Also reads the lane state and the backup, since no consumer would ever notice damage to them.
     Backup,
     All,
 }
@@ -33,7 +34,7 @@ pub struct Survey<'a> {
     folder: LaneFolder,
     listing: Listing,
     reached: BTreeSet<ObjectId>,
-    /// The packs that were read, each with the position of its first listed extent and their number.
+    /// The packs read so far, each with the position of its first listed extent and the number of extents.
     read: BTreeSet<(ObjectId, u32, usize)>,
     /// False once a root or a catalog was unreadable.
     is_reach_known: bool,
@@ -78,7 +79,7 @@ impl<'a> Survey<'a> {
         self.visit_root(lane.root, depth).await
     }
 
-    /// Skips the objects that an earlier visit has reached.
+    /// Skips objects already reached by an earlier visit.
     pub async fn visit_root(&mut self, stored: ObjectRef, depth: Depth) -> Result<(), BucketError> {
         let Self { bucket, folder, .. } = *self;
         if !self.reached.insert(stored.id) {
@@ -125,13 +126,13 @@ impl<'a> Survey<'a> {
         let Some(table) = self.read_index(id, load).await? else { return Ok(()) };
         self.reached.extend(table.packs.iter().map(|pack| pack.object.id));
 
-        // An accepted loss counts only after a repair, which uploads the records that the disks have.
+        // An accepted loss takes effect only after a repair, which uploads the records that are still on disk.
         let is_lost = |pack: &PackRef| root.unreadable.contains(&pack.object.id.nonce);
         let is_given_up = |pack: &PackRef| {
             bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())
         };
 
-        // The pages are needed only to read the packs, and to name the records of a missing one.
+        // The pages are needed only to read the packs and to report the records of a missing pack.
         let reads_all = reads_packs && !controls.verified.borrow().contains(&id);
         let is_wanted = |pack: &PackRef| {
             !is_given_up(pack)
@@ -202,7 +203,7 @@ impl<'a> Survey<'a> {
             || self.controls.suspects.borrow().contains(&object.id.nonce)
     }
 
-    /// Reads a root or a catalog. If one is unreadable, nothing in this folder is swept.
+    /// Reads a root or a catalog. If any of them is unreadable, nothing in this folder is swept.
     async fn read_index<T>(
         &mut self,
         object: ObjectId,
@@ -231,7 +232,7 @@ impl<'a> Survey<'a> {
         self.defects.last_mut()
     }
 
-    /// Up to `count_max` objects that the sweep may delete. `None` if that is unknown.
+    /// Returns up to `count_max` objects that the sweep may delete, or `None` if reachability is unknown.
     pub fn unused(&self, guide: LanePoint, count_max: usize) -> Option<Unused> {
         let is_unused = |id: &ObjectId| {
             if id.number > guide.root.id.number {

@@ -1,4 +1,4 @@
-//! Reads a backup that is damaged, for a restore or for a renewal.
+//! Reads a damaged backup, for a restore or a backup renewal.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +17,13 @@ use crate::{
     StoredPack, Table, intact_entries,
 };
 
-/// Makes the catalogs of a backup from its packs, in memory. The packs have `bytes` in all.
+/// Rebuilds a backup's catalogs in memory from its packs, whose total size is `bytes`.
 ///
-/// Returns `None` unless the newest packs add up to exactly that, and each transaction's outcome is
-/// certain. A mix with an older backup could have a value without its tombstone.
+/// Returns `None` unless the newest packs add up to exactly that size and every transaction's outcome is known. Mixing
+/// in packs from an older backup could bring back a value without its tombstone.
 ///
 /// # Errors
-/// The bucket fails.
+/// A bucket request fails.
 pub async fn rebuild_backup(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -76,7 +76,7 @@ pub async fn rebuild_backup(
     Ok(Some(catalogs))
 }
 
-/// The packs of the backup within these LSNs, the newest first, until they have so many bytes.
+/// Returns the backup's packs within this LSN range, newest first, until they add up to the given size.
 pub async fn find_packs(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -107,7 +107,7 @@ pub async fn find_packs(
             }
         }
 
-        // The packs of a failed upload overlap those of its repetition, which reach at least as far.
+        // The packs of a failed upload overlap those of its retry, which reach at least as far.
         found.sort_by_key(|pack| Reverse(pack.end_lsn));
         for pack in found {
             let end = packs.last().map_or(lsns.end, |later| later.first_lsn);
@@ -120,7 +120,7 @@ pub async fn find_packs(
     Ok(packs)
 }
 
-/// The packs that the newest readable root has in its history. They need not be read.
+/// The packs in the remote log of the newest readable root. These do not have to be read.
 async fn packs_of_history(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -139,11 +139,11 @@ async fn packs_of_history(
     Ok(packs)
 }
 
-/// Finds batches that a renewal cannot read from the disk, in the objects that it replaces. Returns
-/// those with the lowest of these LSNs, from one pack. Aborted batches are left out.
+/// Searches the objects that a renewal replaces for batches that it cannot read from disk. Returns the batches with the
+/// lowest of these LSNs, all from one pack. Aborted batches are omitted.
 ///
 /// # Errors
-/// The bucket fails, or the root is unreadable.
+/// A bucket request fails, or the root is unreadable.
 pub async fn find_copies(
     index: Index,
     mut lsns: Range<Lsn>,

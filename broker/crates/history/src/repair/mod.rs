@@ -1,24 +1,19 @@
-//! A *repair* gives a lane a root that needs no missing or damaged object, as far as other objects
-//! or the disks have its records. It deletes nothing, and can be repeated at any time.
+//! A repair builds a new root for a lane that references no missing or damaged object, provided that the records still
+//! exist in other objects or on disk. It deletes nothing and can be rerun at any time.
 //!
-//! | lost | made up for by |
+//! | lost | recovered from |
 //! | --- | --- |
-//! | root | an earlier root, and the packs that were written since |
+//! | root | an earlier root, and the packs written since |
 //! | catalog | its packs |
 //! | pack | its intact batches, another pack with the same batches, or the disks |
 //! | any part of the backup | a renewal from the disks |
 //!
-//! Offsets that remain unreadable stay listed. So readers wait there, inspections name them, and the
-//! next repair searches for them again.
+//! Offsets that remain unreadable stay listed, under a placeholder if their pack is unknown. Readers therefore wait at
+//! those offsets, inspections report them, and the next repair searches for them again. If the records are still on
+//! disk, the repair rewinds the partition: it removes the newest extents from the remote log, so that the lane uploads
+//! them again.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | window | The extents of one damaged catalog, or of consecutive lost ones, in memory. |
-//! | piece | An extent in a window, with its pack. |
-//! | placeholder | A pack that was never stored. It stands for offsets whose pack is unknown. |
-//! | rewind | Takes a partition's newest extents off the history, so that the lane uploads them again. |
-//!
-//! Read `window` next, then `search` and `outcomes`. `broker/testing/model/BUCKET.md` has the model.
+//! Read `window` next, then `search` and `outcomes`. The model is described in `broker/testing/model/BUCKET.md`.
 
 mod backup;
 mod outcomes;
@@ -46,41 +41,41 @@ use crate::{
     Times, Upload, claim,
 };
 
-/// The metadata forgets the oldest accepted packs. Beyond so many, the catalogs note the acceptance
-/// themselves, and drop the names of the packs.
+/// The metadata forgets the oldest accepted pack losses. Above this count, the acceptance is recorded in the catalogs
+/// instead, and the pack names are dropped.
 const NAMED_LOSSES_MAX: usize = 1_024;
 const REPLACED_ROOTS_MAX: usize = 8;
 const EXPIRED_LOSSES_MAX: usize = 65_536;
 
-/// The facts that a lane gives to its repair.
+/// The inputs that a lane provides for its repair.
 #[derive(Debug)]
 pub struct Repair {
     pub lineage: Lineage,
     pub root: ObjectRef,
     pub generation: u64,
-    /// The root has no batch from this LSN on.
+    /// The root contains no batch at or above this LSN.
     pub uploaded_end: Lsn,
     pub starts: LogStarts,
-    /// The partitions with live records in the history. No other record is ever listed again.
+    /// The partitions with live records in the remote log. No other records are ever listed again.
     pub partitions: BTreeMap<PartitionId, Needed>,
-    /// The nonces of the packs that are read although they have the right size.
+    /// Nonces of the packs that must be read even though their size is correct.
     pub suspects: BTreeSet<u64>,
 }
 
-/// A partition whose offsets from the log start up to `history_end` belong in the history.
+/// A partition whose offsets from the log start offset up to `history_end` belong in the remote log.
 #[derive(Debug)]
 pub struct Needed {
     pub log_start: Offset,
     pub local_start: Offset,
     pub history_end: Offset,
-    /// The cleaner has removed no batch from this offset on.
+    /// The cleaner has not removed any batch at or above this offset.
     pub compacted_end: Offset,
-    /// Offsets between two packs that the cleaner has removed, ascending.
+    /// Offset ranges between two packs that the cleaner has removed, in ascending order.
     pub gaps: Vec<Range<Offset>>,
-    /// The lane's aborted ranges. It has all whose marker is not below `aborted_from`.
+    /// The lane's aborted ranges. Includes every range whose marker is at or above `aborted_from`.
     pub aborted: Vec<AbortedRange>,
     pub aborted_from: Offset,
-    /// No evicted batch has later times.
+    /// Upper bound on the times of the evicted batches.
     pub latest: Times,
 }
 
@@ -88,15 +83,16 @@ pub struct Needed {
 pub struct Repaired {
     /// The caller stores this root.
     pub root: Root,
-    /// The new ends in the history of the partitions that were rewound.
+    /// The new remote log end offsets of the partitions that were rewound.
     pub rewound: BTreeMap<PartitionId, Offset>,
-    /// The root lacks records until the lane has renewed its backup.
+    /// Whether the root is missing records until the lane has renewed its backup.
     pub needs_renewal: bool,
-    /// The root descends from an earlier one, or lists other packs. It may have erased bytes again.
+    /// Whether the root was derived from an earlier one or lists different packs. If so, it may reference erased data
+    /// again.
     pub has_other_packs: bool,
 }
 
-/// The result of a first look at a catalog.
+/// The result of the initial check of a catalog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
     Intact,
@@ -112,26 +108,26 @@ struct Run<'a> {
     search: Search,
     placeholder: PackRef,
     given_up: PackRef,
-    /// The packs that the previous repair could not make up for.
+    /// The packs that the previous repair could not recover.
     known_losses: Vec<u64>,
     replaced_roots: Vec<ObjectRef>,
     withheld: Vec<PackOffsets>,
     expired_losses: Vec<PackOffsets>,
     has_lost_catalog: bool,
-    /// The part of the new history that is complete. It grows towards older catalogs, since the
-    /// outcome of a transaction lies behind its batches.
+    /// The finished part of the new remote log. It is built from the newest catalog to the oldest, because a
+    /// transaction's outcome comes after its batches.
     history: Vec<CatalogRef>,
     rewound: BTreeMap<PartitionId, Offset>,
     unreadable: BTreeSet<u64>,
 }
 
 impl Repair {
-    /// Stores the new catalogs. Returns `None` if the root stays as it is.
+    /// Stores the new catalogs. Returns `None` if the root is unchanged.
     ///
     /// # Errors
-    /// The bucket fails, or lacks the cluster's claim.
+    /// A bucket request fails, or the cluster's claim is missing from the bucket.
     pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
-        // A missing claim may mean a wrong folder or an error page, where all objects seem lost.
+        // A missing claim may mean the wrong folder or an error page, which would make all objects look lost.
         let bucket = upload.bucket.clone();
         claim::read(&bucket, self.generation).await?;
 
@@ -195,7 +191,7 @@ impl Repair {
         }))
     }
 
-    /// The newest readable root that names its open transactions, or else an empty one.
+    /// Returns the newest readable root if it lists its open transactions, and otherwise an empty root.
     async fn earlier_root(&self, upload: &Upload, listing: &Listing) -> Result<Root, BucketError> {
         for id in listing.newest_first(ObjectKind::Root).filter(|id| self.lineage.contains(*id)) {
             if let Some(root) = Root::find(&upload.bucket, upload.folder, id).await? {
@@ -205,8 +201,8 @@ impl Repair {
         Ok(Root::default())
     }
 
-    /// The offset up to which an earlier root is right about each partition. Its catalogs lack the
-    /// outcomes of the transactions that were open then.
+    /// For each partition, the offset up to which an earlier root can be trusted. That root's catalogs lack the
+    /// outcomes of the transactions that were open at the time.
     fn trusted_ends(&self, earlier: &Root) -> BTreeMap<PartitionId, Offset> {
         let open: BTreeMap<_, _> = earlier.open.iter().flatten().copied().collect();
         let mut ends = BTreeMap::new();
@@ -221,7 +217,7 @@ impl Repair {
 }
 
 impl Run<'_> {
-    /// `None` if the catalog is missing or damaged.
+    /// Returns `None` if the catalog is missing or damaged.
     async fn find_catalog(&self, stored: &CatalogRef) -> Result<Option<Catalog>, BucketError> {
         let Upload { bucket, folder, .. } = &*self.upload;
         Ok(confirmed(async || Catalog::load(bucket, *folder, stored).await).await?.ok())
@@ -260,7 +256,7 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// `is_earlier`: the root is not the present one, so it lacks the end of the history.
+    /// `is_earlier` means that the root is not the current one, so it lacks the end of the remote log.
     async fn mend_history(&mut self, root: &Root, is_earlier: bool) -> Result<(), BucketError> {
         let trusted_ends =
             if is_earlier { self.repair.trusted_ends(root) } else { BTreeMap::new() };
@@ -278,7 +274,7 @@ impl Run<'_> {
             let has_suspects = catalog.packs().iter().any(|pack| self.is_suspect(pack));
             verdicts.push(if has_suspects { Verdict::HasSuspects } else { Verdict::Intact });
         }
-        // The uploads since an earlier root are rebuilt like one more lost catalog.
+        // Uploads made since the earlier root are rebuilt as if they were one more lost catalog.
         if is_earlier {
             verdicts.push(Verdict::Lost);
         }
@@ -313,8 +309,8 @@ impl Run<'_> {
         window.store(self.upload, parts, &self.repair.starts).await
     }
 
-    /// Makes the catalogs between `previous` and the complete part of the history.
-    /// `replaced`: the catalogs that have followed `previous`.
+    /// Rebuilds the catalogs between `previous` and the finished part of the remote log. `replaced` holds the catalogs
+    /// that used to follow `previous`.
     async fn rebuild_catalogs(
         &mut self,
         previous: Option<&CatalogRef>,
@@ -358,8 +354,8 @@ impl Run<'_> {
         window.store(self.upload, parts, &self.repair.starts).await
     }
 
-    /// Replaces the unreadable pieces as far as possible, and notes the remaining ones.
-    /// `near`: an object that was written soon after the window's packs.
+    /// Replaces as many unreadable pieces as possible and records the rest. `near` is an object written shortly after
+    /// the window's packs.
     async fn mend(&mut self, window: &mut Window, near: ObjectId) -> Result<(), BucketError> {
         let partitions = &self.repair.partitions;
         self.note_expired(window);
@@ -367,7 +363,7 @@ impl Run<'_> {
             returned::fill(self.upload, window, *root).await?;
         }
 
-        // Each step may find batches unreadable that lie below the log start, so each ends by dropping those.
+        // Any step may find unreadable batches below the log start offset, so those are dropped after each step.
         window.drop_dead(partitions);
         for pack in window.packs() {
             if self.is_suspect(&pack) {
@@ -401,7 +397,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Consumers have never got these records, so their loss stays visible until it is accepted.
+    /// Consumers never received these records, so their loss keeps being reported until it is accepted.
     fn note_expired(&mut self, window: &Window) {
         for (partition, Piece { pack, extent, .. }) in window.all() {
             let Some(log_start) = self.repair.starts.0.get(&partition) else { continue };
@@ -419,8 +415,8 @@ impl Run<'_> {
         }
     }
 
-    /// Ends each partition at its first unreadable record that the disks have. Returns the catalogs
-    /// that were replaced.
+    /// Truncates each partition at its first unreadable record that is still on disk. Returns the catalogs that were
+    /// replaced.
     async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
         let mut replaced = Vec::new();
         while self

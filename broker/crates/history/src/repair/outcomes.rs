@@ -1,8 +1,8 @@
-//! Finds the outcomes of the transactional batches that a search has found. Their aborted ranges were
-//! lost with the catalog, so the markers decide.
+//! Determines the outcomes of the transactional batches found by a search. Their aborted ranges were lost with the
+//! catalog, so the outcomes come from the transaction markers.
 //!
-//! A batch whose marker may be lost is *withheld*: it counts as unreadable. To list it could show an
-//! aborted record, and to hide it could drop a committed one in silence.
+//! A batch whose marker may be lost is withheld, meaning that it is treated as unreadable. Listing it could expose an
+//! aborted record, and hiding it could silently drop a committed one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,22 +19,22 @@ use crate::damage::confirmed;
 use crate::root::PackOffsets;
 use crate::{CatalogRef, Extent, Index, IntactEntry, ObjectId, intact_entries, try_join_all};
 
-/// Partitions that are read side by side. Each holds one extent in memory.
+/// Number of partitions read concurrently. Each holds one extent in memory.
 const PARTITIONS_AT_ONCE: usize = 32;
 
-/// Follows the transactions of one partition, in the order of offsets.
+/// Tracks one partition's transactions in offset order.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// The batches that wait for each producer's next marker, with their packs.
+    /// For each producer, the batches waiting for its next marker, and their packs.
     open: BTreeMap<ProducerId, Vec<(Offset, ObjectId)>>,
-    /// The offset behind the last batch, and behind the last offsets that the cleaner has removed.
+    /// The end offset of the last batch, and the end offset of the last range that the cleaner removed.
     next: Offset,
     gap_end: Offset,
     aborted: Vec<AbortedRange>,
     undecided: Vec<(ProducerId, Offset)>,
 }
 
-/// The work on one partition of a window.
+/// A scan of one partition in a window.
 struct Walk<'a> {
     index: &'a Index,
     partition: PartitionId,
@@ -43,9 +43,9 @@ struct Walk<'a> {
     withheld: Vec<PackOffsets>,
 }
 
-/// Adds the aborted ranges of a window's undecided pieces, and withholds their batches without an
-/// outcome. `later`: the catalogs behind the window. `before`: the window before the search.
-/// Returns the extents that have withheld batches.
+/// Adds the aborted ranges for a window's undecided pieces, and withholds the batches whose outcome is unknown. `later`
+/// holds the catalogs after the window, and `before` is the window as it was before the search. Returns the extents
+/// that contain withheld batches.
 pub async fn decide(
     index: &Index,
     window: &mut Window,
@@ -105,7 +105,7 @@ impl Walk<'_> {
                     ..Extent::of(&entry)
                 };
                 if withheld.contains(&extent.first) {
-                    // The batch returns to its lost pack, since an operator accepts a loss by that name.
+                    // List the batch under its lost pack again, because an operator accepts a loss by the pack's name.
                     let at = before.partition_point(|lost| lost.extent.next < extent.next);
                     pieces.extend(before[at].unreadable_part(extent.first..extent.next));
                 } else {
@@ -116,7 +116,7 @@ impl Walk<'_> {
         Ok(self)
     }
 
-    /// Whether only a marker can tell the outcome of a batch that was seen.
+    /// Whether the outcome of a batch seen so far can only be learned from a marker.
     fn awaits_marker(&self) -> bool {
         !self.outcomes.open.is_empty() && self.outcomes.next < self.needed.aborted_from
     }
@@ -128,7 +128,7 @@ impl Walk<'_> {
             return Ok(());
         }
 
-        // The history had the batches in front of a known gap, so the cleaner has kept their abort markers.
+        // The batches before a known gap were in the remote log, so the cleaner has kept their abort markers.
         if self.needed.gaps.contains(&(self.outcomes.next..piece.extent.first)) {
             self.outcomes.pass_gap(piece.extent.first);
         }
@@ -144,7 +144,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Reads behind the window until all open transactions have ended.
+    /// Reads past the window until all open transactions have ended.
     async fn read_on(&mut self, later: &[CatalogRef]) -> Result<(), BucketError> {
         for catalog in later {
             if !self.awaits_marker() {
@@ -178,11 +178,12 @@ impl Walk<'_> {
 }
 
 impl Outcomes {
-    /// `is_undecided`: the batch itself needs an outcome. Otherwise it counts only as a marker.
+    /// `is_undecided` means that the batch's own outcome is needed. Otherwise the batch matters only if it is a marker.
     pub fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
         let offset = entry.header.base_offset;
         if offset > self.next {
-            // Compaction removes an abort marker after its batches. A pack from before may still have those.
+            // Compaction removes an abort marker after removing its batches, but an older pack may still contain those
+            // batches.
             self.give_up(|other| other != pack);
             self.gap_end = offset;
         }
@@ -213,7 +214,7 @@ impl Outcomes {
         }
     }
 
-    /// No later marker tells the outcome of the open batches in these packs.
+    /// Marks the open batches in these packs as undecided, because no later marker can settle their outcome.
     pub fn give_up(&mut self, is_affected: impl Fn(ObjectId) -> bool) {
         self.open.retain(|producer, batches| {
             let affected = batches.extract_if(.., |(_, pack)| is_affected(*pack));
@@ -222,7 +223,7 @@ impl Outcomes {
         });
     }
 
-    /// The base offsets of the batches without an outcome.
+    /// Base offsets of the batches whose outcome is unknown.
     pub fn withheld(&self) -> BTreeSet<Offset> {
         let is_aborted =
             |producer, offset| self.aborted.iter().any(|range| range.contains(producer, offset));
@@ -231,7 +232,7 @@ impl Outcomes {
         unknown.map(|(_, offset)| *offset).collect()
     }
 
-    /// Goes on to this offset, over a gap that had no abort marker of an open batch.
+    /// Advances to this offset, across a gap that contained no abort marker for an open batch.
     fn pass_gap(&mut self, end: Offset) {
         if end > self.next {
             self.gap_end = end;
@@ -239,7 +240,7 @@ impl Outcomes {
         }
     }
 
-    /// As [`Self::on_batch`], for a series of packs that lacks no abort marker.
+    /// Like [`Self::on_batch`], for a series of packs from which no abort marker is missing.
     pub fn on_batch_of_backup(&mut self, entry: &IntactEntry<'_>, pack: ObjectId) {
         self.pass_gap(entry.header.base_offset);
         self.on_batch(entry, pack, true);

@@ -1,7 +1,7 @@
-//! Saves the remains of a backup that has lost catalogs and also packs, for a restore.
+//! Salvages a backup that has lost both catalogs and packs, for a restore.
 //!
-//! Nothing then tells compacted offsets between two packs from lost ones. So they all get an extent
-//! that cannot be read, and the restore names them as it does for any damaged pack.
+//! In that case, compacted offsets between two packs cannot be distinguished from lost ones. All of them get an
+//! unreadable extent, and the restore reports them as it would for any damaged pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,18 +19,18 @@ use crate::{Bucket, Catalog, Extent, Lineage, PackRef, StoredPack, Times, intact
 pub struct LostCatalogs {
     pub lsns: Range<Lsn>,
     pub offsets: BTreeMap<PartitionId, Range<Offset>>,
-    /// No catalog follows, so the lane's state knows the transactions that are open at the end.
+    /// Whether no catalog follows, in which case the lane's state lists the transactions that are open at the end.
     pub is_last: bool,
 }
 
 impl LostCatalogs {
     /// Returns catalogs that cover all offsets, or none if no pack is left.
     ///
-    /// A pack may be from an earlier backup, with values whose tombstones are gone by now. So batches
+    /// A pack may be from an earlier backup, and contain values whose tombstones have since been removed, so batches
     /// below their partition's `tombstone_end` count as lost.
     ///
     /// # Errors
-    /// The bucket fails.
+    /// A bucket request fails.
     pub async fn salvage(
         mut self,
         bucket: &Bucket,
@@ -78,7 +78,7 @@ impl LostCatalogs {
         Ok(catalogs)
     }
 
-    /// Lists the batches of the next pack, and moves the starts of the LSNs and offsets behind them.
+    /// Lists the next pack's batches, and advances the LSN and offset ranges past them.
     fn list(
         &mut self,
         pack: PackRef,
@@ -108,13 +108,13 @@ impl LostCatalogs {
             rest.start = extent.next;
         }
 
-        // The marks of the lost batches need the LSNs in front of the pack.
+        // The entries that mark the lost batches need the LSNs before the pack.
         let first_lsn = std::mem::replace(&mut self.lsns.start, pack.end_lsn);
         StoredPack { pack: PackRef { first_lsn, ..pack }, extents }
     }
 }
 
-/// No entry fits into one byte.
+/// A one-byte extent is unreadable, because no entry is that small.
 fn unreadable(offsets: Range<Offset>) -> Extent {
     Extent {
         first: offsets.start,

@@ -1,5 +1,5 @@
-//! Fills placeholders from a root or catalogs that are readable again. That needs no download of
-//! their packs, and they know the outcomes of their transactions and the gaps of compaction.
+//! Fills placeholders from a root or catalogs that have become readable again. Their packs do not have to be
+//! downloaded, and the catalogs already record the transaction outcomes and compaction gaps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use corelog_protocol::ids::Offset;
 use super::window::{Piece, Window};
 use crate::{Catalog, ObjectRef, Root, Upload, confirmed};
 
-/// `replaced`: a root that an earlier repair could not read in full.
+/// `replaced` is a root that an earlier repair could not read in full.
 pub async fn fill(
     Upload { bucket, folder, .. }: &Upload,
     window: &mut Window,
@@ -26,7 +26,7 @@ pub async fn fill(
     };
     let open = BTreeMap::from_iter(open);
 
-    // The end of each partition's previous extent, unless a lost catalog lies between.
+    // The end of each partition's previous extent, unless there is a lost catalog in between.
     let mut ends = BTreeMap::new();
     for stored in &history {
         let Ok(catalog) = confirmed(async || Catalog::load(bucket, *folder, stored).await).await?
@@ -51,7 +51,8 @@ pub async fn fill(
                 }
                 is_used = true;
 
-                // A rewind, or a batch that was found since, may have ended the placeholder within the extent.
+                // The placeholder may end in the middle of the extent, because of a rewind or a batch that was found
+                // later.
                 let at = pieces.partition_point(|lost| lost.extent.next <= offsets.start);
                 piece.extent.next = offsets.end.min(pieces[at].extent.next);
                 let is_replaced = replace(pieces, offsets.start..piece.extent.next, Some(piece));
@@ -75,7 +76,7 @@ fn overlaps_placeholder(pieces: &[Piece], offsets: &Range<Offset>) -> bool {
         .any(|piece| piece.pack.is_placeholder())
 }
 
-/// Puts a piece, or a gap, in the place of these offsets. Returns false unless one placeholder has them all.
+/// Replaces these offsets with a piece or a gap. Returns false unless a single placeholder covers all of them.
 fn replace(pieces: &mut Vec<Piece>, offsets: Range<Offset>, found: Option<Piece>) -> bool {
     let at = pieces.partition_point(|piece| piece.extent.next < offsets.end);
     let Some(&lost) = pieces.get(at) else { return false };

@@ -1,7 +1,7 @@
-//! Searches for unreadable offsets in the packs that no catalog lists, or lists only in part.
+//! Searches for unreadable offsets in packs that no catalog lists in full.
 //!
-//! Those are the packs of lost catalogs, of failed uploads, and from before a repack. All have only
-//! committed batches (I27), so any copy of an offset will do.
+//! Such packs come from lost catalogs, from failed uploads, or from before a repack. They contain only committed
+//! batches (I27), so any copy of an offset will do.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ use crate::{
 type Contents = Vec<(PartitionId, Range<Offset>)>;
 
 pub struct Search {
-    /// The contents are known once a pack was read. They spare later windows most reads.
+    /// A pack's contents are remembered once it has been read, which saves most reads for later windows.
     candidates: BTreeMap<ObjectId, Option<Contents>>,
 }
 
@@ -42,7 +42,7 @@ impl Search {
     pub fn leave_out_listed(&mut self, catalog: &Catalog) {
         for (pack, extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
             let listed_bytes: u64 = extents.iter().map(|(_, extent)| u64::from(extent.bytes)).sum();
-            // A placeholder may stand for batches behind the end of a truncated pack.
+            // A placeholder may stand for batches past the end of a truncated pack.
             if listed_bytes == u64::from(pack.object.bytes)
                 && !catalog.packs().iter().any(PackRef::is_placeholder)
             {
@@ -51,7 +51,7 @@ impl Search {
         }
     }
 
-    /// Reads candidates until no piece is unreadable. Those nearest to `near` come first.
+    /// Reads candidates until no piece is unreadable, starting with those closest to `near`.
     pub async fn fill(
         &mut self,
         upload: &Upload,
@@ -111,7 +111,7 @@ fn is_useful(contents: &Contents, window: &Window) -> bool {
     })
 }
 
-/// The pieces that take the place of an unreadable one, given its partition's batches in a pack.
+/// Returns the pieces that replace an unreadable one, given the partition's batches in a pack.
 fn replace(lost: Piece, pack: PackRef, batches: &[IntactEntry<'_>], needed: &Needed) -> Vec<Piece> {
     let end = lost.extent.next;
     let mut next = lost.extent.first;
@@ -123,7 +123,7 @@ fn replace(lost: Piece, pack: PackRef, batches: &[IntactEntry<'_>], needed: &Nee
         let is_neighbor = |before: &&IntactEntry<'_>| {
             before.end() == entry.position && before.header.next_offset() <= next
         };
-        // The offsets between two neighbors in a pack were removed before its upload.
+        // Any offsets between two adjacent batches in a pack were removed before the pack was uploaded.
         if previous.replace(entry).filter(is_neighbor).is_some()
             && header.base_offset <= needed.compacted_end
         {
@@ -146,7 +146,7 @@ fn replace(lost: Piece, pack: PackRef, batches: &[IntactEntry<'_>], needed: &Nee
     pieces
 }
 
-/// Adds the piece of a single batch, if possible to the last one.
+/// Adds a single-batch piece, merging it into the last piece if possible.
 pub fn push_joined(pieces: &mut Vec<Piece>, piece: Piece) {
     if let Some(last) = pieces.last_mut()
         && last.pack == piece.pack

@@ -1,4 +1,6 @@
-//! A [`Window`] holds a part of the history while a repair changes it, and makes catalogs of it again.
+//! A [`Window`] holds part of the remote log in memory while a repair modifies it, and then turns it back into
+//! catalogs. It covers one damaged catalog or several consecutive lost ones, as a list of pieces: extents paired with
+//! their packs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -16,7 +18,7 @@ use crate::{
 
 #[derive(Clone, Debug, Default)]
 pub struct Window {
-    /// In the order of offsets. The cleaner has removed the offsets between two pieces.
+    /// In offset order. Any offsets between two pieces were removed by the cleaner.
     pub pieces: BTreeMap<PartitionId, Vec<Piece>>,
     pub aborted: AbortedRanges,
     /// Unreadable offsets for which `aborted` is complete.
@@ -33,7 +35,7 @@ pub struct Piece {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PieceState {
     Readable,
-    /// A search has found the piece, and the outcomes of its transactional batches are not known yet.
+    /// Found by a search. The outcomes of its transactional batches are not known yet.
     Undecided,
     Unreadable,
 }
@@ -46,8 +48,8 @@ impl Piece {
         Self { pack: placeholder, extent, state: PieceState::Unreadable }
     }
 
-    /// Some of the piece's offsets, as unreadable. They keep their place in the pack, which may be
-    /// put back. `None` if the range is empty.
+    /// Returns an unreadable piece for a subrange of the offsets, or `None` if the range is empty. It keeps its
+    /// position in the pack, in case the pack is put back.
     pub fn unreadable_part(&self, offsets: Range<Offset>) -> Option<Self> {
         let extent = Extent { first: offsets.start, next: offsets.end, ..self.extent };
         (!offsets.is_empty()).then_some(Self {
@@ -63,7 +65,7 @@ impl Piece {
 }
 
 impl Window {
-    /// Adds the extents of the next catalog whose partition and end pass a test.
+    /// Adds those extents of the next catalog whose partition and end offset satisfy the predicate.
     pub fn add(&mut self, catalog: &Catalog, is_wanted: impl Fn(PartitionId, Offset) -> bool) {
         for (pack, mut extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
             extents.retain(|(partition, extent)| is_wanted(*partition, extent.next));
@@ -89,7 +91,7 @@ impl Window {
         pieces.insert(at, piece);
     }
 
-    /// Adds those of these offsets that lie behind the partition's last piece, and in no known gap.
+    /// Adds the offsets in this range that come after the partition's last piece and are not in a known gap.
     pub fn add_unknown(
         &mut self,
         partition: PartitionId,
@@ -129,7 +131,7 @@ impl Window {
         self.all().map(listed).eq(other.all().map(listed))
     }
 
-    /// Drops the records that are deleted or trimmed. Their absence is no loss.
+    /// Drops deleted and trimmed records, which do not count as lost.
     pub fn drop_dead(&mut self, partitions: &BTreeMap<PartitionId, Needed>) {
         self.pieces.retain(|partition, pieces| {
             let Some(needed) = partitions.get(partition) else { return false };
@@ -141,8 +143,8 @@ impl Window {
         });
     }
 
-    /// Reads a pack. If it is damaged, its intact batches move to new packs. So an operator who gives
-    /// the pack up loses only unreadable batches, also if its damage grows later.
+    /// Reads a pack and, if it is damaged, moves its intact batches to new packs. An operator who accepts the pack's
+    /// loss then loses only the unreadable batches, even if the damage spreads later.
     pub async fn check_pack(
         &mut self,
         upload: &mut Upload,
@@ -156,7 +158,8 @@ impl Window {
             .filter(|(_, piece)| is_in_pack(piece))
             .map(|(id, piece)| (id, *piece))
             .collect();
-        // A pack that is back after it was given up moves too, so that its next loss is a finding.
+        // A pack that reappears after its loss was accepted is moved too, so that losing the data again is reported as
+        // a problem.
         if !upload.bucket.is_given_up(pack.object)
             && own.iter().all(|(partition, piece)| {
                 piece.pack.has_extent(lane, *partition, &piece.extent, &content)
@@ -176,7 +179,7 @@ impl Window {
                 if let Some(lost) = piece.unreadable_part(next..header.base_offset) {
                     self.insert(partition, lost);
                 }
-                // A later search would take a jump of the offsets within a pack for the cleaner's work.
+                // A later search would mistake a gap in a pack's offsets for compaction.
                 if copy.end_of(partition).is_some_and(|end| end != header.base_offset) {
                     copies.push(std::mem::take(&mut copy));
                 }
@@ -194,7 +197,7 @@ impl Window {
         Ok(())
     }
 
-    /// Lists the unreadable pieces of some packs under a placeholder.
+    /// Moves the unreadable pieces of the selected packs to a placeholder.
     pub fn move_unreadable(&mut self, is_moved: impl Fn(&PackRef) -> bool, placeholder: PackRef) {
         for piece in self.pieces.values_mut().flatten() {
             if piece.is_unreadable() && is_moved(&piece.pack) {
@@ -207,7 +210,7 @@ impl Window {
         }
     }
 
-    /// Drops the offsets from these ends on.
+    /// Truncates the partitions at these end offsets.
     pub fn cut_off(&mut self, ends: &BTreeMap<PartitionId, Offset>) {
         for (partition, end) in ends {
             let Some(pieces) = self.pieces.get_mut(partition) else { continue };
@@ -218,8 +221,8 @@ impl Window {
         }
     }
 
-    /// The parts at the beginning of the window, given those at its end. Retention by size compares
-    /// their sums with those of later catalogs.
+    /// Computes the per-partition totals at the start of the window from those at its end. Size-based retention
+    /// compares these totals with those of later catalogs.
     pub fn parts_before(&self, at_end: impl Iterator<Item = Part>) -> Vec<Part> {
         let mut parts: Vec<Part> = at_end.collect();
         for part in &mut parts {
@@ -231,7 +234,7 @@ impl Window {
         parts
     }
 
-    /// Stores at least one catalog. `parts`: those at the beginning of the window.
+    /// Stores at least one catalog. `parts` holds the per-partition totals at the start of the window.
     pub async fn store(
         self,
         upload: &mut Upload,
@@ -256,15 +259,15 @@ impl Window {
     }
 }
 
-/// Groups the pieces by pack, so that the offsets of each partition ascend. A pack comes twice if
-/// another one has offsets between two of its pieces.
+/// Groups the pieces by pack, keeping each partition's offsets in ascending order. A pack appears twice if another pack
+/// holds offsets between two of its pieces.
 fn in_order(pieces: BTreeMap<PartitionId, Vec<Piece>>) -> Vec<StoredPack> {
-    // A placeholder comes last, when it can take the pieces of all partitions at once.
+    // Placeholders sort last, so that one can take the pieces of all partitions together.
     let key = |pack: PackRef| {
         (pack.is_placeholder(), pack.first_lsn, pack.object.id, pack.object.bytes, pack.end_lsn)
     };
 
-    // Each partition waits under the pack of its next piece.
+    // Each partition is queued under the pack of its next piece.
     let mut waiting = BTreeMap::new();
     let mut moving: Vec<_> =
         pieces.into_iter().map(|(id, pieces)| (id, VecDeque::from(pieces))).collect();

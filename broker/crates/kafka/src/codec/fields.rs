@@ -1,10 +1,10 @@
-//! The types of fields, with their encodings.
+//! Field types and their encodings.
 
 use corelog_base::io::memory::Piece;
 
 use super::{DecodeError, Reader, Writer};
 
-/// The longest string, in all versions.
+/// Maximum string length in all versions.
 const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// A value that can be part of a message.
@@ -13,7 +13,8 @@ pub trait Field: Sized {
     fn write(&self, writer: &mut Writer);
 }
 
-/// A field whose `Option` is a field too. The provided methods are those of a struct, which follows a marker byte.
+/// A field whose `Option` is also a field. The default methods implement the encoding for structs, which are preceded
+/// by a marker byte.
 pub trait Nullable: Field + Default {
     fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
         let is_present = reader.read::<i8>()? >= 0;
@@ -26,15 +27,15 @@ pub trait Nullable: Field + Default {
     }
 }
 
-/// The id of a topic. All zeros: no id.
+/// A topic id. All zeros means no id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Uuid(pub [u8; 16]);
 
-/// Record batches, one behind the other. Null is read as no batches.
+/// Concatenated record batches. Null is decoded as no batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Records {
     Bytes(Vec<u8>),
-    /// In the shard's pool, one piece for each batch. The pieces own no references.
+    /// Batches in the shard's buffer pool, one piece per batch. The pieces do not own references.
     Stored(Vec<Piece>),
 }
 
@@ -118,7 +119,7 @@ impl<T: Nullable> Field for Option<T> {
     }
 }
 
-/// Implements [`Field`] for a type that begins with its length. A special length stands for null.
+/// Implements [`Field`] for a length-prefixed type. A special length stands for null.
 macro_rules! not_null {
     () => {
         fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -155,7 +156,7 @@ impl Nullable for String {
         Ok(Some(text.into_owned()))
     }
 
-    /// Cuts a text that is too long, such as an error message that quotes a client.
+    /// Truncates a string that is too long, such as an error message that quotes client input.
     fn write_nullable(value: Option<&Self>, writer: &mut Writer) {
         let text = value.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
         writer.string_length(text.map(str::len));
@@ -180,7 +181,7 @@ impl Nullable for Vec<u8> {
 impl<T: Field> Nullable for Vec<T> {
     fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
         let Some(len) = reader.length()? else { return Ok(None) };
-        // Each element has at least one byte.
+        // Each element takes at least one byte.
         if len > reader.rest().len() {
             return Err(DecodeError::Truncated);
         }

@@ -1,7 +1,7 @@
 //! Kafka's encoding of values. Integers are big-endian.
 //!
-//! From some version on, each API is *flexible*: lengths are varints, and each struct ends with a list of tagged fields.
-//! A [`Reader`] or [`Writer`] knows the version, so that a [`Field`] has one implementation for all versions.
+//! Starting at a certain version, each API is flexible: lengths are varints, and each struct ends with a list of tagged
+//! fields. A [`Reader`] or [`Writer`] knows the version, so that a [`Field`] has one implementation for all versions.
 
 mod fields;
 mod reader;

@@ -1,4 +1,4 @@
-//! [`Reader`]: decodes bytes from outside, in bounded memory.
+//! [`Reader`]: decodes untrusted bytes in bounded memory.
 
 use std::fmt;
 use std::ops::RangeBounds;
@@ -9,23 +9,24 @@ use super::{Field, Version};
 
 const SASL_HANDSHAKE_KEY: i16 = 17;
 
-/// Elements of all lists in a request, which is decoded in one step. That is enough to name each topic and partition.
+/// Limit on the total number of array elements in a request, since a request is decoded in one step. This is enough to
+/// list every topic and partition.
 const REQUEST_ELEMENTS_MAX: usize = 1 << 18;
 const _: () = assert!(REQUEST_ELEMENTS_MAX >= TOPICS_MAX + PARTITIONS_MAX as usize);
 
-/// Why bytes are not a message.
+/// Why a message could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecodeError {
-    /// The bytes end within a field.
+    /// The input ends in the middle of a field.
     Truncated,
     /// A varint has more than 32 bits.
     Varint,
     UnexpectedNull,
     /// The decoded message would take more memory than the caller allows.
     TooLarge,
-    /// The lists of a request are longer than any cluster needs.
+    /// The request's arrays are longer than any cluster needs.
     TooManyElements,
-    /// The broker does not announce this API, or this version of it.
+    /// The broker does not advertise this API, or this version of it.
     Unsupported {
         key: i16,
         version: i16,
@@ -57,8 +58,8 @@ impl std::error::Error for DecodeError {}
 
 /// Reads the fields of one message.
 ///
-/// Two bytes on the wire can stand for a struct of a hundred bytes. So the length of a message does not bound its
-/// memory, and each allocation is charged to `heap_bytes_left` first.
+/// Two bytes on the wire can decode to a hundred-byte struct, so a message's length does not bound its memory use. Each
+/// allocation is therefore charged to `heap_bytes_left` first.
 pub struct Reader<'a> {
     rest: &'a [u8],
     version: Version,
@@ -79,7 +80,7 @@ impl<'a> Reader<'a> {
         T::read(self)
     }
 
-    /// The bytes that were not read yet.
+    /// The bytes that have not been read yet.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -130,7 +131,7 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Varint)
     }
 
-    /// Reads the length of an array or of bytes. `None` is null.
+    /// Reads the length of an array or a byte string. Returns `None` for null.
     pub(crate) fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         match self.version.is_flexible {
             true => Ok((self.varint()? as usize).checked_sub(1)),
@@ -138,7 +139,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the length of a string. `None` is null.
+    /// Reads the length of a string. Returns `None` for null.
     pub(super) fn string_length(&mut self) -> Result<Option<usize>, DecodeError> {
         match self.version.is_flexible {
             true => self.length(),
@@ -146,7 +147,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the end of a struct. `read_field` gets each tag with a reader of that field, and may ignore it.
+    /// Reads the tagged fields that end a struct. `read_field` receives each tag with a reader for that field, and may
+    /// ignore it.
     pub fn tagged_fields(
         &mut self,
         mut read_field: impl FnMut(u32, &mut Reader<'a>) -> Result<(), DecodeError>,

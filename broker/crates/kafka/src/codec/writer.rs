@@ -6,13 +6,14 @@ use corelog_base::io::memory::Piece;
 
 use super::{Field, Nullable, Version};
 
-/// A message with the length in front of it. Stored batches are not copied into it.
+/// A length-prefixed message. Stored batches are not copied into it.
 #[derive(Debug, Default)]
 pub struct Encoded {
     pub bytes: Vec<u8>,
-    /// Batches in the shard's pool, each with the position in `bytes` before which it is sent. Ascending.
+    /// Batches in the shard's buffer pool, each with the position in `bytes` at which it is spliced in. Sorted by
+    /// position.
     pub batches: Vec<(usize, Piece)>,
-    /// The part of `bytes` that is records. They were only copied, which costs less than encoding fields.
+    /// How much of `bytes` is record data. Records are only copied, which is cheaper than encoding fields.
     pub record_bytes: usize,
 }
 
@@ -65,7 +66,7 @@ impl Writer {
         }
     }
 
-    /// Writes an array whose elements are encoded already. They are not copied.
+    /// Writes an array of pre-encoded elements without copying them.
     pub(crate) fn write_encoded_array(&mut self, count: usize, pieces: &[Piece]) {
         self.length(Some(count));
         pieces.iter().for_each(|piece| self.put_batch(*piece));
@@ -83,7 +84,7 @@ impl Writer {
         self.put(bytes);
     }
 
-    /// The written values, of which none may lie in the pool.
+    /// Returns the written bytes. None of the values may be in the buffer pool.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         assert!(self.encoded.batches.is_empty());
         self.encoded.bytes
@@ -113,7 +114,7 @@ impl Writer {
         self.encoded.bytes.push(value as u8);
     }
 
-    /// Writes the length of an array or of bytes. `None` is null.
+    /// Writes the length of an array or a byte string. `None` means null.
     pub(super) fn length(&mut self, len: Option<usize>) {
         let len = len.map_or(-1, |len| i32::try_from(len).unwrap_or(i32::MAX));
         match self.version.is_flexible {
@@ -122,7 +123,7 @@ impl Writer {
         }
     }
 
-    /// Writes the length of a string, which is below 2^15. `None` is null.
+    /// Writes a string length, which must be below 2^15. `None` means null.
     pub(super) fn string_length(&mut self, len: Option<usize>) {
         match self.version.is_flexible {
             true => self.length(len),
@@ -130,7 +131,7 @@ impl Writer {
         }
     }
 
-    /// Writes the end of a struct. `add` adds its tagged fields, ascending by tag.
+    /// Writes the tagged fields that end a struct. `add` must add them in ascending tag order.
     pub fn tagged_fields(&mut self, add: impl FnOnce(&mut TaggedFields)) {
         if self.version.is_flexible {
             let mut tagged = TaggedFields { count: 0, writer: Self::new(self.version) };

@@ -1,4 +1,4 @@
-//! Messages about the cluster, its nodes and its rules of access.
+//! Messages about the cluster, its nodes and its ACLs.
 
 use super::api;
 use crate::KafkaError;

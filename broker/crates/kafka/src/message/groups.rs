@@ -1,4 +1,4 @@
-//! Messages about the members of groups, in the classic protocol and in that of KIP-848.
+//! Group membership messages, for both the classic protocol and KIP-848.
 
 use super::api;
 use crate::KafkaError;

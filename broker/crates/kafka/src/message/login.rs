@@ -1,4 +1,5 @@
-//! Messages of a login. They have no translation: they change the connection, so the shard's `wire/login/` answers them.
+//! Login messages. They have no translation because they change connection state, so the shard's `wire/login/` handles
+//! them.
 
 use super::api;
 use crate::KafkaError;

@@ -31,7 +31,7 @@ pub use users::*;
 
 use crate::codec::{DecodeError, Encoded, Field, Nullable, Reader, Version, Writer};
 
-/// The encoding of the client id in each request's header, and of the header of ApiVersions' response.
+/// The encoding used for the client id in every request header, and for the ApiVersions response header.
 const NOT_FLEXIBLE: Version = Version { number: 0, is_flexible: false };
 
 /// Implemented by the request of each API.
@@ -65,18 +65,18 @@ impl Nullable for ConsumerGroupHeartbeatResponseAssignment {}
 impl Nullable for DescribeTopicPartitionsRequestCursor {}
 impl Nullable for DescribeTopicPartitionsResponseCursor {}
 
-/// The start of each request, behind its length.
+/// The start of each request, after the length prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestHeader {
     pub key: i16,
     pub version: i16,
-    /// Chosen by the client, and repeated in the response.
+    /// Chosen by the client and echoed in the response.
     pub correlation: i32,
     pub client_id: String,
 }
 
 impl RequestHeader {
-    /// Reads the fields that all versions of a header have. The reader continues with [`Self::begin_body`].
+    /// Reads the fields common to all header versions. Continue with [`Self::begin_body`].
     pub fn read(bytes: &[u8], heap_bytes_max: usize) -> Result<(Self, Reader<'_>), DecodeError> {
         let mut reader = Reader::new(bytes, NOT_FLEXIBLE, heap_bytes_max).for_request();
         let (key, version, correlation) = (reader.read()?, reader.read()?, reader.read()?);
@@ -94,7 +94,7 @@ impl RequestHeader {
     }
 }
 
-/// Returns a request as a client sends it, with its length.
+/// Encodes a request as a client would send it, including the length prefix.
 pub fn encode_request<R: Api>(
     request: &R,
     version: i16,
@@ -113,7 +113,7 @@ pub fn encode_request<R: Api>(
     encoded.bytes
 }
 
-/// Decodes a request without its length. Like Kafka, it ignores bytes behind the last field.
+/// Decodes a request, given without its length prefix. Like Kafka, ignores any bytes after the last field.
 pub fn decode_request<R: Api>(
     bytes: &[u8],
     heap_bytes_max: usize,
@@ -123,12 +123,12 @@ pub fn decode_request<R: Api>(
     Ok((header, reader.read()?))
 }
 
-/// Returns a response as a broker sends it, with its length.
+/// Encodes a response as a broker would send it, including the length prefix.
 pub fn encode_response<R: Api>(response: &R::Response, version: i16, correlation: i32) -> Encoded {
     encode_answer::<R>(response, version, correlation)
 }
 
-/// Like [`encode_response`], for any value that encodes as that response does.
+/// Like [`encode_response`], for any value with the same encoding as the response.
 pub(crate) fn encode_answer<R: Api>(
     response: &impl Field,
     version: i16,
@@ -142,7 +142,7 @@ pub(crate) fn encode_answer<R: Api>(
     })
 }
 
-/// Decodes a response without its length, from a broker that the caller trusts. Returns the correlation id too.
+/// Decodes a response from a trusted broker, given without its length prefix. Also returns the correlation id.
 pub fn decode_response<R: Api>(
     bytes: &[u8],
     version: i16,

@@ -1,4 +1,4 @@
-//! Messages about the committed offsets of groups.
+//! Messages about committed group offsets.
 
 use super::api;
 use crate::KafkaError;

@@ -1,4 +1,4 @@
-//! Messages about the leaders and replicas of partitions, and about the quorum of the metadata.
+//! Messages about partition leaders and replicas, and about the metadata quorum.
 
 use super::api;
 use crate::KafkaError;

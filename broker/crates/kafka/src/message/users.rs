@@ -6,7 +6,7 @@ use crate::codec::structs;
 
 api!(48, DescribeClientQuotasRequest -> DescribeClientQuotasResponse, versions 0..=1, flexible from Some(1));
 
-// The value of a quota is a float64. Its bits are declared as an integer, so that messages can be compared.
+// A quota value is a float64. It is declared as an integer holding the bits, so that messages can be compared.
 structs! {
     DescribeClientQuotasRequest {
         components: Vec<DescribeClientQuotasRequestComponent>;

@@ -1,5 +1,5 @@
-//! The Produce requests of one connection. Each batch becomes one produce request of the broker, as soon as it has
-//! arrived. Several requests are open at once, and their responses leave in the order of the requests.
+//! Handles one connection's Produce requests. Each batch becomes a native produce request as soon as it has arrived.
+//! Several requests can be in flight, and their responses are sent in request order.
 //!
 //! ```text
 //! begin ─▶ read ─┬─▶ Batch ─▶ (dispatch) ─▶ pass_batch      on_result ─▶ take_finished
@@ -33,16 +33,16 @@ use unconfirmed::{NamedPartition, Unconfirmed};
 use crate::codec::DecodeError;
 use crate::{KafkaError, Surroundings, ids};
 
-/// Kafka's batch begins with base offset, length, leader epoch and magic byte. The log writes these by itself.
+/// A Kafka batch begins with the base offset, length, leader epoch and magic byte. The log writes these fields itself.
 const PREFIX_BYTES: usize = 17;
-/// The length in the prefix counts the bytes behind it.
+/// The length in the prefix counts the bytes that follow it.
 const LENGTH_END: usize = 12;
 /// The first version that may carry batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;
-/// The first version whose batches add their partitions to a transaction by themselves (KIP-890).
+/// The first version in which a batch implicitly adds its partition to the transaction (KIP-890).
 const JOINS_FROM: i16 = 12;
 
-/// Every client retries this error, and takes the batch as not stored.
+/// Every client retries on this error and assumes that the batch was not stored.
 const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
     error: KafkaError::NOT_ENOUGH_REPLICAS,
     message: "an earlier batch of this producer was refused: send both again; nothing was appended",
@@ -57,12 +57,12 @@ pub struct Produces {
     first_number: u32,
     arriving: Option<Arriving>,
     unconfirmed: Unconfirmed,
-    /// The batches that have begun to arrive, and have no result.
+    /// Number of batches that have started to arrive and have no result yet.
     open_batch_count: usize,
     open_batch_bytes: usize,
     /// Sum over `open`.
     held_bytes: usize,
-    /// From [`ProduceStep::Denied`] until [`Produces::take_denial`].
+    /// Set from [`ProduceStep::Denied`] until [`Produces::take_denial`].
     denial: Option<Box<Denial>>,
 }
 
@@ -71,27 +71,28 @@ struct Arriving {
     stream: Stream,
     /// The topic of the partitions that come next.
     topic: Result<Arc<Topic>, KafkaError>,
-    /// The partition that began last.
+    /// The most recently started partition.
     partition: NamedPartition,
-    /// The error of that partition's batch, if it is refused already. Only its header is read, to learn the producer.
+    /// The error for that partition's batch, if it has already been rejected. Only its header is then read, to identify
+    /// the producer.
     refused_with: Option<KafkaError>,
 }
 
 struct CurrentBatch {
-    /// The number of its request in the high half, and its number within that request in the low half.
+    /// The request number in the high half, and the batch's number within that request in the low half.
     number: u64,
     partition: PartitionId,
-    /// `None`: the header is invalid.
+    /// `None` if the header is invalid.
     header: Option<BatchHeader>,
     follows_unconfirmed: bool,
 }
 
-/// The next part of a request that is arriving.
+/// The next part of an incoming request.
 #[derive(Debug)]
 pub enum ProduceStep {
-    /// This many bytes are dealt with. Some of them may not have arrived yet, and must be dropped when they do.
+    /// This many bytes were consumed. Some may not have arrived yet, and must be discarded when they do.
     Consumed(usize),
-    /// This many bytes name a topic that the client may not write. The caller calls [`Produces::take_denial`].
+    /// This many bytes name a topic that the client may not write to. The caller must call [`Produces::take_denial`].
     Denied(usize),
     /// The next part is incomplete, and needs a buffer of this size.
     Need(usize),
@@ -105,12 +106,12 @@ pub struct BatchToAppend {
     pub number: u64,
     pub header: Produce,
     pub dialect: Dialect,
-    /// Position of the batch in the bytes that were read, without its prefix. The bytes up to its end are consumed.
+    /// Position of the batch, excluding its prefix, in the bytes that were read. All bytes up to its end are consumed.
     pub range: Range<usize>,
 }
 
 impl Produces {
-    /// Begins a request whose length was consumed.
+    /// Starts a request whose length prefix has been consumed.
     pub fn begin(&mut self, request_bytes: usize) {
         let topic = Err(KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
         self.arriving = Some(Arriving {
@@ -121,12 +122,12 @@ impl Produces {
         });
     }
 
-    /// Takes the right whose lack the last read has found.
+    /// Takes the authorization failure found by the last read.
     pub fn take_denial(&mut self) -> Option<Box<Denial>> {
         self.denial.take()
     }
 
-    /// Whether a request has begun, and has not been read to its end.
+    /// Whether a request has been started but not fully read.
     pub fn is_arriving(&self) -> bool {
         self.arriving.is_some()
     }
@@ -136,7 +137,7 @@ impl Produces {
         self.arriving.as_ref().is_some_and(|arriving| arriving.stream.records_len().is_some())
     }
 
-    /// Whether all requests are answered.
+    /// Whether all requests have been responded to.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
@@ -153,15 +154,15 @@ impl Produces {
         self.open_batch_bytes
     }
 
-    /// Estimate of the heap bytes, for the shard's budget.
+    /// Estimated heap bytes, for the shard's memory budget.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes + self.unconfirmed.held_bytes()
     }
 
-    /// Reads the next part of the arriving request from the start of `bytes`.
+    /// Reads the next part of the incoming request from the start of `bytes`.
     ///
     /// # Errors
-    /// The request is malformed. Its earlier batches may be stored, as after any connection that breaks.
+    /// The request is malformed. Its earlier batches may have been stored, as with any broken connection.
     pub fn read(
         &mut self,
         bytes: &[u8],
@@ -191,7 +192,8 @@ impl Produces {
                 self.open.push_back(request);
             }
             Item::Topic(name) => {
-                // `dispatch` checks each batch too. But the errors before that would tell that the topic exists.
+                // `dispatch` checks each batch too, but the errors returned before then would reveal that the topic
+                // exists.
                 let may_write =
                     |name: &str| match shard.grants.require_write(shard.view.state(), name) {
                         Ok(()) => true,
@@ -229,7 +231,7 @@ impl Produces {
         Ok(ProduceStep::Consumed(used + dropped))
     }
 
-    /// Changes the arriving request, and counts its growth.
+    /// Modifies the incoming request and accounts for its growth.
     fn extend_last(&mut self, change: impl FnOnce(&mut OpenProduce)) {
         let request = self.open.back_mut().expect("its head was read");
         let before = request.held_bytes();
@@ -237,7 +239,7 @@ impl Produces {
         self.held_bytes += request.held_bytes() - before;
     }
 
-    /// Decides whether a batch is worth a buffer, before it has arrived.
+    /// Decides, before a batch has arrived, whether to allocate a buffer for it.
     fn begin_batch(&mut self, index: i32, len: usize) -> Result<(), KafkaError> {
         let arriving = self.arriving.as_ref().expect("a request has begun");
         let topic = arriving.topic.as_ref().map_err(|error| *error)?;
@@ -258,7 +260,8 @@ impl Produces {
         Ok(())
     }
 
-    /// Drops a batch of `len` bytes that was refused before it arrived. The later batches of its producer follow it too.
+    /// Discards a batch of `len` bytes that was rejected before it arrived. Its producer's later batches are still
+    /// tracked as following it.
     fn skip_refused_batch(&mut self, bytes: &[u8], len: usize, error: KafkaError) -> ProduceStep {
         let start_bytes = len.min(Self::BATCH_START_BYTES);
         let Some(start) = bytes.get(..start_bytes) else { return ProduceStep::Need(start_bytes) };
@@ -297,11 +300,11 @@ impl Produces {
         })
     }
 
-    /// Notes the producer of the current batch. `start` has at least its prefix and header.
+    /// Records the producer of the current batch. `start` contains at least the batch's prefix and header.
     fn note_batch(&mut self, start: &[u8]) -> CurrentBatch {
         let request_number = self.first_number.wrapping_add(self.open.len() as u32 - 1);
         let (part_number, part) = self.open.back_mut().expect("its head was read").last_part();
-        // The handler refuses an invalid header, with the exact reason.
+        // The handler rejects an invalid header and gives the exact reason.
         let header = header_of(start);
         let named = self.arriving.as_ref().expect("a request has begun").partition;
 
@@ -318,23 +321,23 @@ impl Produces {
         }
     }
 
-    /// Moves on behind the current batch.
+    /// Advances past the current batch.
     pub fn pass_batch(&mut self) {
         self.arriving.as_mut().expect("a request has begun").stream.pass_records();
     }
 
-    /// Refuses the current batch, for which the shard has no buffer. `start` has its first bytes. The caller drops all
-    /// its bytes.
+    /// Rejects the current batch because the shard has no buffer for it. `start` holds its first bytes. The caller
+    /// discards the whole batch.
     pub fn refuse_batch(&mut self, start: &[u8], view: &View) {
         let CurrentBatch { number, .. } = self.note_batch(start);
         self.on_result(number, Err(OVERLOADED), view);
         self.pass_batch();
     }
 
-    /// The first bytes of a batch that [`Self::refuse_batch`] needs, to learn its producer.
+    /// How many leading bytes of a batch [`Self::refuse_batch`] needs to identify the producer.
     pub const BATCH_START_BYTES: usize = PREFIX_BYTES + BATCH_HEADER_BYTES;
 
-    /// Enters the result of a batch.
+    /// Records the result of a batch.
     pub fn on_result(&mut self, number: u64, result: Result<Reply, Refusal>, view: &View) {
         let result = match result {
             Ok(Reply::KeysMissing(records)) => Err(BatchRefusal { records, ..KEY_REQUIRED.into() }),
@@ -348,7 +351,7 @@ impl Produces {
         self.enter_result(number, result, view);
     }
 
-    /// Whether this batch follows a refused one that its producer will send again.
+    /// Whether this batch follows a rejected one that its producer will retry.
     fn awaits_retry(&self, number: u64) -> bool {
         let part = self.open[self.index_of(number)].part(number as u32 as usize);
         part.sequenced.is_some_and(|batch| self.unconfirmed.awaits_retry(batch))
@@ -375,8 +378,8 @@ impl Produces {
         }
     }
 
-    /// Takes the oldest request, if it has arrived completely and all its batches have a result.
-    /// `throttle_ms`: the time for which its response tells the client to wait.
+    /// Takes the oldest request if it has fully arrived and all its batches have a result. `throttle_ms` is the
+    /// throttle time to report in its response.
     pub fn take_finished(&mut self, throttle_ms: i32) -> Option<Finished> {
         let is_last_arriving =
             self.arriving.as_ref().is_some_and(|arriving| arriving.stream.has_read_head());
@@ -397,12 +400,12 @@ impl Produces {
     }
 }
 
-/// `start`: the first bytes of a batch, with its prefix.
+/// `start` holds the first bytes of a batch, including its prefix.
 fn header_of(start: &[u8]) -> Option<BatchHeader> {
     BatchHeader::decode(start.get(PREFIX_BYTES..)?).ok()
 }
 
-/// Checks the rules that only Kafka's framing of a batch has. The batch has at least a prefix and a header.
+/// Checks the rules specific to Kafka's batch framing. The batch contains at least a prefix and a header.
 fn check_prefix(
     batch: &[u8],
     header: Option<&BatchHeader>,

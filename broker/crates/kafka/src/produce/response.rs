@@ -16,12 +16,12 @@ use crate::message::{
 };
 use crate::{KafkaError, ids};
 
-/// Clients send timeouts that are meant for the wait for followers alone, down to 0. Ours covers the append too.
+/// Clients send timeouts as low as 0, meant only for the wait for followers. Our timeout also covers the append.
 const TIMEOUT_MS_MIN: i32 = 1_000;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_FROM: i16 = 4;
 
-/// Estimates of heap bytes, with the spare capacity of the lists.
+/// Estimated heap bytes, including the lists' spare capacity.
 const REQUEST_BYTES: usize = 512;
 const TOPIC_BYTES: usize = 2 * size_of::<ProduceResponseTopic>() + PARTITION_BYTES;
 const PARTITION_BYTES: usize = 2 * (size_of::<ProduceResponsePartition>() + size_of::<Part>());
@@ -33,7 +33,7 @@ pub(super) struct OpenProduce {
     version: i16,
     correlation: i32,
     listener: ListenerName,
-    /// `None`: the request has an invalid number of acks.
+    /// `None` if the request has an invalid acks value.
     durability: Option<Durability>,
     timeout_ms: u32,
     response: ProduceResponse,
@@ -44,15 +44,15 @@ pub(super) struct OpenProduce {
     held_bytes: usize,
 }
 
-/// The batch for one partition that exists.
+/// The batch for one existing partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
     pub partition: ids::Partition,
     pub bytes: usize,
     pub sequenced: Option<Sequenced>,
-    /// The topic gives its records the time of their append, and the response tells that time.
+    /// Whether the topic stamps records with the log append time, which the response then reports.
     reports_append_time: bool,
-    /// Index of its topic in the response, and its index in that topic.
+    /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
 }
 
@@ -60,7 +60,8 @@ impl OpenProduce {
     pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32, listener: ListenerName) -> Self {
         let durability = match acks {
             0 => Some(Durability::None),
-            // Kafka's leader has the batch in the page cache, which outlives its process. Our memory would not.
+            // A Kafka leader has the batch in the page cache, which survives a process crash. Our in-process memory
+            // would not.
             1 => Some(Durability::LeaderDurable),
             -1 => Some(Durability::QuorumDurable),
             _ => None,
@@ -87,7 +88,7 @@ impl OpenProduce {
         self.durability
     }
 
-    /// 0: no limit.
+    /// 0 means no limit.
     pub fn timeout_ms(&self) -> u32 {
         self.timeout_ms
     }
@@ -124,7 +125,7 @@ impl OpenProduce {
         (topic, partitions.len() - 1)
     }
 
-    /// Adds a partition whose batch is refused unread.
+    /// Adds a partition whose batch is rejected without being read.
     pub fn add_refused(&mut self, index: i32, error: KafkaError) {
         self.add_partition(index, error);
         self.has_error = true;
@@ -153,7 +154,7 @@ impl OpenProduce {
         (number, &mut self.parts[number])
     }
 
-    /// Enters the result of a part, and returns that part.
+    /// Records a part's result and returns the part.
     pub fn on_result(
         &mut self,
         number: usize,
@@ -196,7 +197,7 @@ impl OpenProduce {
         part
     }
 
-    /// Tells a client that has asked the wrong node where the leader is. That saves it a Metadata request (KIP-951).
+    /// Tells a client that contacted the wrong node where the leader is, which saves it a Metadata request (KIP-951).
     fn name_leader(&mut self, part: &Part, view: &View) {
         let Some(leader) = view.leader_node(part.partition.lane) else { return };
         let (topic, partition) = part.position;
@@ -234,7 +235,7 @@ impl OpenProduce {
     }
 }
 
-/// The end of a Produce request.
+/// How a Produce request finished.
 #[derive(Debug)]
 pub enum Finished {
     Response(Encoded),
@@ -271,7 +272,7 @@ impl From<Refusal> for BatchRefusal {
                 KafkaError::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             }
             ErrorCode::AccessDenied => KafkaError::TOPIC_AUTHORIZATION_FAILED,
-            // Clients retry this code, and take the batch as not stored.
+            // Clients retry on this code and assume that the batch was not stored.
             ErrorCode::Overloaded
             | ErrorCode::QuotaExceeded
             | ErrorCode::NoQuorum
@@ -279,7 +280,7 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::StorageFull | ErrorCode::StorageUnavailable => {
                 KafkaError::KAFKA_STORAGE_ERROR
             }
-            // Clients retry this code, and take the batch as possibly stored.
+            // Clients retry on this code and assume that the batch may have been stored.
             ErrorCode::OutcomeUnknown
             | ErrorCode::DeadlineExceeded
             | ErrorCode::Expired

@@ -1,4 +1,5 @@
-//! Cuts a Produce request into items while it arrives. A request may have 100 MiB, and the shard holds one batch of it.
+//! Splits a Produce request into items as it arrives. A request can be 100 MiB, but the shard holds only one of its
+//! batches at a time.
 //!
 //! ```text
 //! request = head, topic..., end
@@ -9,7 +10,7 @@
 use crate::codec::{DecodeError, Reader, Uuid, Version};
 use crate::message::{Api, ProduceRequest, RequestHeader};
 
-/// Upper bound of an item other than records. A head has two strings of up to 32 KiB.
+/// Maximum size of an item other than records. A request head has two strings of up to 32 KiB each.
 const ITEM_BYTES_MAX: usize = 128 << 10;
 /// The first version that names topics by their ids.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -18,7 +19,7 @@ const TOPIC_IDS_FROM: i16 = 13;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stream {
     version: Version,
-    /// Bytes of the request that are not consumed yet.
+    /// Bytes of the request not yet consumed.
     left_bytes: usize,
     left_topics: usize,
     /// Partitions of the current topic that have not begun yet.
@@ -50,7 +51,7 @@ pub(super) enum Item {
     },
     /// The end of a partition or topic.
     Nothing,
-    /// Like Kafka, the broker ignores the bytes behind the last field.
+    /// Like Kafka, the broker ignores any bytes after the last field.
     End {
         trailing_bytes: usize,
     },
@@ -70,7 +71,7 @@ pub(super) enum Parsed {
 }
 
 impl Stream {
-    /// Starts behind the length of a request.
+    /// Starts after the request's length prefix.
     pub fn new(request_bytes: usize) -> Self {
         Self {
             version: ProduceRequest::version(0),
@@ -98,7 +99,7 @@ impl Stream {
         self.next = Next::EndOfPartition;
     }
 
-    /// Consumes the next item, if `bytes` begin with all of it.
+    /// Consumes the next item if `bytes` contains all of it.
     pub fn parse(&mut self, bytes: &[u8]) -> Result<Parsed, DecodeError> {
         let bytes_max = self.left_bytes.min(ITEM_BYTES_MAX);
         let bytes = &bytes[..bytes.len().min(bytes_max)];
@@ -166,7 +167,7 @@ impl Stream {
     fn read_head<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
         let (header, mut reader) = RequestHeader::read(bytes, ITEM_BYTES_MAX)?;
         header.begin_body::<ProduceRequest>(&mut reader)?;
-        // The producer id of a transactional batch leads to its transactional id, so this one is not needed.
+        // Not needed, because the transactional id can be looked up from a transactional batch's producer id.
         let _transactional_id: Option<String> = reader.read()?;
         let (acks, timeout_ms) = (reader.read()?, reader.read()?);
         self.version = ProduceRequest::version(header.version);
@@ -182,7 +183,7 @@ mod tests {
     use crate::codec::Records;
     use crate::message::{ProduceRequestPartition, ProduceRequestTopic, encode_request};
 
-    /// Two topics with the partitions 0 and 1, whose records have 3 and 300 bytes.
+    /// Two topics with partitions 0 and 1, whose records are 3 and 300 bytes long.
     fn request_bytes(version: i16) -> Vec<u8> {
         let partition =
             |(index, len)| ProduceRequestPartition { index, records: Records::Bytes(vec![9; len]) };

@@ -1,16 +1,18 @@
-//! Keeps a producer's pipelined batches in order when one of them is refused.
+//! Keeps a producer's pipelined batches in order when one of them is rejected.
 //!
-//! A *run* is a series of batches of one producer for one partition, which arrive on a connection with rising sequences.
-//! It ends when its newest batch is stored, or when the producer goes back to an earlier batch. Two rules depend on it:
+//! A *run* is a series of batches from one producer to one partition that arrive on a connection with increasing
+//! sequence numbers. It ends when its newest batch is stored, or when the producer goes back to an earlier batch. Two
+//! rules depend on runs:
 //!
-//! - As in Kafka, a lane appends the batch of a producer that it does not know, whatever the sequence. With pipelining
-//!   that alone would be wrong: batch 0 is refused, batch 1 is appended, and the retry of batch 0 can never be stored.
-//!   So only the first batch of a run gets that exception.
-//! - If a batch is refused for a while, the next one meets a gap. librdkafka answers `OUT_OF_ORDER_SEQUENCE_NUMBER` with a new
-//!   epoch, and then stores its unanswered batches of all partitions twice. So such a batch gets a retriable error.
+//! - As in Kafka, a lane appends a batch from an unknown producer regardless of its sequence number. With pipelining,
+//!   that alone would be wrong: batch 0 is rejected, batch 1 is appended, and the retry of batch 0 can never be stored.
+//!   So the exception applies only to the first batch of a run.
+//! - If a batch is rejected temporarily, the next one hits a gap in the sequence. librdkafka reacts to
+//!   `OUT_OF_ORDER_SEQUENCE_NUMBER` by bumping its epoch, and then duplicates its unacknowledged batches on all
+//!   partitions. So such a batch gets a retriable error instead.
 //!
-//! The refused batch may meanwhile be stored through another broker. Then the producer retries only the later one, which
-//! begins a new run. So an outdated run costs one retry.
+//! In the meantime, the rejected batch may be stored through another broker. The producer then retries only the later
+//! batch, which starts a new run, so a stale run costs one retry.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ use corelog_protocol::ids::ProducerId;
 use super::stream::TopicName;
 use crate::KafkaError;
 
-/// Estimate of the heap bytes of one entry.
+/// Estimated heap bytes per entry.
 const ENTRY_BYTES: usize = 80;
 
 /// A partition as the client names it. The shard may not know it yet: a new topic reaches some views later than others.
@@ -52,7 +54,8 @@ struct Position {
 struct Run {
     first: Position,
     newest: Position,
-    /// The latest refusal was one after which producers give a batch up. They must then learn of the gap.
+    /// Whether the latest error was one after which producers abandon the batch. They must then be told about the
+    /// sequence gap.
     has_given_up: bool,
 }
 
@@ -79,7 +82,7 @@ impl Position {
 }
 
 impl Unconfirmed {
-    /// Notes a batch that has arrived. Call it once for each batch. `None` if the batch has no producer id.
+    /// Records the arrival of a batch. Call this once per batch. Returns `None` if the batch has no producer id.
     pub fn on_received(
         &mut self,
         partition: NamedPartition,
@@ -112,19 +115,19 @@ impl Unconfirmed {
         follows
     }
 
-    /// The lane has stored this batch. It knows the producer now, and finds gaps by itself.
+    /// Called when the lane has stored this batch. The lane now knows the producer and detects sequence gaps itself.
     pub fn on_stored(&mut self, batch: Sequenced) {
         if self.0.get(&batch.key).is_some_and(|run| run.newest == batch.position) {
             self.0.remove(&batch.key);
         }
     }
 
-    /// Whether the producer will close a gap before this batch, by retrying an earlier one.
+    /// Whether the producer will fill a sequence gap before this batch by retrying an earlier one.
     pub fn awaits_retry(&self, batch: Sequenced) -> bool {
         batch.follows_unconfirmed && self.0.get(&batch.key).is_some_and(|run| !run.has_given_up)
     }
 
-    /// A batch was refused, and the client gets this error.
+    /// Called when a batch is rejected and the client gets this error.
     pub fn on_refused(&mut self, batch: Sequenced, error: KafkaError) {
         let Some(run) = self.0.get_mut(&batch.key) else { return };
         if run.first.epoch != batch.position.epoch {
@@ -132,7 +135,8 @@ impl Unconfirmed {
         }
         run.has_given_up = !is_retriable(error);
 
-        // Later batches need not wait for one whose records no retry can store. A producer may split a large batch.
+        // Later batches need not wait for a batch whose records no retry can store. A producer may split an oversized
+        // batch, though.
         let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
         if is_final && run.first == batch.position {

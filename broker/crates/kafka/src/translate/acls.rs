@@ -1,6 +1,7 @@
-//! DescribeAcls, CreateAcls and DeleteAcls. An ACL of Kafka is a [`Rule`], so these and the native requests see the same rules.
+//! DescribeAcls, CreateAcls and DeleteAcls. A Kafka ACL is a [`Rule`], so these APIs and the native requests see the
+//! same ACL rules.
 //!
-//! Without a cluster key the broker answers as Kafka does without an authorizer. Consoles and MirrorMaker expect this
+//! Without a cluster key, the broker responds as Kafka does without an authorizer. Consoles and MirrorMaker expect that
 //! error, and fail if the API is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,14 +24,14 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Numbers in a filter. `MATCH` is a pattern type: it finds the rules that apply to a name.
+/// Enum values used in filters. `MATCH` is a pattern type that selects the ACL rules that apply to a name.
 const UNKNOWN: i8 = 0;
 const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
 const EVERY_HOST: &str = "*";
 
-/// Each filter reads all rules. After so many filters, the shard gets time for its other work.
+/// Each filter scans all ACL rules, so the translation yields to the shard after this many filters.
 const FILTERS_AT_ONCE: usize = 8;
 
 pub(super) async fn describe_acls(
@@ -112,7 +113,7 @@ pub(super) async fn delete_acls(broker: &Broker, request: DeleteAclsRequest) -> 
         Err(failure) => Err(failure),
     };
     broker.reserve(request.filters.len().saturating_mul(RESULT_BYTES)).await;
-    // All filters see the same rules, as in Kafka. So a rule is reported for each filter that matches it.
+    // As in Kafka, all filters see the same ACL rules, so a rule is reported for every filter that matches it.
     let mut found: Vec<Result<Vec<&Rule>, Failure>> = Vec::new();
     for (at, filter) in request.filters.into_iter().enumerate() {
         let matching = view.as_ref().map_err(Failure::clone).and_then(|view| {
@@ -144,15 +145,15 @@ pub(super) async fn delete_acls(broker: &Broker, request: DeleteAclsRequest) -> 
     response
 }
 
-/// Estimate of the memory for the result of one creation or filter.
+/// Estimated memory for the result of one creation or filter.
 const RESULT_BYTES: usize = 256;
 
-/// Estimate of the memory for one rule in a response, with its edit and its encoding.
+/// Estimated memory for one ACL rule in a response, including its edit and its encoding.
 fn response_bytes(rule: &Rule) -> usize {
     2 * RESULT_BYTES + 3 * (rule.principal.as_str().len() + rule.pattern.name().len())
 }
 
-/// Checks that the cluster has users and rules, and that the client may do this with them.
+/// Checks that the cluster has users and ACL rules, and that the client may perform this operation on them.
 pub(super) fn require_on_cluster(broker: &Broker, operation: Operation) -> Result<(), Failure> {
     if !broker.identity().has_logins {
         return Err(Failure::new(
@@ -163,14 +164,14 @@ pub(super) fn require_on_cluster(broker: &Broker, operation: Operation) -> Resul
     Ok(broker.require_cluster(operation)?)
 }
 
-/// Makes the edits in as few changes as possible. Returns one result for each edit.
+/// Applies the edits in as few changes as possible. Returns one result per edit.
 async fn make_edits(broker: &Broker, edits: &[AccessEdit]) -> Vec<Result<(), Failure>> {
     let chunks = || edits.chunks(ACCESS_EDITS_MAX);
     let change =
         |edits: &[AccessEdit]| Ok(AdminRequest::call(AccessChange { edits: edits.to_vec() }));
     let mut results = Vec::new();
     for (chunk, result) in chunks().zip(make_changes(broker, chunks().map(change)).await) {
-        // One rule that can never match must not fail the other rules of its change.
+        // One ACL rule that can never match must not fail the other rules in the same change.
         if chunk.len() > 1 && error_of(result.clone()).0 == KafkaError::INVALID_CONFIG {
             let singly = make_changes(broker, chunk.chunks(1).map(change)).await;
             results.extend(singly.into_iter().map(|result| result.map(drop)));
@@ -219,7 +220,7 @@ fn removal_of(rule: &Rule, result: Result<(), Failure>) -> DeleteAclsResponseMat
     }
 }
 
-/// Returns the value of [`Rule::host`]. `None` if the text is no host.
+/// Parses the value of [`Rule::host`]. Returns `None` if the text is not a valid host.
 fn parse_host(text: &str) -> Option<Option<IpAddr>> {
     if text == EVERY_HOST { Some(None) } else { text.parse().ok().map(Some) }
 }
@@ -228,7 +229,7 @@ fn host_text(rule: &Rule) -> String {
     rule.host.map_or(EVERY_HOST.into(), |host| host.to_string())
 }
 
-/// A filter without unknown numbers. A null text and the number `ANY` match every rule.
+/// A filter with no unknown enum values. A null string and the value `ANY` match every ACL rule.
 struct Filter(DeleteAclsRequestFilter);
 
 impl Filter {

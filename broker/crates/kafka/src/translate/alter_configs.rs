@@ -26,10 +26,10 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// An error message repeats at most this many bytes of an unknown name.
+/// An error message quotes at most this many bytes of an unknown name.
 const QUOTED_BYTES_MAX: usize = 100;
 
-/// The fate of the configs that a request does not name.
+/// What happens to the configs that a request does not mention.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unnamed {
     Keep,
@@ -92,7 +92,7 @@ pub(super) async fn alter_configs(
     response
 }
 
-/// Returns one result for each resource, in their order.
+/// Returns one result per resource, in order.
 async fn alter(
     broker: &Broker,
     request: &IncrementalAlterConfigsRequest,
@@ -112,7 +112,7 @@ async fn alter(
         config_changes(&resource.configs)
     };
 
-    // Topics and groups are changed in two rounds. Each keeps its order, so the results can be merged by type.
+    // Topics and groups are changed separately. Both lists keep their order, so the results can be merged by type.
     let topics = resources.iter().filter(|resource| resource.resource_type == TOPIC);
     let alterations = topics.map(|topic| {
         let alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
@@ -175,7 +175,7 @@ fn topic_alteration(
     }
     check_name(name)?;
 
-    // As in Kafka, the deletion of an unknown config succeeds.
+    // As in Kafka, deleting an unknown config succeeds.
     configs
         .retain(|change| change.action != ConfigAction::Delete || is_known_to_kafka(&change.name));
     for change in &configs {
@@ -193,12 +193,12 @@ fn topic_alteration(
         }
     }
 
-    // Kafka starts compaction also after partitions were added, and its clients cannot force a change.
+    // Kafka allows enabling compaction even after partitions were added, and its clients have no way to force a change.
     let changes = TopicChanges { force: true, ..TopicChanges::default() };
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
 }
 
-/// Checks a change of a topic's config. `dispatch` does that too, but Kafka reports this error first.
+/// Validates a topic config change. `dispatch` does so too, but Kafka reports this error first.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
     ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
     if !is_known_to_kafka(name) {
@@ -213,7 +213,7 @@ fn is_known_to_kafka(topic_config: &str) -> bool {
         .is_some_and(|key| key.is_of_kafka() || key == ConfigKey::POOL)
 }
 
-/// A change of a config that is the same for all groups is accepted only if it is true already.
+/// A change to a config that is the same for all groups is accepted only if it is a no-op.
 fn group_edits(
     broker: &Broker,
     changes: &[ConfigChange],
@@ -256,7 +256,7 @@ fn group_edits(
         .collect()
 }
 
-/// Accepts changes of a broker only if they are true already, as a return to the default is.
+/// Accepts broker config changes only if they are no-ops, such as a reset to the default.
 fn check_unchanged(resource_type: i8, changes: &[ConfigChange]) -> Result<(), Failure> {
     let mut new_values = changes.iter().filter(|change| change.action != ConfigAction::Delete);
     match resource_type {

@@ -11,10 +11,10 @@ use crate::message::{
 };
 use crate::{Broker, ClientFamily, KafkaError, ids};
 
-/// These levels say that the broker has the groups of KIP-848, share groups, and the transactions of KIP-890.
+/// These feature levels advertise KIP-848 groups, share groups and KIP-890 transactions.
 ///
-/// Tools take `metadata.version` for the broker's release, and turn features off if they do not know the level. So it is
-/// not the newest one, but that of Kafka 4.2, the first release with all three.
+/// Tools treat `metadata.version` as the broker's release, and disable features if they do not recognize the level. So
+/// we report the level of Kafka 4.2, the first release with all three features, rather than the newest one.
 const FEATURES: [(&str, i16); 4] = [
     ("group.version", 1),
     ("metadata.version", 29),
@@ -33,7 +33,7 @@ pub(super) async fn api_versions(
     let family = ClientFamily::of(&request.client_software_name, &request.client_software_version);
     broker.set_client_family(family);
 
-    // Produce is announced from version 0, as by Kafka. Older librdkafka would otherwise send without compression.
+    // Like Kafka, advertise Produce from version 0. Otherwise older librdkafka would not compress.
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
     api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
     if broker.identity().has_logins {
@@ -64,7 +64,7 @@ pub(super) async fn api_versions(
     }
 }
 
-/// The response to a version of ApiVersions that is too new. Every client can read version 0, and then asks again.
+/// The response to an ApiVersions request whose version is too new. Every client can read version 0, and then retries.
 pub(super) fn unsupported_version(correlation: i32) -> Encoded {
     let response = ApiVersionsResponse {
         error_code: KafkaError::UNSUPPORTED_VERSION,

@@ -1,6 +1,6 @@
-//! An *assignment* is a client's list of nodes for one partition, the wished leader first.
+//! Replica assignments: a client's list of nodes for each partition, with the requested leader first.
 //!
-//! A partition has the replicas of its lane. So an assignment can only choose among the lanes that exist.
+//! A partition's replicas are those of its lane, so an assignment can only choose among the existing lanes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use corelog_protocol::pool::{LanePurpose, PoolName};
 use super::changes::{Failure, repeated};
 use crate::{Broker, KafkaError};
 
-/// Lanes and partitions that a request visits between two turns.
+/// Number of lanes and partitions that a request visits before it yields.
 const SLICE_VISITS: usize = 2_048;
 
 /// Checks the assignments of one request, and chooses lanes for new partitions.
@@ -19,15 +19,15 @@ pub(super) struct Assigner<'a> {
     brokers_by_node: BTreeMap<i32, BrokerId>,
     /// The lanes with a replica on each broker.
     lanes_by_broker: BTreeMap<BrokerId, Vec<Candidate<'a>>>,
-    /// Partitions of each lane, with those that this request has placed.
+    /// Partition count per lane, including the partitions placed by this request.
     partition_counts: BTreeMap<LaneId, u32>,
-    /// Lanes and partitions visited since the last turn, for all topics of the request.
+    /// Lanes and partitions visited since the last yield, across all topics in the request.
     visit_count: usize,
 }
 
 struct Candidate<'a> {
     lane: &'a LaneRecord,
-    /// The nodes of the replicas, the preferred leader first.
+    /// The replicas' nodes, with the preferred leader first.
     nodes: Vec<i32>,
 }
 
@@ -54,7 +54,7 @@ impl<'a> Assigner<'a> {
         self.brokers_by_node.get(&node).copied()
     }
 
-    /// Returns the broker of each node of a valid assignment, which is never empty.
+    /// Validates an assignment and returns the broker of each node. The result is never empty.
     pub fn brokers_of(&self, nodes: &[i32]) -> Result<Vec<BrokerId>, Failure> {
         if !(1..=REPLICAS_MAX).contains(&nodes.len()) {
             return Err(invalid_assignment(format!("an assignment has 1 to {REPLICAS_MAX} nodes")));
@@ -66,9 +66,10 @@ impl<'a> Assigner<'a> {
         nodes.iter().map(|&node| self.broker_of(node).ok_or_else(|| unknown(node))).collect()
     }
 
-    /// Chooses a lane for each new partition of a topic. `existing`: the lanes of its present partitions.
+    /// Chooses a lane for each new partition of a topic. `existing` holds the lanes of its current partitions.
     ///
-    /// Each assignment ranks all lanes of a broker, so a small request can cause much work. That is done in slices.
+    /// Each assignment ranks all lanes of a broker, so a small request can cause a lot of work. The work is therefore
+    /// time-sliced.
     pub async fn choose_lanes(
         &mut self,
         broker: &Broker,
@@ -98,7 +99,8 @@ impl<'a> Assigner<'a> {
         Ok(chosen)
     }
 
-    /// A lane that the wished leader leads comes first, then one whose followers read back as assigned, then the emptiest.
+    /// Prefers a lane led by the requested leader, then one whose followers would be reported as assigned, then the
+    /// emptiest one.
     fn best_lane(
         &mut self,
         pool: Option<PoolName>,
@@ -140,7 +142,7 @@ invalid_assignment(format!(
     }
 }
 
-/// Whether the lane has a replica on each of these brokers, and at least so many replicas.
+/// Whether the lane has a replica on each of these brokers, and at least that many replicas.
 pub(super) fn has_brokers(lane: &LaneRecord, brokers: &[BrokerId]) -> bool {
     brokers.len() <= lane.replicas.len()
         && brokers.iter().all(|broker| lane.replica(*broker).is_some())

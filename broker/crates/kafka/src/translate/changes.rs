@@ -1,4 +1,5 @@
-//! The common steps of the requests that change topics or users. Each topic or user of such a request has its own call and its own result.
+//! Steps shared by the requests that change topics or users. Each topic or user in such a request gets its own call and
+//! its own result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use corelog_protocol::message::AdminAnswer;
 use super::leaders::{call_with_retries, is_safe_to_repeat};
 use crate::{Broker, KafkaError};
 
-/// Changes that are made together. They share a flush of the metadata.
+/// Number of changes made together. They share one metadata fsync.
 pub(super) const CHANGES_AT_ONCE: usize = 32;
 
 /// The error of one topic or resource.
@@ -32,7 +33,7 @@ impl Failure {
         Self::new(KafkaError::INVALID_REQUEST, message)
     }
 
-    /// Names the config that has failed, in the same form as a refusal does.
+    /// Names the invalid config, in the same format as the broker's own errors.
     pub fn of_config(code: KafkaError, name: &str, reason: &str) -> Self {
         Self::new(code, format!("config {:?}: {reason}", ShortName::from(name)))
     }
@@ -80,7 +81,7 @@ impl From<Refusal> for Failure {
                 KafkaError::KAFKA_STORAGE_ERROR
             }
             code if !code.is_definite() => KafkaError::REQUEST_TIMED_OUT,
-            // Nothing was changed. The client reads the metadata again, and repeats its request.
+            // Nothing was changed. The client refreshes its metadata and retries.
             _ => KafkaError::NOT_CONTROLLER,
         };
         Self::new(code, refusal.to_string())
@@ -101,7 +102,7 @@ pub(super) fn repeated<K: Ord + Clone>(keys: impl IntoIterator<Item = K>) -> BTr
     keys.into_iter().filter(|key| !seen.insert(key.clone())).collect()
 }
 
-/// Returns a view that has every change which was acknowledged before this call (I19).
+/// Returns a view that includes every change acknowledged before this call (I19).
 pub(super) async fn confirmed_view(broker: &Broker) -> Result<Arc<View>, Failure> {
     match call_controller(broker, &[Ok(AdminRequest::LiveView)]).await.pop() {
         Some(Ok(Reply::LiveView(live))) => Ok(live.view),
@@ -140,9 +141,10 @@ pub(super) async fn make_changes(
     }
 }
 
-/// Makes the calls that have not failed already. Returns one result for each request, in their order.
+/// Makes the calls that have not already failed. Returns one result per request, in order.
 ///
-/// Clients can only repeat a whole request, and would then find some of its changes made. So the calls outlast an election.
+/// Clients can only retry a whole request, and would then find some of its changes already applied. So the calls wait
+/// out an election.
 pub(super) async fn call_controller(
     broker: &Broker,
     requests: &[Result<AdminRequest, Failure>],

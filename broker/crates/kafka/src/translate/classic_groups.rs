@@ -1,6 +1,6 @@
-//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the life of a member of a classic group.
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the lifecycle of a classic group member.
 //!
-//! The rules are in the coordinator. Only the differences between versions are here.
+//! The group logic is in the coordinator. This module handles only the differences between versions.
 
 use corelog_api::kafka_group::classic::{
     ClassicError, ClassicReply, ClassicRequest, Join, JoinKind, Joined, MemberData, MemberName,
@@ -21,9 +21,9 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// First version of JoinGroup whose clients join again with the id that they are told.
+/// First version of JoinGroup whose clients rejoin with the member id they are given.
 const JOIN_RESERVES_ID_FROM: i16 = 4;
-/// First version of JoinGroup that can tell a leader not to assign.
+/// First version of JoinGroup that can tell the leader to skip the assignment.
 const JOIN_SKIPS_ASSIGNMENT_FROM: i16 = 9;
 /// First version of LeaveGroup with a list of members.
 const LEAVE_HAS_LIST_FROM: i16 = 3;
@@ -87,7 +87,8 @@ fn joined_response(broker: &Broker, member_id: String, joined: Joined) -> JoinGr
         if broker.version() >= JOIN_SKIPS_ASSIGNMENT_FROM {
             response.skip_assignment = true;
         } else {
-            // An older client assigns whenever it is the leader, so it must believe that another member is.
+            // An older client always runs the assignment if it is the leader, so it must be told that another member
+            // is.
             response.leader = previous_id;
             response.members.clear();
         }
@@ -95,7 +96,7 @@ fn joined_response(broker: &Broker, member_id: String, joined: Joined) -> JoinGr
     response
 }
 
-/// Tools show member ids, so one begins with the name of its client, as in Kafka.
+/// Tools display member ids, so as in Kafka, an id starts with the client's name.
 fn draw_id(broker: &Broker, client: &str) -> String {
     let client = shortened(client, GROUP_NAME_BYTES_MAX - ID_SUFFIX_BYTES);
     let mut uuid = format!("{:016x}{:016x}", broker.random(), broker.random());
@@ -208,7 +209,7 @@ pub(super) fn classic_reply(result: Result<Reply, Refusal>) -> Result<ClassicRep
     Err(KafkaError::UNKNOWN_SERVER_ERROR)
 }
 
-/// The error of a request that has not got its kind of reply.
+/// The error for a request that did not get the expected kind of reply.
 pub(super) fn error_of(result: Result<ClassicReply, KafkaError>) -> KafkaError {
     match result {
         Ok(ClassicReply::Failed(error)) => error_code(error),
@@ -217,7 +218,8 @@ pub(super) fn error_of(result: Result<ClassicReply, KafkaError>) -> KafkaError {
     }
 }
 
-/// Kafka never tells a member within its generation that the coordinator is loading, and Java's client ends if it is told.
+/// Kafka never tells a member of the current generation that the coordinator is loading, and the Java client treats
+/// that error as fatal.
 fn error_within_generation(result: Result<ClassicReply, KafkaError>) -> KafkaError {
     match error_of(result) {
         KafkaError::COORDINATOR_LOAD_IN_PROGRESS => KafkaError::COORDINATOR_NOT_AVAILABLE,
@@ -233,7 +235,7 @@ pub(super) fn error_code(error: ClassicError) -> KafkaError {
         ClassicError::InvalidSessionTimeout => KafkaError::INVALID_SESSION_TIMEOUT,
         ClassicError::RebalanceInProgress => KafkaError::REBALANCE_IN_PROGRESS,
         ClassicError::MemberIdRequired => KafkaError::MEMBER_ID_REQUIRED,
-        // Clients show this error to their application. They would repeat any retriable one in silence.
+        // Clients surface this error to the application, whereas they would silently retry a retriable one.
         ClassicError::GroupFull | ClassicError::NoMemory => KafkaError::GROUP_MAX_SIZE_REACHED,
         ClassicError::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
         ClassicError::UnknownGroup | ClassicError::NotClassic => KafkaError::GROUP_ID_NOT_FOUND,

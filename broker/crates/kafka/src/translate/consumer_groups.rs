@@ -131,7 +131,7 @@ fn find_assignor(name: &str) -> Result<Assignor, GroupFailure> {
     ))
 }
 
-/// Leaves out the numbers that no partition of this cluster can have.
+/// Omits partition numbers that cannot exist in this cluster.
 fn partition_numbers(
     broker: &Broker,
     topics: &[ConsumerGroupHeartbeatRequestTopicPartitions],
@@ -169,7 +169,7 @@ pub(super) async fn consumer_group_describe(
         match describe(broker, &group_id).await {
             Ok(group) => {
                 described.group_state = group.state.into();
-                // Targets are computed at once, so they are never older than the group.
+                // Target assignments are computed immediately, so they never lag behind the group epoch.
                 described.group_epoch = group.epoch;
                 described.assignment_epoch = group.epoch;
                 described.assignor_name = group.assignor.name().into();
@@ -179,7 +179,7 @@ pub(super) async fn consumer_group_describe(
                     described.authorized_operations = broker.group_operations(&group_id);
                 }
             }
-            // After `GROUP_ID_NOT_FOUND`, tools ask with DescribeGroups for a classic group.
+            // After `GROUP_ID_NOT_FOUND`, tools fall back to DescribeGroups to look for a classic group.
             Err(failure) => {
                 described.error_code = failure.error;
                 described.error_message = Some(failure.message.into());

@@ -1,4 +1,4 @@
-//! FindCoordinator and DeleteGroups, and what all translations about groups share: the call and its errors.
+//! FindCoordinator and DeleteGroups, plus the coordinator call and error mapping shared by all group translations.
 
 use std::collections::BTreeSet;
 
@@ -23,32 +23,33 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// The types of FindCoordinator's keys.
+/// FindCoordinator key types.
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
 const KEY_SHARE: i8 = 2;
 /// The first version of FindCoordinator with a list of keys.
 const BATCHED_FROM: i16 = 4;
-/// Upper estimate of the heap bytes of the answer for one key, with the longest host.
+/// Upper estimate of the heap bytes of the response for one key, assuming the longest host name.
 const ANSWER_BYTES: usize = 512;
 
 /// The first FindCoordinator of a cluster waits up to 2 s for the internal topic. Some clients give up after a few errors.
 const CREATION_POLLS_MAX: u32 = 100;
 const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 
-/// An election takes a fraction of this time. Sarama gives up after three errors, which take less.
+/// An election takes a fraction of this time. Sarama gives up after three errors, which can take less time than an
+/// election.
 const ELECTION_WAIT_MAX: Nanos = Nanos::from_secs(1);
 const ELECTION_POLL_INTERVAL: Nanos = Nanos::from_millis(50);
 
-/// A coordinator usually finds the topics of a group in its next turn.
+/// A coordinator usually resolves a group's topics in its next turn.
 const SUBSCRIPTIONS_WAIT_MAX: Nanos = Nanos::from_secs(1);
 const SUBSCRIPTIONS_POLL_INTERVAL: Nanos = Nanos::from_millis(10);
 
-/// A coordinator has answered with a reply of another request's kind. That would be a bug in the broker.
+/// The coordinator sent the wrong kind of reply, which would be a broker bug.
 pub(super) const WRONG_REPLY: Refusal =
     Refusal::new(ErrorCode::Internal, "the coordinator's reply does not fit the request");
 
-/// The error of a request about a group, with the message for its response.
+/// The error of a group request, with the message for its response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GroupFailure {
     pub error: KafkaError,
@@ -73,7 +74,7 @@ impl From<Refusal> for GroupFailure {
     }
 }
 
-/// The error for a request that a group's coordinator has refused, or has not got.
+/// The error for a request that the group coordinator rejected or never received.
 pub(super) fn coordinator_error(refusal: Refusal) -> KafkaError {
     match refusal.code {
         _ if let Some(kind) = refusal.denied_kind() => KafkaError::denied(kind),
@@ -91,17 +92,17 @@ pub(super) fn coordinator_error(refusal: Refusal) -> KafkaError {
         ErrorCode::LimitReached => KafkaError::GROUP_MAX_SIZE_REACHED,
         ErrorCode::Malformed => KafkaError::INVALID_REQUEST,
         ErrorCode::Internal => KafkaError::UNKNOWN_SERVER_ERROR,
-        // The group's state could not be committed. The client finds the coordinator again, and repeats the request.
+        // The group's state could not be committed. The client finds the coordinator again and retries.
         _ => KafkaError::COORDINATOR_NOT_AVAILABLE,
     }
 }
 
-/// Whether a group can have this name.
+/// Whether this is a valid group name.
 pub(super) fn is_group_name(name: &str) -> bool {
     (1..=GROUP_NAME_BYTES_MAX).contains(&name.len())
 }
 
-/// Sends a request to the coordinator of a group, whose name must be valid.
+/// Sends a request to a group's coordinator. The group name must be valid.
 pub(super) async fn ask_coordinator(
     broker: &Broker,
     group: &str,
@@ -133,7 +134,8 @@ pub(super) async fn ask_after_subscriptions(
     }
 }
 
-/// The metadata as a quorum has just confirmed it (I19). Otherwise the client is told to look for its coordinator again.
+/// Returns metadata that a quorum has just confirmed (I19). If that fails, the client is told to find its coordinator
+/// again.
 pub(super) async fn confirmed_live_view(broker: &Broker) -> Result<LiveView, GroupFailure> {
     let unavailable = KafkaError::COORDINATOR_NOT_AVAILABLE;
     live_view(broker).await.map_err(|refusal| GroupFailure::new(unavailable, refusal.message))
@@ -209,7 +211,7 @@ pub(super) async fn find_coordinator(
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-/// The current metadata. If this home has no leader, waits briefly for the end of its election.
+/// Returns the current metadata. If this coordinator partition has no leader, waits briefly for the election to finish.
 async fn view_with_coordinator(
     broker: &Broker,
     topic: &str,
@@ -234,7 +236,7 @@ pub(super) async fn view_with_homes(
 ) -> Result<LiveView, GroupFailure> {
     let has_homes = || broker.view().topic(topic).is_some();
     if !has_homes() {
-        // The description starts the creation, and is refused meanwhile.
+        // Describing the topic triggers its creation, and is rejected until the topic exists.
         let describe = TopicDescribe { name: topic.into() };
         _ = broker.call(AdminRequest::call(describe)).await;
         for _ in 0..CREATION_POLLS_MAX {

@@ -1,4 +1,4 @@
-//! DeleteRecords: moves the log start of each partition, and answers when that is committed.
+//! DeleteRecords: advances each partition's log start offset, and responds once that is committed.
 
 use corelog_api::{Reply, Request};
 use corelog_base::io::time::Nanos;
@@ -16,14 +16,14 @@ use crate::{Broker, KafkaError};
 
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-/// Kafka without replicas succeeds within any timeout, since it waits for no flush.
+/// An unreplicated Kafka succeeds within any timeout, because it does not wait for an fsync.
 const TIMEOUT_MS_MIN: i32 = 1_000;
 
 struct Deletion {
-    /// Index of its topic in the response, and its index in that topic.
+    /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
     partition: PartitionId,
-    /// `None`: the high watermark.
+    /// `None` means the high watermark.
     before: Option<Offset>,
 }
 
@@ -50,13 +50,13 @@ pub(super) async fn delete_records(
             .map(|bounds| (deletion.before.unwrap_or(bounds.committed_end), bounds.log_start))
         {
             Ok((before, log_start)) if before > log_start => needed.push((deletion, before)),
-            // Kafka Streams repeats its deletions for all partitions, also for those without new records.
+            // Kafka Streams repeats its deletions for all partitions, even those without new records.
             Ok((_, log_start)) => answer(deletion.position, Ok(log_start)),
             Err(error) => answer(deletion.position, Err(error)),
         }
     }
 
-    // Each round gets the time that is left of the request's timeout.
+    // Each chunk gets whatever remains of the request's timeout.
     for round in needed.chunks(OPEN_CALLS_MAX) {
         let now = broker.now().monotonic.min(deadline);
         let timeout_ms = u32::try_from((deadline - now).as_millis()).unwrap_or(u32::MAX).max(1);
@@ -78,7 +78,7 @@ pub(super) async fn delete_records(
     DeleteRecordsResponse { topics, ..Default::default() }
 }
 
-/// Returns the response with the errors that the metadata shows, and the deletions that remain.
+/// Returns the response with the errors that can be determined from metadata, and the deletions still to be made.
 async fn resolve(
     broker: &Broker,
     request: &DeleteRecordsRequest,

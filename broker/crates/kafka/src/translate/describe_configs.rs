@@ -17,20 +17,21 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Kafka's types of resources that have configs.
+/// Kafka's resource types that have configs.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const BROKER_LOGGER: i8 = 8;
 pub(super) const CLIENT_METRICS: i8 = 16;
 pub(super) const GROUP: i8 = 32;
 
-/// Estimate of the memory of a config or a synonym in a response, decoded and encoded, if its value is short.
+/// Estimated memory of a config or synonym with a short value in a response, counting both its decoded and encoded
+/// forms.
 pub(super) const CONFIG_BYTES: usize = 200;
 
-/// Tools show this text beside a config of a broker or a group, which they cannot change.
+/// Tools show this text next to broker and group configs, which they cannot change.
 const READ_ONLY_HELP: &str = "Read-only: Corelog's settings are in the broker's corelogd.toml.";
 
-/// The names under which Kafka's brokers have the defaults of topic configs.
+/// The names of the Kafka broker configs that hold the defaults for topic configs.
 const BROKER_NAMES: &[(ConfigKey, &str)] = &[
     (ConfigKey::CLEANUP_POLICY, "log.cleanup.policy"),
     (ConfigKey::RETENTION_MS, "log.retention.ms"),
@@ -47,7 +48,7 @@ const BROKER_NAMES: &[(ConfigKey, &str)] = &[
     (ConfigKey::UNCLEAN_LEADER_ELECTION_ENABLE, "unclean.leader.election.enable"),
 ];
 
-/// The origin of a value, with Kafka's number. Tools that copy topics take only the values that were set for the topic.
+/// The source of a value, numbered as in Kafka. Tools that copy topics take only the values that were set on the topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Source {
     Topic = 1,
@@ -63,7 +64,7 @@ pub(super) struct Config {
     pub source: Source,
     value_type: ConfigType,
     pub is_read_only: bool,
-    /// `None` for the configs of brokers and groups.
+    /// `None` for broker and group configs.
     key: Option<ConfigKey>,
 }
 
@@ -118,7 +119,7 @@ pub(super) async fn list_config_resources(
     }
 
     let types: &[i8] = match &request.resource_types[..] {
-        // Version 0 asks only for subscriptions to the metrics of clients.
+        // Version 0 asks only for client metrics subscriptions.
         _ if broker.version() == 0 => return response,
         [] => &ALL,
         types => types,
@@ -162,7 +163,7 @@ pub(super) async fn list_config_resources(
     response
 }
 
-/// Checks an operation on a resource with configs. All but topics and groups count as the cluster.
+/// Authorizes an operation on a config resource. Anything other than a topic or a group counts as the cluster.
 pub(super) fn require_resource(
     broker: &Broker,
     operation: Operation,
@@ -190,7 +191,7 @@ fn configs_of(
             let topic = topic.map_err(Failure::of_lookup)?;
             Ok(topic_configs(broker, view, &topic.configs).collect())
         }
-        // The empty name stands for the values that were set for all brokers while they run. There are none.
+        // The empty name stands for the dynamic cluster-wide broker defaults, of which there are none.
         BROKER if name.is_empty() => Ok(Vec::new()),
         BROKER => broker_configs(broker, view, name),
         GROUP if name.is_empty() => Err(Failure::invalid_request("the group's name is empty")),
@@ -231,7 +232,7 @@ pub(super) fn topic_configs(
     })
 }
 
-/// The value of a topic that does not set this config.
+/// The value for a topic that does not set this config.
 fn default_of(broker: &Broker, view: &View, key: ConfigKey) -> (String, Source) {
     let configured = broker.identity().default_message_bytes_max;
     if let (ConfigKey::MAX_MESSAGE_BYTES, Some(bytes)) = (key, configured) {
@@ -261,7 +262,7 @@ fn read_only(
     }
 }
 
-/// Like Kafka, a broker describes only itself. With a node per shard, that is any of its nodes.
+/// As in Kafka, a broker describes only itself. With a node per shard, that means any of its nodes.
 fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Config>, Failure> {
     let mut own_nodes =
         (0..broker.identity().shards).filter_map(|shard| view.own_node(ShardId(shard)));
@@ -323,7 +324,7 @@ fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Con
     Ok(configs)
 }
 
-/// Returns the configs that a group can set, set or not.
+/// Returns all configs that a group can set, whether or not they are set.
 fn share_configs(view: &View, group: &str) -> impl Iterator<Item = Config> {
     let configs = view.state().group_configs(group);
     GroupConfigKey::ALL.into_iter().map(move |key| {
@@ -385,7 +386,7 @@ fn describe(
     }
 }
 
-/// Lists the values that a config has at each level, the effective one first.
+/// Lists a config's value at each level, starting with the effective one.
 fn synonyms(broker: &Broker, view: &View, config: &Config) -> Vec<DescribeConfigsResponseSynonym> {
     let synonym = |name: &str, value, source: Source| DescribeConfigsResponseSynonym {
         name: name.into(),

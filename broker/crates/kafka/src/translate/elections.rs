@@ -1,4 +1,4 @@
-//! ElectLeaders. A leader belongs to a lane, so an election moves all partitions of that lane.
+//! ElectLeaders. Leadership is per lane, so an election moves all partitions in that lane.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ use crate::{Broker, KafkaError};
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// Estimate of the memory of one partition's result with its message, decoded and encoded.
+/// Estimated memory of one partition's result and error message, counting both the decoded and encoded forms.
 pub(super) const RESULT_BYTES: usize = 512;
 
-/// A leadership transfer takes a few flushes. Its end is awaited for 5 s.
+/// A leadership transfer takes a few fsyncs. We wait up to 5 s for it to complete.
 const POLLS_MAX: usize = 250;
 const POLL_DELAY: Nanos = Nanos::from_millis(20);
 
@@ -112,7 +112,8 @@ fn election_of(
     Ok((lane.id, lane.preferred_leader()))
 }
 
-/// Makes each broker the preferred leader of its lane, and waits until it leads. Returns the lanes for which that fails.
+/// Makes each broker the preferred leader of its lane, and waits until it becomes leader. Returns the lanes for which
+/// that fails.
 pub(super) async fn transfer_leaders(
     broker: &Broker,
     mut leaders: BTreeMap<LaneId, BrokerId>,

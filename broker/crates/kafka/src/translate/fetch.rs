@@ -1,7 +1,7 @@
-//! Fetch: one fetch of the broker for all partitions. The stored batches go to the client as they are.
+//! Fetch: a single native fetch for all partitions. Stored batches are sent to the client unchanged.
 //!
-//! A full fetch names all its partitions, and may begin a session. `incremental_fetch.rs` continues that.
-//! For a consumer that is behind, `fetch_rounds.rs` adds further fetches of the broker.
+//! A full fetch lists all its partitions and may start a session, which `incremental_fetch.rs` continues. For a lagging
+//! consumer, `fetch_rounds.rs` adds more sub-fetches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,18 +34,20 @@ const TOPIC_IDS_FROM: i16 = 13;
 const STORAGE_ERROR_FROM: i16 = 6;
 pub(super) const READ_COMMITTED: i8 = 1;
 
-/// Further reads of one fetch behind empty batches. A read ends with its segment, and few segments end with such a batch.
+/// Maximum number of extra reads that one fetch makes to skip empty batches. A read stops at the end of its segment,
+/// and few segments end with an empty batch.
 const READS_BEHIND_EMPTY_MAX: usize = 4;
 
-/// Looking up so many topics takes about a slice of work, and so does answering them.
+/// Looking up this many topics takes about one time slice, and so does building their responses.
 const TOPICS_PER_TURN: usize = 250;
-/// The same for sorting the results of partitions.
+/// The corresponding limit for sorting partition results.
 const RESULTS_PER_TURN: usize = 1_000;
 
-/// Heap bytes of a partition from the end of the read until the response is encoded, with a long name of its topic.
+/// Heap bytes per partition from the end of the read until the response is encoded, assuming a long topic name.
 pub(super) const ANSWER_BYTES: usize = 640;
 
-/// The topics and partitions of a response, in its order. A long poll keeps this in place of its much larger request.
+/// The topics and partitions of a response, in response order. A long poll keeps this instead of the much larger
+/// request.
 #[derive(Default)]
 pub(super) struct Plan {
     topics: Vec<PlannedTopic>,
@@ -61,26 +63,26 @@ struct PlannedTopic {
 
 struct Wanted {
     position: Position,
-    /// `None`: unknown or forbidden.
+    /// `None` if the partition is unknown or forbidden.
     partition: Option<ids::Partition>,
     /// The reason not to read the partition, or `NONE`.
     error: KafkaError,
 }
 
-/// One fetch of the broker.
+/// One sub-fetch: a single native fetch made for a Kafka fetch.
 pub(super) struct Round {
     pub kind: FetchRound,
     pub partitions: Vec<FetchPartition>,
     pub bytes_max: u32,
-    /// A round with a wait is a long poll.
+    /// A sub-fetch with a wait is a long poll.
     pub wait_max_ms: u32,
 }
 
-/// The result of the broker's fetch for one partition.
+/// The result of the native fetch for one partition.
 pub(super) struct Found {
     pub result: FetchedPartition,
     pub batches: Vec<Piece>,
-    /// The offset behind the batches that were read, if there are some.
+    /// The offset after the batches that were read, if any.
     pub end: Option<Offset>,
     /// False if compaction has emptied all these batches.
     has_records: bool,
@@ -107,9 +109,9 @@ impl Found {
         if read_committed { self.result.stable_end } else { self.result.committed_end }
     }
 
-    /// Adds the result of a later round, whose bounds cover the batches of both.
+    /// Appends the result of a later sub-fetch, whose offset bounds cover the batches of both.
     pub fn append(&mut self, mut later: Self) {
-        // A transaction may have batches in both rounds. Clients expect it once, and in the order of the offsets.
+        // A transaction may have batches in both sub-fetches. Clients expect it to be listed once, in offset order.
         let aborted = &mut later.result.aborted;
         aborted.append(&mut self.result.aborted);
         aborted.sort_by_key(|range| range.first);
@@ -123,10 +125,10 @@ impl Found {
 }
 
 pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchAnswer {
-    // Only brokers send this field. It must not take uncounted memory during the wait.
+    // Only brokers send this field. Drop it so that it does not hold unaccounted memory during the wait.
     request.cluster_id = None;
 
-    // The epochs 0 and -1 begin and end a session. Each other epoch continues one.
+    // Epochs 0 and -1 open and close a session. Any other epoch continues one.
     if !matches!(request.session_epoch, 0 | -1) {
         return continue_session(broker, request).await.into();
     }
@@ -167,7 +169,7 @@ pub(super) async fn answer(
     FetchResponse { responses, ..builder.finish() }
 }
 
-/// As [`answer`], but in slices: without a session, every response has all topics of the consumer.
+/// Like [`answer`], but time-sliced, because without a session every response lists all of the consumer's topics.
 async fn answer_without_session(
     broker: &Broker,
     request: &FetchRequest,
@@ -177,7 +179,8 @@ async fn answer_without_session(
     let found = read_plan(broker, request, &plan, wait_ms).await;
     let mut builder = ResponseBuilder::new(broker, request, &plan.partitions, found);
 
-    // An encoded topic is smaller than its plan and its result, which it replaces. So the counted memory suffices.
+    // An encoded topic is smaller than the plan and result that it replaces, so the memory already accounted for is
+    // enough.
     let count = plan.topics.len();
     let mut writer = Writer::new(FetchRequest::version(broker.version()));
     for (index, topic) in plan.topics.into_iter().enumerate() {
@@ -203,7 +206,7 @@ async fn read_plan(
     let held_bytes = plan.heap_bytes() + 2 * (size_of_val(&partitions[..]) + request.rack_id.len());
     broker.hold_only(held_bytes);
 
-    // The client must learn of errors at once.
+    // Errors must reach the client immediately.
     let wait_ms = if partitions.len() < plan.partitions.len() { 0 } else { wait_ms };
     let mut found = read(broker, request, Round::first(request, partitions.clone(), wait_ms)).await;
     let held_bytes = held_bytes + 2 * found.len() * size_of::<Found>();
@@ -211,8 +214,8 @@ async fn read_plan(
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
     fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
-    // Consumers know no error for an overload or a hidden failure, and some make no progress with empty batches.
-    // All of them would ask again at once.
+    // Consumers have no error code for an overload or a hidden failure, and some make no progress on empty batches.
+    // They would all retry immediately, so delay the response.
     let has_silent_error = found.values().any(|Found { result, .. }| {
         result.error == Some(ErrorCode::Overloaded) || hides_failed_read(broker, request, result)
     });
@@ -249,7 +252,7 @@ impl<'a> ResponseBuilder<'a> {
         Self { broker, request, wanted, found, room, node_endpoints: Vec::new() }
     }
 
-    /// Must get the topics in the order of the plan.
+    /// Must be called with the topics in plan order.
     fn next_topic(&mut self, topic: PlannedTopic) -> FetchResponseTopic {
         let view = self.broker.view();
         let (own, later) = self.wanted.split_at(topic.partition_count);
@@ -277,12 +280,13 @@ impl<'a> ResponseBuilder<'a> {
                 found.result.error = None;
             }
 
-            // kafka-go hands a storage error to its application, which then usually stops.
+            // kafka-go passes a storage error on to the application, which then usually stops.
             let retries_storage_error =
                 broker.version() >= STORAGE_ERROR_FROM && !may_be_kafka_go(broker, request);
             fill(&mut answer, &found.result, retries_storage_error);
             if found.batches.is_empty() && found.end_of_empty_batches().is_some() {
-                // Only withheld batches follow. kafka-go takes a response without batches below the end as broken.
+                // Only withheld batches remain. kafka-go considers a response broken if it has no batches while the
+                // position is below the high watermark.
                 answer.high_watermark = wanted.position.offset;
                 answer.last_stable_offset = answer.last_stable_offset.min(wanted.position.offset);
             }
@@ -310,7 +314,7 @@ impl<'a> ResponseBuilder<'a> {
     }
 }
 
-/// Finds a topic that the client may read, by the field that its version has.
+/// Finds a topic that the client may read, by name or id depending on the request version.
 pub(super) fn find_topic<'v>(
     broker: &Broker,
     view: &'v View,
@@ -325,7 +329,7 @@ pub(super) fn find_topic<'v>(
 }
 
 impl Plan {
-    /// Leaves out the repeats of a partition.
+    /// Skips duplicate partitions.
     async fn of_request(broker: &Broker, topics: Vec<FetchRequestTopic>) -> Self {
         let view = broker.view();
         let mut plan = Self::default();
@@ -356,7 +360,7 @@ impl Plan {
         plan
     }
 
-    /// Keeps the order of the partitions, so a topic may occur several times. `None` if a topic has been deleted.
+    /// Preserves the partition order, so a topic may appear several times. Returns `None` if a topic has been deleted.
     pub fn of_session(broker: &Broker, positions: &[(PartitionId, Position)]) -> Option<Self> {
         let view = broker.view();
         let mut plan = Self::default();
@@ -377,7 +381,7 @@ impl Plan {
         Some(plan)
     }
 
-    /// `None` if a partition is unknown or forbidden.
+    /// Returns `None` if a partition is unknown or forbidden.
     pub fn positions(&self) -> Option<Vec<(PartitionId, Position)>> {
         self.partitions.iter().map(|wanted| Some((wanted.partition?.id, wanted.position))).collect()
     }
@@ -414,16 +418,17 @@ pub(super) fn not_negative(value: i32) -> u32 {
     value.max(0).cast_unsigned()
 }
 
-/// Replaces a partition's batches by later ones if none of them has a record. kafkajs would ask for them for ever.
+/// If none of a partition's batches contains a record, replaces them with later batches. kafkajs would otherwise fetch
+/// them forever.
 ///
-/// At the end of a partition an empty batch stays, since it leads the other clients to the high watermark.
+/// An empty batch at the end of a partition is kept, because it lets the other clients advance to the high watermark.
 async fn read_behind_empty_batches(
     broker: &Broker,
     request: &FetchRequest,
     partitions: &[FetchPartition],
     found: &mut BTreeMap<PartitionId, Found>,
 ) {
-    // Empty batches are rare, and this walk is much faster than a lookup of each partition.
+    // Empty batches are rare, and this scan is much faster than looking up each partition.
     if found.values().all(|found| found.end_of_empty_batches().is_none()) {
         return;
     }
@@ -446,7 +451,7 @@ async fn read_behind_empty_batches(
     }
 }
 
-/// Makes one fetch of the broker.
+/// Makes one native fetch.
 pub(super) async fn read(
     broker: &Broker,
     request: &FetchRequest,
@@ -478,14 +483,15 @@ pub(super) async fn read(
         }
     };
 
-    // The entries of all partitions come as one list. Each result says how many of its bytes are that partition's.
+    // The entries of all partitions arrive as one list. Each result says how many of the list's bytes belong to its
+    // partition.
     let mut entries = broker.take_fetched().into_iter();
     // An empty batch makes kafka-go read the partition again, and two make it panic.
     let takes_empty_batches = !may_be_kafka_go(broker, request);
     let mut found = BTreeMap::new();
     for result in results {
         if (found.len() + 1).is_multiple_of(RESULTS_PER_TURN) {
-            // The map outlasts this step, so the budget must know of it.
+            // The map outlives this step, so it must be charged to the budget.
             broker.hold_more(2 * RESULTS_PER_TURN * size_of::<Found>());
             broker.take_turn().await;
         }
@@ -508,7 +514,7 @@ pub(super) async fn read(
             end = Some(entry.next_offset);
         }
 
-        // Only the empty batches can lead a client to the records behind them.
+        // A client can only advance to the later records by reading the empty batches.
         if !has_records && end.is_some_and(|end| end < result.committed_end) {
             batches.append(&mut withheld);
         }
@@ -517,17 +523,19 @@ pub(super) async fn read(
     found
 }
 
-/// kafka-go sends no name, but always version 10 without a session. The answers for it suit the other clients that do so.
+/// kafka-go sends no client name, but always uses version 10 without a session. The responses tailored to it also work
+/// for other clients that do the same.
 fn may_be_kafka_go(broker: &Broker, request: &FetchRequest) -> bool {
     broker.version() == 10 && request.session_epoch == -1
 }
 
-/// Whether a partition whose read has failed is answered without records, and without an error.
+/// Whether a partition whose read failed is returned with no records and no error.
 ///
-/// After an error in one partition, kafkajs drops the whole response and backs off. So a bucket that is down would delay
-/// the live records of all other partitions (I29). kafkajs sends no name, and always version 11 without a session.
+/// If one partition has an error, kafkajs drops the whole response and backs off, so a bucket outage would delay the
+/// live records of all other partitions (I29). kafkajs sends no client name, and always uses version 11 without a
+/// session.
 fn hides_failed_read(broker: &Broker, request: &FetchRequest, result: &FetchedPartition) -> bool {
-    // A replica that serves no reads at all reports no bounds. Its clients must look for another leader.
+    // A replica that cannot serve any reads reports no offset bounds. Its clients must look for another leader.
     result.error == Some(ErrorCode::StorageUnavailable)
         && result.committed_end > Offset(0)
         && broker.client_family() == ClientFamily::Unnamed
@@ -535,7 +543,7 @@ fn hides_failed_read(broker: &Broker, request: &FetchRequest, result: &FetchedPa
         && request.session_epoch == -1
 }
 
-/// Sets error and bounds. Java's consumer fails on any code that is not named here.
+/// Sets the error and the offset bounds. The Java consumer fails on any error code that is not listed here.
 fn fill(
     answer: &mut FetchResponsePartition,
     result: &FetchedPartition,
@@ -567,7 +575,7 @@ fn fill(
     }
 }
 
-/// Tells a client that has asked the wrong node where the leader is. That saves it a Metadata request (KIP-951).
+/// Tells a client that contacted the wrong node where the leader is, which saves it a Metadata request (KIP-951).
 pub(super) fn name_leader(
     broker: &Broker,
     view: &View,
@@ -609,7 +617,7 @@ impl Room {
         self.used_bytes == 0
     }
 
-    /// Returns those first batches of a partition that fit.
+    /// Returns as many of a partition's leading batches as fit.
     fn admit(&mut self, mut batches: Vec<Piece>, partition_bytes_max: u32) -> Vec<Piece> {
         let end = self.bytes_max.min(self.used_bytes + partition_bytes_max as usize);
         let mut count = 0;

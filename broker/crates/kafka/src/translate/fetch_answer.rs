@@ -1,11 +1,11 @@
-//! [`FetchAnswer`]: a response to Fetch whose topics can be encoded one by one, in several turns.
+//! [`FetchAnswer`]: a Fetch response whose topics can be encoded one at a time, across several turns.
 
 use crate::codec::{DecodeError, Field, Reader, Writer};
 use crate::message::FetchResponse;
 
 pub(super) struct FetchAnswer {
     pub response: FetchResponse,
-    /// Takes the place of the response's `responses`.
+    /// Replaces the response's `responses` field.
     pub topics: Option<WrittenTopics>,
 }
 

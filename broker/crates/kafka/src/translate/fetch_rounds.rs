@@ -1,8 +1,9 @@
-//! Fills the response of a consumer that is behind.
+//! Fills up the response for a lagging consumer.
 //!
-//! One fetch of the broker returns a few MiB, which keeps its step short. A distant consumer needs much more for each round
-//! trip. So further *rounds* take the batches that are in memory, until the client's limits are reached. They name only the
-//! partitions that have more, so idle shards cost nothing. A last round lets the logs load the next response.
+//! One native fetch returns only a few MiB, to keep its step short, but a distant consumer needs much more per round
+//! trip. So additional sub-fetches collect the batches that are in memory until the client's limits are reached. They
+//! include only the partitions that have more data, so idle shards cost nothing. A final sub-fetch makes the logs load
+//! the data for the next response.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,13 @@ use super::fetch::{Found, Round, not_negative, read};
 use crate::Broker;
 use crate::message::FetchRequest;
 
-/// No round begins once a response has so many batches. One step queues them all for the socket (I25).
+/// No sub-fetch starts once the response has this many batches, because a single step queues them all on the socket
+/// (I25).
 const BATCHES_MAX: usize = 40_000;
 
-/// A response, as far as the rounds have filled it.
+/// A response as filled by the sub-fetches so far.
 struct Filling {
-    /// The partitions that have further records, in the order of the request.
+    /// The partitions that have more records, in request order.
     behind: Vec<Behind>,
     bytes: usize,
     bytes_max: usize,
@@ -28,13 +30,13 @@ struct Filling {
 }
 
 struct Behind {
-    /// The partition as the client's next request will name it.
+    /// The partition as it will appear in the client's next request.
     next: FetchPartition,
     /// Bytes that the partition may add to this response.
     room: usize,
 }
 
-/// Adds further batches to the results of a first round. `held_bytes`: the heap bytes of the translation so far.
+/// Adds more batches to the results of the first sub-fetch. `held_bytes` is the translation's heap usage so far.
 pub(super) async fn fill_response(
     broker: &Broker,
     request: &FetchRequest,
@@ -52,7 +54,7 @@ pub(super) async fn fill_response(
         let count_before = filling.batch_count;
         filling.add(found, read(broker, request, round).await);
 
-        // The response keeps only the list of a round's batches.
+        // Of each sub-fetch, the response keeps only the list of batches.
         broker.hold_only(held_bytes + filling.batch_count * size_of::<Piece>());
         filling.keep_unfinished(request, found);
         if filling.batch_count == count_before {
@@ -88,9 +90,9 @@ impl Filling {
         filling
     }
 
-    /// Counts a partition's result of one round. Returns false if it adds no records to the response.
+    /// Accounts for a partition's result from one sub-fetch. Returns false if it adds no records to the response.
     fn admit(&mut self, behind: &mut Behind, found: &Found) -> bool {
-        // The next request meets the error or the empty batches again, in its first round.
+        // The next request will hit the error or the empty batches again in its first sub-fetch.
         if found.result.error.is_some() || found.end_of_empty_batches().is_some() {
             behind.room = 0;
             return false;
@@ -107,7 +109,8 @@ impl Filling {
         self.batch_count += found.batches.len();
         behind.next.offset = end;
 
-        // The broker counts the headers of its entries too. Without them, each round would leave room for one more.
+        // Include the entry headers, as the broker does. Otherwise each sub-fetch would leave space for yet another
+        // one.
         let room = behind.room.saturating_sub(found.result.bytes as usize);
         behind.room = if room >= last.len as usize { room } else { 0 };
         true
@@ -120,9 +123,9 @@ impl Filling {
         });
     }
 
-    /// `None` if the response is complete.
+    /// Returns `None` if the response is complete.
     fn next_round(&self, broker: &Broker) -> Option<Round> {
-        // A client may never read its response. So that leaves at least as much room to the other clients of its account.
+        // A client may never read its response, so leave at least as much memory for the other clients of its account.
         let account_room = broker.room_bytes().saturating_sub(self.bytes) / 2;
         let room = self.bytes_max.saturating_sub(self.bytes).min(account_room);
         let average_batch_bytes = self.bytes.checked_div(self.batch_count)?;

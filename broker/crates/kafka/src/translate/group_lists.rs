@@ -20,10 +20,10 @@ use crate::{Broker, KafkaError};
 
 /// First version of DescribeGroups in which a missing group is an error.
 const DESCRIBE_REPORTS_MISSING_FROM: i16 = 6;
-/// Estimate of the heap bytes of a description, without its members and its name.
+/// Estimated heap bytes of a description, excluding its members and name.
 const DESCRIPTION_BYTES: usize = 1 << 10;
 
-/// A client asks every node, and joins the lists.
+/// A client asks every node and merges the lists.
 pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> ListGroupsResponse {
     let listed = match list_own_groups(broker).await {
         Ok(listed) => listed,
@@ -44,7 +44,8 @@ pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> 
     ListGroupsResponse { groups, ..Default::default() }
 }
 
-/// The wanted values in lower case. A set, since a request may have any number of them, and each group is looked up.
+/// The requested values, in lower case. This is a set because a request may contain any number of them, and every group
+/// is checked against them.
 struct Filter(BTreeSet<String>);
 
 impl Filter {
@@ -52,13 +53,13 @@ impl Filter {
         Self(wanted.into_iter().map(|value| value.trim().to_ascii_lowercase()).collect())
     }
 
-    /// An empty filter lets every value pass.
+    /// An empty filter matches every value.
     fn passes(&self, value: &str) -> bool {
         self.0.is_empty() || self.0.contains(&value.to_ascii_lowercase())
     }
 }
 
-/// Fails rather than omit a group. Clients retry after both errors.
+/// Fails rather than omitting a group. Clients retry on both errors.
 async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError> {
     let mut listed: Vec<ListedGroup> = Vec::new();
     for home in own_homes(broker).await? {
@@ -81,7 +82,8 @@ async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError
     Ok(listed)
 }
 
-/// The numbers of the homes that this node leads. Fails if a home has no live leader, since no node would list its groups.
+/// Returns the coordinator partitions that this node leads. Fails if any coordinator partition has no live leader,
+/// since no node would list its groups.
 async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     const UNAVAILABLE: KafkaError = KafkaError::COORDINATOR_NOT_AVAILABLE;
     let live = confirmed_live_view(broker).await.or(Err(UNAVAILABLE))?;
@@ -97,7 +99,7 @@ async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     Ok(homes)
 }
 
-/// Asks for one group after the other, so that the memory of each description is counted before the next one is made.
+/// Describes the groups one at a time, so that each description's memory is accounted for before the next one is built.
 pub(super) async fn describe_groups(
     broker: &Broker,
     request: DescribeGroupsRequest,
@@ -154,7 +156,7 @@ fn described(description: Description) -> DescribeGroupsResponseDescribedGroup {
     }
 }
 
-/// Older versions only call such a group dead.
+/// Older versions just report such a group as dead.
 fn missing(
     broker: &Broker,
     group: &str,

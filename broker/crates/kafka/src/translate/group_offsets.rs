@@ -1,7 +1,8 @@
-//! OffsetCommit, OffsetFetch and OffsetDelete: the committed offsets of groups of all kinds.
+//! OffsetCommit, OffsetFetch and OffsetDelete: committed offsets for all kinds of groups.
 //!
-//! The coordinator knows partitions by their ids, and takes a page of them at a time. So these translations look up the
-//! names, and divide large requests. Only a confirmed view says that a partition does not exist (I19).
+//! The coordinator identifies partitions by id and handles one page of them at a time, so these translations resolve
+//! the names and split large requests. A partition is reported as nonexistent only on the basis of a confirmed view
+//! (I19).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError, ids};
 
-/// The first version of OffsetCommit and OffsetFetch that knows KIP-848 and its errors.
+/// The first version of OffsetCommit and OffsetFetch that supports KIP-848 and its errors.
 const MEMBER_EPOCHS_FROM: i16 = 9;
 /// The first version of both that names topics by their ids.
 const TOPIC_IDS_FROM: i16 = 10;
@@ -79,7 +80,7 @@ pub(super) async fn offset_commit(
     };
     let view = view_for_commit(broker, &request.group_id, &request.topics).await;
 
-    // For each partition of the request: its id if it goes to the coordinator, else its error.
+    // For each partition in the request: its id if it is sent to the coordinator, otherwise its error.
     let mut changes = Vec::new();
     let mut outcomes = Vec::new();
     for topic in &request.topics {
@@ -110,7 +111,8 @@ pub(super) async fn offset_commit(
     OffsetCommitResponse { topics, ..Default::default() }
 }
 
-/// The shard's view if it has all partitions of the commit, which is the rule. Else a confirmed view.
+/// Returns the shard's view if it contains all partitions of the commit, as it usually does. Otherwise returns a
+/// confirmed view.
 async fn view_for_commit(
     broker: &Broker,
     group: &str,
@@ -155,7 +157,7 @@ pub(super) fn offset_change(
     }))
 }
 
-/// Commits page after page, and stops at the first that fails. Returns the errors of the partitions that have one.
+/// Commits one page at a time, stopping at the first page that fails. Returns the errors of the failed partitions.
 async fn commit_pages(
     broker: &Broker,
     group: &str,
@@ -182,7 +184,7 @@ async fn commit_pages(
                 Err(refusal) => failure = Some(commit_error(refusal, broker.version())),
             }
         }
-        // The pages behind a failed one are not sent, and get its error.
+        // The pages after a failed one are not sent, and get the same error.
         if let Some(error) = failure {
             errors.extend(partitions.into_iter().map(|partition| (partition, error)));
         }
@@ -283,16 +285,16 @@ fn member_of(wanted: &OffsetFetchRequestGroup) -> Option<MemberClaim> {
     })
 }
 
-/// Whether any broker answers this fetch, by asking the coordinator.
+/// Whether any broker should serve this fetch by forwarding it to the coordinator.
 ///
-/// librdkafka's admin client never forgets a coordinator that is up, and `NOT_COORDINATOR` crashes its process.
-/// It names no member, and by default accepts offsets that a transaction is about to change.
+/// librdkafka's admin client never forgets a coordinator that is still up, and crashes on `NOT_COORDINATOR`. Its
+/// requests name no member, and by default accept offsets that a transaction is about to change.
 fn is_relayed(broker: &Broker, member: &Option<MemberClaim>, requires_stable: bool) -> bool {
     let may_be_admin = broker.client_family().is_librdkafka() && member.is_none();
     may_be_admin && !requires_stable
 }
 
-/// The error of the group, and that of each partition if the response lists them.
+/// Returns the group-level error, and the per-partition error if the response lists partitions.
 fn errors_of_failed_fetch(
     broker: &Broker,
     error: KafkaError,
@@ -302,7 +304,8 @@ fn errors_of_failed_fetch(
         _ if is_relayed && has_missed_coordinator(error) => {
             KafkaError::COORDINATOR_LOAD_IN_PROGRESS
         }
-        // Java before 3.9 throws an exception for the first error, and looks for the coordinator after the second.
+        // Java clients before 3.9 throw an exception on the first of these errors, but look up the coordinator again on
+        // the second.
         KafkaError::COORDINATOR_NOT_AVAILABLE => KafkaError::NOT_COORDINATOR,
         error => error,
     };
@@ -312,10 +315,11 @@ fn errors_of_failed_fetch(
     let of_partitions = if broker.version() < GROUP_ERROR_FROM {
         Some(error)
     } else if is_transient && broker.client_family().is_librdkafka() {
-        // Only this error makes librdkafka ask again in every case. Otherwise it keeps the partitions, and never reads them.
+        // This is the only error that always makes librdkafka retry. Otherwise it keeps the partitions but never reads
+        // them.
         Some(KafkaError::UNSTABLE_OFFSET_COMMIT)
     } else {
-        // Sarama looks only at the partitions.
+        // Sarama checks only the partition errors.
         is_transient.then_some(error)
     };
     (error, of_partitions)
@@ -343,7 +347,7 @@ async fn fetch_topics(
         let indexes = topic.partition_indexes.iter();
         partitions.extend(indexes.filter_map(|index| find_partition(found, *index).ok()));
     }
-    // Also a request without partitions learns whether this broker is the coordinator.
+    // Even a request without partitions must find out whether this broker is the coordinator.
     let mut rest = partitions.into_iter().peekable();
     loop {
         reader.read(Some(rest.by_ref().take(GROUP_PAGE_MAX).collect())).await?;
@@ -364,7 +368,7 @@ async fn fetch_topics(
         let committed = |index| reader.offsets.get(&find_partition(found.ok()?, index).ok()?);
         let texts = topic.partition_indexes.iter().filter_map(|index| committed(*index));
         broker.reserve(texts.map(|offset| offset.text.len()).sum()).await;
-        // An unknown name is no error.
+        // An unknown name is not an error.
         let error = found.err().filter(|error| *error != KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
         topics.push(answer_topic(&topic, |index| {
             match found.and_then(|found| find_partition(found, index)) {
@@ -382,7 +386,8 @@ struct OffsetReader<'a> {
     group: &'a str,
     member: Option<MemberClaim>,
     offsets: BTreeMap<PartitionId, CommittedOffset>,
-    /// The partitions whose offset a transaction may be about to change. `None`: the client does not mind that.
+    /// The partitions whose offset a transaction may be about to change. `None` if the client does not require stable
+    /// offsets.
     unstable: Option<BTreeSet<PartitionId>>,
 }
 
@@ -417,10 +422,10 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// The leader epoch of a committed offset, unless it is above the epoch that Metadata tells this client.
+    /// The leader epoch of a committed offset, unless it is above the epoch that Metadata reports to this client.
     ///
     /// The client may ignore the partition's leader until Metadata reaches the committed epoch, which may never happen.
-    /// In a lane with one copy, for example, each start raises only the epoch of the batches.
+    /// In a single-replica lane, for example, each startup increases only the epoch in the batches.
     fn leader_epoch(&self, view: &View, committed: &CommittedOffset) -> Option<i32> {
         // A stored 0 means unknown.
         let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0)?;
@@ -432,7 +437,8 @@ impl<'a> OffsetReader<'a> {
         (!is_ahead).then_some(epoch)
     }
 
-    /// Reads all pages for these partitions, which ascend. `None`: for all of the group's.
+    /// Reads all pages for these partitions, which must be in ascending order. `None` means all of the group's
+    /// partitions.
     async fn read(&mut self, partitions: Option<Vec<PartitionId>>) -> Result<(), KafkaError> {
         if !is_group_name(self.group) {
             return Ok(());
@@ -446,7 +452,8 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// Asks the coordinator on another broker. Only native requests travel there, and their pages have all of a group's partitions.
+    /// Asks the coordinator on another broker. Only native requests can be forwarded, and their pages cover all of a
+    /// group's partitions.
     async fn read_elsewhere(&mut self, wanted: Option<&[PartitionId]>) -> Result<(), KafkaError> {
         let mut next = wanted.map_or(Some(PartitionId(0)), |wanted| wanted.first().copied());
         while let Some(first) = next {
@@ -498,7 +505,8 @@ impl<'a> OffsetReader<'a> {
     }
 }
 
-/// All offsets by topic. A partition that the confirmed view lacks is deleted, or is newer than the request.
+/// Returns all offsets by topic. A partition missing from the confirmed view was either deleted or created after the
+/// request.
 fn answer_all(
     broker: &Broker,
     view: &View,
@@ -584,7 +592,7 @@ async fn delete_offsets(
         partitions.extend(indexes.filter_map(|index| find(&topic.name, index).ok()));
     }
 
-    // Also a request without partitions learns whether the group exists.
+    // Even a request without partitions must find out whether the group exists.
     let mut subscribed = BTreeSet::new();
     let mut rest = partitions.into_iter().peekable();
     loop {

@@ -1,11 +1,13 @@
-//! A Fetch that continues a session (KIP-227). Request, work and response concern only the partitions that change.
+//! A Fetch that continues a session (KIP-227). The request, the work and the response cover only the partitions that
+//! change.
 //!
-//! 1. The request's positions go into the session.
-//! 2. The partitions at their end are watched. If no other one is left, the request waits for a change.
-//! 3. The remaining and the changed partitions are read as in a full fetch, with the same checks of rights and epochs.
-//! 4. If their records have yet to come from the bucket, the request goes on as a long poll of all partitions.
+//! 1. The request's positions are stored in the session.
+//! 2. The partitions that have been read to the end are watched. If no others remain, the request waits for a change.
+//! 3. The remaining and the changed partitions are read as in a full fetch, with the same permission and epoch checks.
+//! 4. If their records still have to be loaded from the bucket, the request continues as a long poll on all partitions.
 //!
-//! An unknown or deleted topic ends the session. The client then sends a full fetch, which has a place for that error.
+//! An unknown or deleted topic closes the session. The client then sends a full fetch, whose response can carry that
+//! error.
 
 use corelog_api::{Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -20,13 +22,14 @@ use crate::fetch_session::{NextRequest, Position};
 use crate::message::{FetchRequest, FetchResponse};
 use crate::{Broker, FetchSession, KafkaError, ids};
 
-/// The header of a batch. Any batch satisfies a `min_bytes` up to this.
+/// The size of a batch header. Any batch satisfies a `min_bytes` up to this value.
 const BATCH_BYTES_MIN: i32 = 61;
 
 /// Partitions that one request may read when memory is short.
 const PARTITIONS_MIN: usize = 32;
 
-/// Begins a session with the partitions of a full fetch. Returns its id, or 0 if the client must do without one.
+/// Opens a session with the partitions of a full fetch. Returns its id, or 0 if the client has to continue without a
+/// session.
 pub(super) fn open_session(
     broker: &Broker,
     request: &FetchRequest,
@@ -71,7 +74,7 @@ fn identify(request: &FetchRequest) -> NextRequest {
     }
 }
 
-/// `None` if the session must end.
+/// Returns `None` if the session must be closed.
 async fn fetch_changes(
     broker: &Broker,
     session: &FetchSession,
@@ -79,7 +82,7 @@ async fn fetch_changes(
 ) -> Option<FetchResponse> {
     let returned = apply_request(broker, session, request)?;
     broker.hold_only(request.rack_id.len() + size_of_val(&returned[..]));
-    // A client that adds a partition again may have lost its bounds.
+    // A client that re-adds a partition may have forgotten its offset bounds.
     let report_returned =
         || returned.iter().for_each(|&partition| session.borrow().report_again(partition));
     if broker.withholds_records() {
@@ -92,7 +95,7 @@ async fn fetch_changes(
         broker.now().monotonic + Nanos::from_millis(wait_ms.min(FETCH_WAIT_MS_MAX).into());
     let is_watching = watch(broker, session, request, deadline).await;
 
-    // Watches count no bytes. So a wait for more than one batch goes on as a long poll of all partitions.
+    // Watches do not count bytes, so a wait for more than one batch continues as a long poll on all partitions.
     let counts_bytes = request.min_bytes > BATCH_BYTES_MIN && session.borrow().due_count() > 0;
     let is_long_poll = counts_bytes || !is_watching;
     if is_long_poll {
@@ -102,14 +105,15 @@ async fn fetch_changes(
 
     let mut response = read_due(broker, session, request, is_long_poll.then_some(deadline)).await?;
 
-    // A watch does not see the end of a load, and a fetch does not see the watched partitions. A long poll of all sees both.
+    // A watch does not notice when a load completes, and a fetch does not cover the watched partitions. A long poll on
+    // all partitions does both.
     let awaits_load = response.responses.is_empty() && session.borrow().has_unfinished();
     if awaits_load && !is_long_poll && remaining_ms(broker, deadline) > 0 {
         session.borrow().make_all_due();
         response = read_due(broker, session, request, Some(deadline)).await?;
     }
 
-    // The client asks again at once, and that request would not wait either.
+    // Back off, because the client would retry immediately and that request would not wait either.
     if response.responses.is_empty() && (!is_watching || session.borrow().has_unfinished()) {
         let pause_ms = remaining_ms(broker, deadline).min(RETRY_AFTER_MS);
         broker.sleep(Nanos::from_millis(pause_ms.into())).await;
@@ -117,7 +121,8 @@ async fn fetch_changes(
     Some(response)
 }
 
-/// Reads the due partitions, with a deadline as a long poll. Returns those that the client needs, or `None` if the session must end.
+/// Reads the due partitions, as a long poll if a deadline is given. Returns those that the client needs, or `None` if
+/// the session must be closed.
 async fn read_due(
     broker: &Broker,
     session: &FetchSession,
@@ -127,7 +132,7 @@ async fn read_due(
     let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
     let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
 
-    // A long poll of some partitions would delay the others.
+    // A long poll on only some partitions would delay the others.
     let deadline = deadline.filter(|_| session.borrow().due_count() <= count_max);
     let wait_ms = deadline.map_or(0, |deadline| remaining_ms(broker, deadline));
     let mut response = answer(broker, request, &plan, wait_ms).await;
@@ -135,7 +140,8 @@ async fn read_due(
     Some(response)
 }
 
-/// Moves the lists of a request into the session. Returns the partitions that were in it before, and are added again.
+/// Moves the request's partition lists into the session. Returns the partitions that were in the session before and are
+/// being re-added.
 fn apply_request(
     broker: &Broker,
     session: &FetchSession,
@@ -164,7 +170,8 @@ fn apply_request(
     Some(returned)
 }
 
-/// Watches the finished partitions, and makes the changed ones due. Returns false if the shard has ended all watches.
+/// Watches the fully read partitions and marks the changed ones as due. Returns false if the shard has canceled all
+/// watches.
 async fn watch(
     broker: &Broker,
     session: &FetchSession,

@@ -1,11 +1,11 @@
-//! OffsetForLeaderEpoch: after a change of leaders, a consumer asks whether records that it has read were truncated.
+//! OffsetForLeaderEpoch: after a leader change, a consumer asks whether records that it has read were truncated.
 //!
-//! They never are, since consumers see only committed records (I3). So every epoch is said to reach the end of the
-//! leader's log. The high watermark would not do: a follower may have served records that the leader has not flushed
-//! yet, and an end below a consumer's position moves that consumer back.
+//! They never are, because consumers see only committed records (I3). So every epoch is reported as extending to the
+//! end of the leader's log. Reporting the high watermark would be wrong: a follower may have served records that the
+//! leader has not fsynced yet, and an end offset below a consumer's position rewinds that consumer.
 //!
-//! That holds for an epoch above the lane's too. Its records were copied from another cluster, or written by a lane with one copy.
-//! A consumer that is told "unknown epoch" jumps to the end of the partition.
+//! The same applies to an epoch above the lane's, whose records were copied from another cluster or written by a
+//! single-replica lane. A consumer that gets "unknown epoch" jumps to the end of the partition.
 
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};
@@ -18,11 +18,11 @@ use crate::message::{
     OffsetForLeaderEpochResponseOffsetForLeaderTopicResult as TopicResult,
 };
 
-/// A partition whose leader is asked.
+/// A partition whose leader must be queried.
 struct Asked {
-    /// Index of its topic in the response, and its index in that topic.
+    /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
-    /// `None`: the request names no epoch.
+    /// `None` if the request specifies no epoch.
     epoch: Option<i32>,
 }
 

@@ -1,6 +1,7 @@
-//! Calls that outlast an election, and that reach a leader or a coordinator on any broker.
+//! Calls that are retried across an election, and that can reach a leader or coordinator on any broker.
 //!
-//! Some of Kafka's requests concern partitions of other brokers. Others come from clients that do not follow a coordinator which has moved.
+//! Some Kafka requests involve partitions on other brokers. Others come from clients that do not follow a coordinator
+//! when it moves.
 
 use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
@@ -9,13 +10,14 @@ use corelog_protocol::message::{GROUPS_TOPIC, GroupRemoveMember, GroupRequest, g
 
 use crate::{Broker, KafkaError};
 
-/// A call that is refused for a passing reason is repeated for 2 s. That outlasts an election, and the replay of a queue.
+/// A call that fails with a transient error is retried for 2 s, which is long enough for an election and a queue
+/// replay.
 const RETRIES_MAX: usize = 40;
 const RETRY_DELAY: Nanos = Nanos::from_millis(50);
-/// Estimate of the heap bytes of a call and its result, while the other calls are made.
+/// Estimated heap bytes of a call and its result, held while the other calls are made.
 const CALL_BYTES: usize = 512;
 
-/// Makes `count` calls, and repeats those whose refusal `is_passing`. Returns the results in the order of the calls.
+/// Makes `count` calls, retrying those whose error satisfies `is_passing`. Returns the results in call order.
 pub(super) async fn call_with_retries(
     broker: &Broker,
     count: usize,
@@ -56,12 +58,12 @@ pub(super) async fn call_leaders(
     call_with_retries(broker, requests.len(), request_at, is_safe_to_repeat).await
 }
 
-/// Only a request that certainly has had no effect may be sent again.
+/// A request may be resent only if it definitely had no effect.
 pub(super) fn is_safe_to_repeat(code: ErrorCode) -> bool {
     code.is_definite() && code.may_retry()
 }
 
-/// Whether a request about a group has failed because this broker is not its coordinator, or not yet.
+/// Whether a group request failed because this broker is not, or not yet, the group's coordinator.
 pub(super) fn has_missed_coordinator(error: KafkaError) -> bool {
     matches!(
         error,
@@ -71,7 +73,7 @@ pub(super) fn has_missed_coordinator(error: KafkaError) -> bool {
     )
 }
 
-/// Sends a request to the coordinator of its group. `None`: the cluster has no coordinators.
+/// Sends a request to its group's coordinator. Returns `None` if the cluster has no coordinators.
 pub(super) async fn call_coordinator(
     broker: &Broker,
     request: GroupRequest,
@@ -82,10 +84,11 @@ pub(super) async fn call_coordinator(
     call_leaders(broker, &[LeaderRequest::Group { home, request }]).await.pop()
 }
 
-/// Passes on the leave of a dynamic member that has failed with `error`. Returns whether the member is removed now.
+/// Forwards a dynamic member's leave request after it failed with `error`. Returns whether the member has now been
+/// removed.
 ///
-/// Clients do not repeat a leave. After `NOT_COORDINATOR`, the member would keep its partitions for a whole session,
-/// and each further move of the coordinator begins that session again.
+/// Clients do not retry a leave. After `NOT_COORDINATOR`, the member would keep its partitions for a whole session
+/// timeout, and every further coordinator move would restart that timeout.
 pub(super) async fn relay_leave(
     broker: &Broker,
     group: &str,

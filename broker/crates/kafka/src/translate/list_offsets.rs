@@ -1,4 +1,4 @@
-//! ListOffsets: the bounds of partitions, and records by their timestamps.
+//! ListOffsets: partition offset bounds, and lookups by timestamp.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +17,18 @@ use crate::{Broker, KafkaError, ids};
 #[derive(Clone, Copy)]
 enum Wanted {
     LogStart,
-    /// The first offset that is read from the disks.
+    /// The first offset that is read from local disk.
     LocalStart,
     /// For a client that reads committed records: the last stable offset.
     HighWatermark,
     FirstFrom(i64),
     HighestTimestamp,
-    /// The progress of uploads, which is kept by lane and not reported by partition.
+    /// Upload progress, which is tracked per lane and not reported per partition.
     Tiered,
 }
 
 impl Wanted {
-    /// Each negative timestamp is a name, which came with a certain version.
+    /// Negative timestamps are sentinel values, each introduced in a particular version.
     fn of(timestamp: i64, version: i16, has_bucket: bool) -> Result<Self, KafkaError> {
         match (timestamp, version) {
             (0.., _) => Ok(Self::FirstFrom(timestamp)),
@@ -52,9 +52,9 @@ impl Wanted {
     }
 }
 
-/// A partition whose leader is asked.
+/// A partition whose leader must be queried.
 struct Asked {
-    /// Index of its topic in the response, and its index in that topic.
+    /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
     wanted: Wanted,
     leader_epoch: i32,
@@ -119,7 +119,7 @@ pub(super) async fn list_offsets(
                 let offset_at = answer.offset_at.filter(|offset| *offset < answer.stable_end);
                 let stable =
                     OffsetsAnswer { committed_end: answer.stable_end, offset_at, ..answer };
-                // The record at the last stable offset may be of an earlier epoch.
+                // The record at the last stable offset may be from an earlier epoch.
                 fill(response, &Asked { leader_epoch: -1, ..*asked }, &stable);
             }
             Ok(answer) => fill(response, asked, &answer),
@@ -131,12 +131,13 @@ pub(super) async fn list_offsets(
 
 /// Fields that are not set here stay -1.
 ///
-/// The response's leader epoch is that of the record at the offset, so only the high watermark has the current one. A
-/// client that got it for an older record would take the epochs of the following records for a step back.
+/// The leader epoch in the response is that of the record at the offset, so only the high watermark gets the current
+/// epoch. If a client got the current epoch for an older record, it would see the epochs of the following records as
+/// going backward.
 fn fill(response: &mut ListOffsetsResponsePartition, asked: &Asked, answer: &OffsetsAnswer) {
     match (asked.wanted, answer.offset_at) {
         (Wanted::LogStart, _) => response.offset = answer.log_start.0.cast_signed(),
-        // A reader of committed records gets no offset from the last stable one on.
+        // A client that reads committed records gets no offset at or above the last stable offset.
         (Wanted::LocalStart, offset) => {
             response.offset = offset.unwrap_or(answer.committed_end).0.cast_signed();
         }

@@ -1,6 +1,7 @@
 //! DescribeLogDirs: the data directories of this broker, and the size of each replica in them.
 //!
-//! With a node per shard, every node lists all directories, but only its own replicas. Tools add the nodes up.
+//! With a node per shard, every node lists all directories, but only its own replicas. Tools sum the results of all
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use crate::{Broker, KafkaError};
 /// Heap bytes of a partition in the response, and in its encoding.
 const PARTITION_BYTES: usize = 96;
 
-/// Name of a topic, and number of a partition in it.
+/// A topic name and a partition number.
 type Name<'v> = (&'v str, i32);
 
 pub(super) async fn describe_log_dirs(
@@ -31,7 +32,7 @@ pub(super) async fn describe_log_dirs(
         return DescribeLogDirsResponse { error_code: denial.into(), ..Default::default() };
     }
     let view = broker.view();
-    // `None`: all topics. Unknown topics and partitions are left out.
+    // `None` means all topics. Unknown topics and partitions are omitted.
     let wanted: Option<BTreeSet<Name<'_>>> = request.topics.as_ref().map(|topics| {
         let named = topics
             .iter()
@@ -101,7 +102,7 @@ fn describe_directory(
     }
 }
 
-/// Returns the heap bytes that the response has gained. A failed directory lists no replicas, as in Kafka.
+/// Returns the number of heap bytes added to the response. As in Kafka, a failed directory lists no replicas.
 fn add_replicas(
     result: &mut DescribeLogDirsResponseResult,
     report: &DirectoryReport,
@@ -114,7 +115,7 @@ fn add_replicas(
     let sizes: BTreeMap<PartitionId, u64> =
         report.replicas.iter().map(|replica| (replica.partition, replica.bytes)).collect();
     let mut bytes = sizes.len() * PARTITION_BYTES;
-    // The pages list one topic after the other.
+    // The pages are grouped by topic.
     for &(id, (name, partition_index)) in page {
         let Some(size) = sizes.get(&id) else { continue };
         let partition = DescribeLogDirsResponsePartition {

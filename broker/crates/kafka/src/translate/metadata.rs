@@ -24,17 +24,17 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError, Need};
 
-/// In place of the operations, if the client has not asked for them.
+/// Sent instead of the authorized operations if the client did not ask for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
-/// Topics that one Metadata request creates. Each takes a commit. The client asks again for the rest.
+/// Maximum number of topics that one Metadata request creates. Each needs a commit. The client asks again for the rest.
 const CREATIONS_MAX: usize = 32;
 
-/// A list of all topics that has waited so long is made again if the rules have changed, but only a few times.
+/// If a list of all topics has waited this long and the ACL rules have changed, it is rebuilt, up to a few times.
 const RIGHTS_AGE_MAX: Nanos = Nanos::from_millis(500);
 const LIST_ATTEMPTS_MAX: usize = 4;
 
-/// Clients know these as internal topics. An ordinary topic under such a name would mislead them.
+/// Clients treat these as internal topics, so an ordinary topic with one of these names would mislead them.
 const INTERNAL_TOPICS: [&str; 6] = [
     GROUPS_TOPIC,
     TRANSACTIONS_TOPIC,
@@ -44,14 +44,14 @@ const INTERNAL_TOPICS: [&str; 6] = [
     "__share_group_state",
 ];
 
-/// Partitions in one page of DescribeTopicPartitions, as with Kafka's default.
+/// Partitions per page of DescribeTopicPartitions, the same as Kafka's default.
 const PAGE_PARTITIONS_MAX: i32 = 2_000;
 
 /// The kinds of endpoint that DescribeCluster can ask for.
 const ENDPOINT_BROKERS: i8 = 1;
 const ENDPOINT_CONTROLLERS: i8 = 2;
 
-/// The topics of a Metadata request, each once.
+/// The topics of a Metadata request, deduplicated.
 enum Wanted<'a> {
     All,
     Names(BTreeSet<&'a str>),
@@ -59,7 +59,7 @@ enum Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// `None` if the request is invalid.
+    /// Returns `None` if the request is invalid.
     fn of(request: &'a MetadataRequest, version: i16) -> Option<Self> {
         let topics = match request.topics.as_deref() {
             None => return Some(Self::All),
@@ -73,11 +73,11 @@ impl<'a> Wanted<'a> {
             let names = topics.iter().map(|topic| topic.name.as_deref());
             return names.collect::<Option<_>>().map(Self::Names);
         }
-        // Versions 10 and 11 have the field, but may not use it. As in Kafka, names beside ids are ignored.
+        // Versions 10 and 11 have the field but must not use it. As in Kafka, names are ignored if there are also ids.
         (version >= 12).then_some(Self::Ids(ids))
     }
 
-    /// Estimate of the bytes that describe the wanted topics that exist.
+    /// Estimated size of the descriptions of the requested topics that exist.
     fn response_bytes(&self, cluster: &Cluster) -> usize {
         let bytes = |topic: &Topic| description_bytes(&topic.name, topic.assignments.len());
         match self {
@@ -90,7 +90,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Estimate of the encoded size of a topic with up to five replicas. The structs live only within one step.
+/// Estimated encoded size of a topic with up to five replicas. The structs exist only within one step.
 fn description_bytes(name: &str, partitions: usize) -> usize {
     32 + name.len() + 64 * partitions
 }
@@ -126,7 +126,8 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         cluster = Cluster::confirmed(broker).await;
     }
 
-    // A few names can stand for many partitions. A request with many names is paced by its own bytes, and would hold much memory while it waits.
+    // A few names can expand to many partitions. A request with many names is already paced by its own size, and would
+    // hold a lot of memory while waiting.
     let response_bytes = wanted.response_bytes(&cluster);
     let name_count = request.topics.as_ref().map_or(0, Vec::len);
     if response_bytes > description_bytes("", SLICE_ITEMS) && name_count <= SLICE_ITEMS {
@@ -137,7 +138,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
     let mut topics = metadata_topics(&cluster, &wanted, &pending, broker.version());
     for topic in &mut topics {
         let Some(name) = topic.name.as_deref() else { continue };
-        // As in Kafka, a client learns that it lacks the right to create a missing topic.
+        // As in Kafka, a client is told that it lacks permission to create a missing topic.
         if denied.contains(name) && topic.error_code != KafkaError::NONE {
             topic.error_code = KafkaError::TOPIC_AUTHORIZATION_FAILED;
         }
@@ -148,7 +149,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
     MetadataResponse { topics, ..without_topics(broker, &cluster, &request) }.into()
 }
 
-/// Answers with a list that the shard shares between its clients.
+/// Responds with a list that the shard shares among its clients.
 async fn all_topics(
     broker: &Broker,
     mut cluster: Cluster,
@@ -161,7 +162,7 @@ async fn all_topics(
         let asked_at = broker.now().monotonic;
         let list = broker.wait_for(Need::TopicList(Box::new(list))).await;
 
-        // I21: a revocation during a long wait must hold for this response too.
+        // I21: a revocation during a long wait must apply to this response too.
         let view = broker.view();
         let is_allowed = broker.now().monotonic - asked_at < RIGHTS_AGE_MAX
             || view.security_version() <= security_version
@@ -179,8 +180,8 @@ fn without_topics(
     cluster: &Cluster,
     request: &MetadataRequest,
 ) -> MetadataResponse {
-    // If a coordinator that librdkafka remembers leaves the list, its next `send_offsets_to_transaction` never returns.
-    // Other clients get only live nodes, since Java's tools ask every listed node for its groups.
+    // If a coordinator that librdkafka remembers disappears from the list, its next `send_offsets_to_transaction` never
+    // returns. Other clients get only live nodes, because the Java tools ask every listed node for its groups.
     let lists_recent = broker.client_family().is_librdkafka();
     let listed = cluster.nodes().filter(|node| {
         cluster.is_live(node) || lists_recent && cluster.live().was_recently_live(node.broker)
@@ -354,7 +355,7 @@ pub(super) async fn describe_topic_partitions(
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let page = partitions_page(broker, &Cluster::confirmed(broker).await, &request);
-    // A page is small enough to be built first. Its bytes may wait long for a slow client.
+    // A page is small enough to build before reserving memory. A slow client may hold on to its bytes for a long time.
     let topic_bytes = |topic: &DescribeTopicPartitionsResponseTopic| {
         description_bytes(topic.name.as_deref().unwrap_or_default(), topic.partitions.len())
     };
@@ -362,7 +363,7 @@ pub(super) async fn describe_topic_partitions(
     page
 }
 
-/// Describes the topics in the order of their names, from the request's cursor up to its limit. No names mean all topics.
+/// Describes topics in name order, from the request's cursor up to its limit. An empty name list means all topics.
 fn partitions_page(
     broker: &Broker,
     cluster: &Cluster,

@@ -1,7 +1,8 @@
-//! The translations: one `async fn` for each API but Produce. [`TRANSLATIONS`] is all that the broker announces.
+//! The translations: one `async fn` for each API except Produce. [`TRANSLATIONS`] lists everything that the broker
+//! advertises.
 //!
-//! A translation decides nothing about the broker's state. It turns names into ids, makes its calls, and turns their
-//! results into Kafka's response. `exchange.rs` says how it runs.
+//! A translation makes no decisions about the broker's state. It resolves names to ids, makes its calls, and converts
+//! their results into the Kafka response. See `exchange.rs` for how it runs.
 
 mod acls;
 mod alter_configs;
@@ -50,13 +51,13 @@ use crate::codec::{DecodeError, Field, Reader};
 use crate::exchange::Translating;
 use crate::message::{self, Api, encode_answer};
 
-/// An API that the broker answers.
+/// An API that the broker implements.
 pub struct Translation {
     pub key: i16,
     /// The name of the request's type.
     pub name: &'static str,
     pub versions: RangeInclusive<i16>,
-    /// Charged once, before the request is decoded. The calls that its translation makes cost nothing more.
+    /// Charged once, before the request is decoded. The translation's calls are not charged again.
     pub cost: Cost,
     start: fn(&Broker, &mut Reader<'_>) -> Result<Translating, DecodeError>,
 }
@@ -78,7 +79,7 @@ const TRANSLATIONS: &[Translation] = translations! {
     FetchRequest => fetch::fetch, Cost::Read;
     InitProducerIdRequest => producer_id::init_producer_id, Cost::Request;
 
-    // Offsets of partitions, and their files.
+    // Partition offsets and files.
     ListOffsetsRequest => list_offsets::list_offsets, Cost::Request;
     OffsetForLeaderEpochRequest => leader_epochs::offset_for_leader_epoch, Cost::Request;
     DeleteRecordsRequest => delete_records::delete_records, Cost::Request;
@@ -105,7 +106,7 @@ const TRANSLATIONS: &[Translation] = translations! {
     AlterConfigsRequest => alter_configs::alter_configs, Cost::Request;
     IncrementalAlterConfigsRequest => alter_configs::incremental_alter_configs, Cost::Request;
 
-    // Users, rules and quotas.
+    // Users, ACLs and quotas.
     DescribeAclsRequest => acls::describe_acls, Cost::Request;
     CreateAclsRequest => acls::create_acls, Cost::Request;
     DeleteAclsRequest => acls::delete_acls, Cost::Request;
@@ -122,7 +123,7 @@ const TRANSLATIONS: &[Translation] = translations! {
     DescribeGroupsRequest => group_lists::describe_groups, Cost::Request;
     ListGroupsRequest => group_lists::list_groups, Cost::Request;
 
-    // Offsets of groups, and groups of KIP-848.
+    // Group offsets, and KIP-848 groups.
     FindCoordinatorRequest => coordinator::find_coordinator, Cost::Request;
     DeleteGroupsRequest => coordinator::delete_groups, Cost::Request;
     OffsetCommitRequest => group_offsets::offset_commit, Cost::Free;
@@ -150,7 +151,7 @@ const TRANSLATIONS: &[Translation] = translations! {
     DeleteShareGroupOffsetsRequest => share::delete_share_group_offsets, Cost::Request;
 };
 
-/// All APIs that the broker announces, but for Produce.
+/// All APIs that the broker advertises, except Produce.
 pub fn translations() -> &'static [Translation] {
     TRANSLATIONS
 }
@@ -184,7 +185,7 @@ fn start_with<R: Api, A: Field + From<R::Response>>(
     }))
 }
 
-/// Cuts a text to at most `bytes_max`, between two characters.
+/// Truncates a string to at most `bytes_max` bytes, at a character boundary.
 fn shortened(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }

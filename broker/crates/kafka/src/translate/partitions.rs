@@ -18,12 +18,13 @@ pub(super) struct Resolver {
     /// The operation that the request needs on its topics.
     operation: Operation,
     view: Arc<View>,
-    /// The answer for a partition that the view lacks.
+    /// The error for a partition that is missing from the view.
     if_missing: KafkaError,
 }
 
 impl Resolver {
-    /// Takes the shard's view if it has all `named` partitions. Only a confirmed view may deny that one exists (I19).
+    /// Uses the shard's view if it contains all `named` partitions. Only a confirmed view may report that a partition
+    /// does not exist (I19).
     pub async fn new<'a>(
         broker: &Broker,
         operation: Operation,
@@ -55,7 +56,7 @@ impl Resolver {
     }
 }
 
-/// Asks the leaders on this broker. Returns one result for each query, in their order.
+/// Queries the leaders on this broker. Returns one result per query, in order.
 pub(super) async fn query_offsets(
     broker: &Broker,
     queries: &[OffsetsQuery],
@@ -78,7 +79,7 @@ pub(super) async fn query_offsets(
     results
 }
 
-/// Clients retry after each of these errors, except for an offset out of range and a denial.
+/// Clients retry on all of these errors, except for offset out of range and authorization failures.
 pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
     match code {
         ErrorCode::UnknownPartition => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
@@ -89,7 +90,7 @@ pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
         | ErrorCode::StorageFull
         | ErrorCode::RangeCorrupt => KafkaError::KAFKA_STORAGE_ERROR,
         ErrorCode::DeadlineExceeded => KafkaError::REQUEST_TIMED_OUT,
-        // Also for an overload: every client knows this code, and pauses before its retry.
+        // Also used for an overload, because every client knows this code and backs off before retrying.
         _ => KafkaError::NOT_LEADER_OR_FOLLOWER,
     }
 }

@@ -1,7 +1,7 @@
-//! Which nodes are alive, and which of them have each partition, for the requests that describe the cluster.
+//! Node liveness and partition placement, for the requests that describe the cluster.
 //!
-//! All of it comes from a view that a quorum has just confirmed. A client takes "unknown topic" as final, and a list of
-//! topics as complete.
+//! Everything comes from a view that a quorum has just confirmed, because clients treat "unknown topic" as final and a
+//! topic list as complete.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) const NO_NODE: i32 = -1;
 const OUTAGE_WAIT_MAX: Nanos = Nanos::from_secs(20);
 const OUTAGE_POLL_INTERVAL: Nanos = Nanos::from_millis(200);
 
-/// The nodes of the partitions of one lane.
+/// The nodes that host one lane's partitions.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Placement {
     /// [`NO_NODE`] during an election, or if the leader is dead.
@@ -39,9 +39,10 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    /// The placement as it is listed for a topic with this replication factor.
+    /// The placement as listed for a topic with this replication factor.
     ///
-    /// The leader is always listed. Replicas in sync come next: a topic that has its copies must not look short of them.
+    /// The leader is always listed. In-sync replicas have the next priority, so that a fully replicated topic does not
+    /// look under-replicated.
     fn limited_to(&self, factor: usize) -> Cow<'_, Self> {
         if self.replicas.len() <= factor {
             return Cow::Borrowed(self);
@@ -62,12 +63,13 @@ impl Placement {
 pub(super) struct Cluster {
     broker: Broker,
     live: LiveView,
-    /// The placement of each lane, from lane 1 on. Many partitions share a lane, so each is worked out once.
+    /// The placement of each lane, starting with lane 1. Many partitions share a lane, so each placement is computed
+    /// only once.
     placements: Vec<Placement>,
 }
 
 impl Cluster {
-    /// Asks shard 0. If this broker is out of date, closes the connection: the client then asks another one.
+    /// Asks shard 0. If this broker is out of date, closes the connection so that the client asks another broker.
     pub async fn confirmed(broker: &Broker) -> Self {
         let live = match live_view(broker).await {
             Ok(live) => live,
@@ -92,12 +94,12 @@ impl Cluster {
         ids::cluster_name(self.broker.identity().cluster)
     }
 
-    /// The node for administrative requests. Every broker passes them on to the controller, from its shard 0.
+    /// The node for admin requests. Any broker forwards them to the controller from its shard 0.
     pub fn controller(&self) -> i32 {
         self.live.view.own_node(ShardId(0)).map_or(NO_NODE, |node| node.id)
     }
 
-    /// All nodes, dead ones included, with the addresses of the client's listener.
+    /// All nodes, including dead ones, with their addresses for the client's listener.
     pub fn nodes(&self) -> impl Iterator<Item = Node<'_>> {
         let (view, listener) = (&self.live.view, self.broker.identity().listener);
         view.nodes().map(move |node| view.node_through(node, listener))
@@ -107,7 +109,7 @@ impl Cluster {
         self.live.is_live(node.broker)
     }
 
-    /// The topics that the client may see, sorted by name, from `first` on.
+    /// The topics that the client may see, sorted by name, starting at `first`.
     pub fn topics_from<'a>(&'a self, first: &'a str) -> impl Iterator<Item = &'a Topic> {
         let state = self.live.view.state();
         let topics = state.topic(first).into_iter().chain(state.topics_after(first));
@@ -162,13 +164,14 @@ impl Cluster {
     }
 }
 
-/// The metadata as a quorum has just confirmed it (I19).
+/// Returns metadata that a quorum has just confirmed (I19).
 ///
-/// For librdkafka, a broker waits out its own start, and the absence of a majority. A refusal would close the last connection
-/// that the client has. It would start over with its bootstrap brokers, and an open transaction could then hang.
+/// For librdkafka, the broker waits while it is starting up or has no quorum, because a rejection would close the
+/// client's last connection. The client would then start over from its bootstrap brokers, and an open transaction could
+/// hang.
 pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
     let ask = async || match broker.call(AdminRequest::LiveView).await? {
-        // The client would replace its bootstrap addresses by ones that it cannot reach.
+        // The client would replace its bootstrap addresses with ones that it cannot reach.
         Reply::LiveView(live) if live.view.awaits_own_listener(broker.identity().listener) => {
             Err(NOT_CAUGHT_UP)
         }
@@ -192,7 +195,8 @@ fn place(live: &LiveView, lane: &LaneRecord, client: ClientFamily) -> Placement 
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
     let leader_epoch = match client.leader_epoch(view, lane.id) {
-        // A lane's epoch begins before its leader is chosen. But librdkafka 2.4 to 2.6 accepts a leader only with a rising epoch.
+        // A lane's epoch starts before its leader is chosen, but librdkafka 2.4 to 2.6 accepts a leader only if the
+        // epoch increases.
         epoch if leader.is_none() && epoch > 0 => epoch - 1,
         epoch => epoch,
     };

@@ -1,4 +1,5 @@
-//! InitProducerId: an id for an idempotent producer. The id is drawn as native producers draw theirs, and not stored.
+//! InitProducerId: an id for an idempotent producer. The id is generated the same way as a native producer's, and is
+//! not stored.
 
 use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::ids::ProducerId;
@@ -6,7 +7,7 @@ use corelog_protocol::ids::ProducerId;
 use crate::message::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::{Broker, KafkaError};
 
-/// Like Kafka, gives a producer without transactions a new id each time, whatever id it had.
+/// Like Kafka, gives a non-transactional producer a new id every time, regardless of its previous id.
 pub(super) async fn init_producer_id(
     broker: &Broker,
     request: InitProducerIdRequest,

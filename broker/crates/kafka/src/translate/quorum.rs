@@ -1,4 +1,4 @@
-//! DescribeQuorum: the members of the metadata's Raft group, and its leader.
+//! DescribeQuorum: the members and the leader of the metadata Raft group.
 
 use corelog_api::{AdminRequest, Reply};
 use corelog_protocol::access::Operation;
@@ -12,7 +12,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Kafka's name for the log of the metadata, whose only partition is 0.
+/// Kafka's name for the metadata log, whose only partition is 0.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 const UNKNOWN: i64 = -1;
@@ -77,7 +77,7 @@ fn describe(
         return Err(Failure::new(KafkaError::NOT_LEADER_OR_FOLLOWER, message));
     };
 
-    // The controller reports only whether it has contact to a member, and not how far that member is.
+    // The controller reports only whether it is in contact with a member, not that member's progress.
     let high_watermark = status.version.cast_signed();
     let state_of = |&id: &BrokerId| {
         let has_contact = status.broker(id).is_some_and(|member| member.is_alive == Some(true));

@@ -1,6 +1,6 @@
 //! DescribeClientQuotas and AlterClientQuotas, which `kafka-configs.sh` sends.
 //!
-//! Kafka's *entity* is a user, a client id, both, or an address. Addresses have no quotas here.
+//! A Kafka quota entity is a user, a client id, both, or an address. Addresses have no quotas here.
 
 use corelog_api::AdminRequest;
 use corelog_protocol::access::{
@@ -18,20 +18,20 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Types of entities.
+/// Entity types.
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
 const ADDRESS: &str = "ip";
 
-/// Ways in which a filter matches the name of an entity.
+/// How a filter matches an entity name.
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
-/// A principal is this prefix and the name of the entity.
+/// A principal is this prefix followed by the entity name.
 const USER_PREFIX: &str = "User:";
 
-/// Estimate of the memory for one quota or one result in a response.
+/// Estimated memory for one quota or result in a response.
 const RESULT_BYTES: usize = 768;
 
 /// The first three keys are Kafka's. The remaining quotas exist only in Corelog.
@@ -129,7 +129,7 @@ fn matches_filter(filter: &DescribeClientQuotasRequest, entity: &QuotaEntity) ->
     })
 }
 
-/// Each entity has its own change, and its own result.
+/// Each entity gets its own change and its own result.
 pub(super) async fn alter_client_quotas(
     broker: &Broker,
     request: AlterClientQuotasRequest,

@@ -4,8 +4,8 @@
 //!
 //! | the new assignment has | effect |
 //! | --- | --- |
-//! | another first broker | that broker becomes the preferred leader of the whole lane |
-//! | another number of nodes, in all partitions of a topic | the topic gets that replication factor |
+//! | a different first broker | that broker becomes the preferred leader of the whole lane |
+//! | a different number of nodes, in all partitions of a topic | the topic gets that replication factor |
 //!
 //! The list shows the lanes whose replicas `corelog cluster` is moving.
 
@@ -30,7 +30,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// A new assignment whose brokers the partition's lane has.
+/// A new assignment whose brokers all hold a replica of the partition's lane.
 #[derive(Clone, Copy)]
 struct Target {
     lane: LaneId,
@@ -40,7 +40,7 @@ struct Target {
     changes_factor: bool,
 }
 
-/// The partitions of one topic of the request, by index. Each step may refuse some more of them.
+/// The requested partitions of one topic, by index. Each stage may reject more of them.
 struct TopicPlan {
     name: String,
     targets: Vec<(i32, Result<Target, Failure>)>,
@@ -59,7 +59,7 @@ impl TopicPlan {
         }
     }
 
-    /// Refuses a new factor, unless all partitions of the topic get it. Returns the factor otherwise.
+    /// Returns the new replication factor if all partitions of the topic get it. Otherwise rejects the change.
     fn check_factor(&mut self, cluster: &Cluster, may_change: bool) -> Option<usize> {
         let (_, first) = self.accepted().find(|(_, target)| target.changes_factor)?;
         let alike = self.accepted().filter(|(_, target)| target.factor == first.factor);
@@ -158,7 +158,7 @@ fn target_of(
     })
 }
 
-/// Transfers each lane for which all partitions of the request wish the same new leader.
+/// Transfers leadership of each lane for which all partitions in the request ask for the same new leader.
 async fn change_leaders(broker: &Broker, plans: &mut [TopicPlan]) {
     let mut wishes: BTreeMap<LaneId, BTreeSet<BrokerId>> = BTreeMap::new();
     for (_, target) in plans.iter().flat_map(TopicPlan::accepted) {
@@ -190,7 +190,7 @@ async fn change_factors(broker: &Broker, cluster: &Cluster, plans: &mut [TopicPl
     let mut changed = Vec::new();
     let mut requests = Vec::new();
     for plan in plans {
-        // A partition whose leader could not be changed may have left the plan since the first check.
+        // A partition whose leader could not be changed may have been removed from the plan since the first check.
         let Some(factor) = plan.check_factor(cluster, true) else { continue };
         requests.push(Ok(AdminRequest::call(TopicAlter {
             name: plan.name.clone(),
@@ -254,7 +254,8 @@ pub(super) async fn list_reassignments(
     response
 }
 
-/// The replicas that the lane is about to have. `None` also if the topic's factor hides some replicas of the move.
+/// The replicas that the lane is about to have. Also returns `None` if the topic's replication factor hides some of the
+/// replicas involved in the move.
 fn listed_target<'a>(topic: &Topic, lane: &'a LaneRecord) -> Option<&'a [LaneReplica]> {
     let target = lane.target_replicas.as_deref()?;
     (target.len().max(lane.replicas.len()) <= topic.configs.listed_replicas_max()).then_some(target)

@@ -1,8 +1,9 @@
-//! A request may name one large thing many times, and each answer would be another copy of it.
+//! Limits duplicate names in a request. A request could name one large resource many times, and the response would
+//! contain a copy for each.
 
 use std::collections::BTreeSet;
 
-/// Kafka answers every repeat. A few are answered here too, for a client that repeats a name by mistake.
+/// Kafka responds to every duplicate. We respond to a few, for clients that repeat a name by mistake.
 const ANSWERED_MAX: usize = 8;
 
 /// The names that a request has used so far.
@@ -16,7 +17,7 @@ impl<T: Ord> Repeats<T> {
         Self { seen: BTreeSet::new(), count: 0 }
     }
 
-    /// Whether this use of a name gets an answer. The first one always does.
+    /// Whether this occurrence of a name gets a response. The first one always does.
     pub(super) fn admit(&mut self, name: T) -> bool {
         if self.seen.insert(name) {
             return true;

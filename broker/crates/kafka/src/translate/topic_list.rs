@@ -1,7 +1,8 @@
-//! A *topic list* is the encoded `topics` of a Metadata response for all topics of a large cluster.
+//! The topic list: the encoded `topics` field of a Metadata response that lists all topics of a large cluster.
 //!
-//! It has up to megabytes, and after a restart hundreds of clients ask for it at once. So a translation only says which
-//! list it needs. The shard encodes that in slices, and sends the same buffers to all clients that need the same list.
+//! The list can be megabytes long, and after a restart hundreds of clients ask for it at the same time. So a
+//! translation only specifies which list it needs. The shard encodes the list in time slices, and sends the same
+//! buffers to all clients that need it.
 
 use std::fmt;
 
@@ -15,27 +16,27 @@ use crate::Broker;
 use crate::codec::{DecodeError, Field, Reader, Writer};
 use crate::message::{Api, MetadataRequest, MetadataResponse};
 
-/// Topics and partitions of one slice, which takes about a third of a millisecond. A topic is never split.
+/// Topics and partitions per time slice, which takes about a third of a millisecond. A topic is never split.
 pub(super) const SLICE_ITEMS: usize = 1_024;
-/// A size that the pool does not round up.
+/// A size that the buffer pool does not round up.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// One list, from the first request for it until its release.
 pub struct TopicList {
-    /// Taken from the first client that has asked.
+    /// Taken from the first client that asked.
     broker: Broker,
     cluster: Cluster,
     /// `None` if the list is the same for all clients that may describe every topic.
     subject: Option<Subject>,
     has_operations: bool,
-    /// The name behind which the next slice begins. `None`: the list is complete.
+    /// The next slice starts after this name. `None` once the list is complete.
     after: Option<Box<str>>,
     /// Encoded bytes that do not fill a piece yet.
     rest: Vec<u8>,
     encoded: EncodedTopics,
 }
 
-/// The elements of an array of topics, in the shard's pool.
+/// The elements of a topic array, in the shard's buffer pool.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EncodedTopics {
     count: usize,
@@ -74,7 +75,7 @@ impl TopicList {
         let mut items = 0;
 
         for topic in self.cluster.live().view.state().topics_after(&after) {
-            // A hidden topic counts too, since checking its rights takes time.
+            // A hidden topic counts too, since checking its permissions takes time.
             items += 1;
             if self.cluster.is_listed(topic) {
                 let mut described = metadata_topic(&self.cluster, topic, version);
@@ -107,7 +108,7 @@ impl TopicList {
         self.after.is_none()
     }
 
-    /// Bytes in the pool so far.
+    /// Bytes stored in the buffer pool so far.
     pub fn bytes(&self) -> usize {
         self.encoded.pieces.iter().map(|piece| piece.len as usize).sum()
     }
@@ -117,7 +118,7 @@ impl TopicList {
         &self.encoded
     }
 
-    /// Responses that are still being sent have references of their own.
+    /// Responses that are still being sent hold their own references.
     pub fn release(self, memory: &mut dyn Memory) {
         self.encoded.pieces.into_iter().for_each(|piece| memory.release(piece.slot));
     }
@@ -129,7 +130,7 @@ impl fmt::Debug for TopicList {
     }
 }
 
-/// A response to Metadata. A list takes the place of its `topics`.
+/// A Metadata response whose `topics` field can be replaced by a topic list.
 pub(super) struct MetadataAnswer {
     pub response: MetadataResponse,
     pub list: Option<EncodedTopics>,

@@ -1,7 +1,8 @@
 //! CreateTopics, DeleteTopics and CreatePartitions.
 //!
-//! The checks here come in Kafka's order, so a request with two mistakes gets the error that its client expects. The
-//! controller has the last word. A response is sent when the changes are in force, whatever the request's timeout.
+//! The checks run in the same order as in Kafka, so a request with two mistakes gets the error that its client expects.
+//! The controller makes the final decision. The response is sent once the changes have taken effect, regardless of the
+//! request's timeout.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError, ids};
 
-/// Stands for the broker's default, as a number of partitions or replicas.
+/// The partition count or replication factor that means "use the broker's default".
 const DEFAULT: i32 = -1;
 /// The first version of CreateTopics whose response has the configs of the new topics.
 const LISTS_CONFIGS_FROM: i16 = 5;
@@ -52,7 +53,7 @@ fn request_for(edit: TopicEdit, lanes: Vec<LaneId>, validate_only: bool) -> Admi
     }
 }
 
-/// Returns the request that creates a topic which a client has only named.
+/// Returns the request that auto-creates a topic with the default settings.
 pub(super) fn creation_with_defaults(broker: &Broker, name: &str) -> TopicCreate {
     let settings = TopicSettings::new(broker.settings().default_partitions);
     TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 }
@@ -76,7 +77,7 @@ pub(super) async fn create_topics(
         checked.push(check.await);
     }
 
-    // The memory of the response is reserved before any topic is created.
+    // Reserve the memory for the response before any topic is created.
     let lists_configs = broker.version() >= LISTS_CONFIGS_FROM;
     if lists_configs && let Ok(view) = &view {
         let per_topic =
@@ -141,7 +142,7 @@ async fn check_new_topic<'v>(
             ));
         };
         check_config(&config.name, ConfigAction::Set, value)?;
-        // The last value of a name counts.
+        // If a name is repeated, the last value wins.
         create.configs.retain(|earlier| earlier.name != config.name);
         create.configs.push(TopicConfig { name: config.name.clone(), value: value.clone() });
     }
@@ -186,8 +187,9 @@ fn partition_limit() -> String {
     format!("a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions")
 }
 
-/// Every topic gets the replicas of the lanes. A client may ask for fewer, and then sees no more. It may ask a lone
-/// broker for more, since Kafka Connect and others ask for 3 by default, and could not be tried out otherwise.
+/// Every topic gets the lanes' replication factor. A client may ask for fewer replicas, and then sees only that many.
+/// It may ask a standalone broker for more, because Kafka Connect and others ask for 3 by default and could not be
+/// tried out otherwise.
 fn check_replicas(view: &View, wanted: i16) -> Result<(), Failure> {
     let real = i32::from(view.state().new_topic_replicas());
     match i32::from(wanted) {
@@ -212,7 +214,7 @@ fn warn_of_missing_replicas(topic: &CreateTopicsRequestCreatableTopic, replicas:
     }
 }
 
-/// Returns the nodes of each partition, in the order of the partitions.
+/// Returns each partition's nodes, in partition order.
 fn sorted_assignments(topic: &CreateTopicsRequestCreatableTopic) -> Result<Vec<&[i32]>, Failure> {
     if topic.num_partitions != DEFAULT || i32::from(topic.replication_factor) != DEFAULT {
         return Err(Failure::invalid_request(
@@ -326,7 +328,7 @@ pub(super) async fn create_partitions(
     let mut response = CreatePartitionsResponse::default();
     for (topic, result) in topics.into_iter().zip(results) {
         let (mut error_code, error_message) = error_of(result);
-        // The controller's refusal, if a concurrent request has added more partitions.
+        // The controller returns this error if a concurrent request has added more partitions.
         if error_code == KafkaError::INVALID_CONFIG {
             error_code = KafkaError::INVALID_PARTITIONS;
         }
@@ -375,7 +377,8 @@ async fn check_new_partitions<'v>(
             .await?;
     }
 
-    // Kafka adds partitions to a compacted topic, and its clients cannot force a change. A queue's order stays protected.
+    // Kafka allows adding partitions to a compacted topic, and its clients have no way to force a change. A queue's
+    // ordering is still protected.
     let force = !topic.has_ordered_queue;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
     Ok((
@@ -384,7 +387,7 @@ async fn check_new_partitions<'v>(
     ))
 }
 
-/// Keeps the first topic of each key, since a response has one result for each. Returns the repeated keys too.
+/// Keeps the first topic for each key, since the response has one result per key. Also returns the duplicated keys.
 fn without_duplicates<T, K: Ord + Clone>(
     mut topics: Vec<T>,
     key: impl Fn(&T) -> K,

@@ -1,5 +1,5 @@
-//! The requests of Kafka's tool for transactions (KIP-664): ListTransactions, DescribeTransactions, DescribeProducers, and
-//! WriteTxnMarkers, with which it aborts.
+//! The requests used by Kafka's transaction tool (KIP-664): ListTransactions, DescribeTransactions, DescribeProducers,
+//! and WriteTxnMarkers, which it uses to abort.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use crate::message::{
 };
 use crate::{KafkaError, ids};
 
-/// Kafka's names of the states, in the order of [`TransactionState::ALL`], and then those that no transaction has here.
+/// Kafka's state names, in the order of [`TransactionState::ALL`], followed by the states that never occur here.
 const STATE_NAMES: [&str; 8] = [
     "Empty",
     "Ongoing",
@@ -39,13 +39,13 @@ const STATE_NAMES: [&str; 8] = [
     "Dead",
     "PrepareEpochFence",
 ];
-/// An abort waits up to 3 s until the transaction has ended in the partition.
+/// An abort waits up to 3 s for the transaction to end in the partition.
 const ABORT_POLLS_MAX: u32 = 30;
 const ABORT_POLL_INTERVAL: Nanos = Nanos::from_millis(100);
-/// Bounds of a pattern for ids, and of the memory that its program takes.
+/// Limits on the size of an id pattern and on the memory of its compiled program.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const PROGRAM_BYTES_MAX: usize = 16 << 10;
-/// The largest program takes about a millisecond for so many bytes of ids.
+/// The largest program takes about a millisecond to match this many bytes of ids.
 const MATCHED_BYTES_PER_TURN: usize = 128;
 
 fn state_name(state: TransactionState) -> &'static str {
@@ -68,7 +68,7 @@ pub(super) async fn list_transactions(
     }
 }
 
-/// Lists the ids of the homes that this node leads. The client asks every node.
+/// Lists the transactional ids in the coordinator partitions that this node leads. The client asks every node.
 async fn list(
     broker: &Broker,
     request: &ListTransactionsRequest,
@@ -103,7 +103,7 @@ async fn list(
     let own = live.view.own_node(broker.identity().shard).map(|node| node.id);
     let mut states = Vec::new();
     for (home, assignment) in (0..).zip(homes.assignments.iter()) {
-        // A home without a leader would be missing from the answers of all nodes.
+        // A leaderless coordinator partition would be missing from every node's response.
         let leader = live
             .live_leader_node(assignment.lane)
             .ok_or(KafkaError::COORDINATOR_LOAD_IN_PROGRESS)?;
@@ -132,7 +132,7 @@ async fn list(
     Ok(states)
 }
 
-/// The client chooses the cost of a match, so the ids are matched a few at a time.
+/// The client controls the cost of a match, so the ids are matched a few at a time.
 async fn matching(
     broker: &Broker,
     pattern: &regex_lite::Regex,
@@ -266,7 +266,7 @@ pub(super) async fn describe_producers(
     DescribeProducersResponse { topics, ..Default::default() }
 }
 
-/// Returns the producers of a partition, and asks for the abort of the transaction of one.
+/// Returns a partition's producers, and can request the abort of one producer's transaction.
 async fn producers(
     broker: &Broker,
     topic: &str,
@@ -335,8 +335,7 @@ async fn abort(
         return Err(KafkaError::INVALID_PRODUCER_EPOCH);
     }
 
-    // The lane only passes the abort on to the coordinator, and gets no answer for this request. So the result is
-    // polled.
+    // The lane only forwards the abort to the coordinator and gets no reply, so poll for the result.
     for _ in 0..ABORT_POLLS_MAX {
         producers(broker, topic, index, id).await?;
         broker.sleep(ABORT_POLL_INTERVAL).await;

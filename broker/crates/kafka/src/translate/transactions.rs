@@ -1,6 +1,8 @@
-//! The requests of a transactional producer: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit and EndTxn.
+//! The requests of a transactional producer: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit and
+//! EndTxn.
 //!
-//! Version 2 of the protocol (KIP-890) is the broker's own. A client of version 1 adds its partitions itself, and keeps its epoch.
+//! Version 2 of the protocol (KIP-890) is what the broker implements natively. A version 1 client adds its partitions
+//! explicitly and keeps its epoch.
 
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ use crate::{KafkaError, ids};
 
 /// The first version of EndTxn and of TxnOffsetCommit that means version 2 of the protocol.
 const PROTOCOL_2_FROM: i16 = 5;
-/// The first versions whose clients know `PRODUCER_FENCED`: of InitProducerId, and of the other requests to the coordinator.
+/// The first versions whose clients know `PRODUCER_FENCED`, for InitProducerId and for the other coordinator requests.
 const INIT_FENCED_FROM: i16 = 4;
 const FENCED_FROM: i16 = 2;
 
@@ -149,8 +151,8 @@ pub(super) async fn end(broker: &Broker, request: EndTxnRequest) -> EndTxnRespon
             producer_epoch: next.epoch.cast_signed(),
             ..Default::default()
         },
-        // The transaction has never reached the coordinator. librdkafka would die of this error.
-        // After the other one it takes a new epoch, which ends the abort and keeps late requests out.
+        // The transaction never reached the coordinator. This error is fatal to librdkafka. The substitute makes it
+        // bump its epoch, which completes the abort and fences off late requests.
         Err(KafkaError::INVALID_TXN_STATE)
             if !request.committed && broker.client_family().is_librdkafka() =>
         {
@@ -250,7 +252,7 @@ async fn stage_offsets(
             match refusal.code {
                 ErrorCode::StaleMemberEpoch => KafkaError::ILLEGAL_GENERATION,
                 ErrorCode::LimitReached => KafkaError::INVALID_COMMIT_OFFSET_SIZE,
-                // Not every client repeats this request after `CONCURRENT_TRANSACTIONS`.
+                // Not every client retries this request after `CONCURRENT_TRANSACTIONS`.
                 ErrorCode::TransactionBusy => KafkaError::COORDINATOR_LOAD_IN_PROGRESS,
                 _ => transaction_error(refusal, KafkaError::INVALID_PRODUCER_EPOCH),
             }
@@ -259,12 +261,13 @@ async fn stage_offsets(
     Ok(())
 }
 
-/// A negative id or epoch becomes one that no producer has.
+/// Maps a negative id or epoch to one that no producer has.
 fn producer_of(id: i64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id: ProducerId(id.cast_unsigned()), epoch: epoch.cast_unsigned() }
 }
 
-/// The shard's view if that is good enough, which is the rule. Only a confirmed view says that a partition does not exist (I19).
+/// Returns the shard's view if it is sufficient, as it usually is. Only a confirmed view may report that a partition
+/// does not exist (I19).
 pub(super) async fn view_that(
     broker: &Broker,
     is_enough: impl FnOnce(&View) -> bool,
@@ -292,7 +295,7 @@ async fn coordinate(
     match call(broker, TransactionRequest::Coordinate(request)).await {
         Ok(TransactionReply::Changed(changed)) => Ok(changed),
         Ok(_) => Err(coordinator_error(WRONG_REPLY)),
-        // A client that still waits for the answer repeats its request on a new connection.
+        // A client that is still waiting for the response retries on a new connection.
         Err(refusal) if refusal.code == ErrorCode::StaleConnection => {
             broker.disconnect(refusal.message).await
         }
@@ -310,7 +313,8 @@ pub(super) async fn call(
     }
 }
 
-/// A commit that has lost against the timeout counts as fenced. Kafka Streams would die of `INVALID_TXN_STATE`.
+/// A commit that lost the race against the timeout is reported as fenced, because `INVALID_TXN_STATE` is fatal to Kafka
+/// Streams.
 fn transaction_error(refusal: Refusal, fenced: KafkaError) -> KafkaError {
     match refusal.code {
         ErrorCode::ProducerFenced | ErrorCode::TransactionAborted => fenced,

@@ -18,11 +18,11 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// The APIs about passwords. Only a broker with a cluster key announces them.
+/// The password APIs. Only a broker with a cluster key advertises them.
 pub(super) const KEYS: [i16; 2] =
     [DescribeUserScramCredentialsRequest::KEY, AlterUserScramCredentialsRequest::KEY];
 
-/// Estimate of the memory for one user in a response.
+/// Estimated memory for one user in a response.
 const RESULT_BYTES: usize = 512;
 
 pub(super) async fn describe_user_scram_credentials(
@@ -82,7 +82,7 @@ async fn describe_users(
     Ok(results)
 }
 
-/// Each user has its own change, and its own result.
+/// Each user gets a separate change and a separate result.
 pub(super) async fn alter_user_scram_credentials(
     broker: &Broker,
     request: AlterUserScramCredentialsRequest,

@@ -1,4 +1,4 @@
-//! [`RevocationList`]: one list of `tls.client_crl`.
+//! [`RevocationList`]: one certificate revocation list from `tls.client_crl`.
 
 use std::cmp::Reverse;
 use std::time::SystemTime;
@@ -37,7 +37,7 @@ impl RevocationList {
             && entries.any(|entry| entry.serial_number == *serial)
     }
 
-    /// A list that is out of date stays in use. Otherwise a late list would lock out all clients of its issuer.
+    /// An outdated list stays in use. Otherwise a late update would lock out all of the issuer's clients.
     pub(super) fn problem(&self, now: SystemTime) -> Option<String> {
         let due = self.fields.next_update.filter(|due| now > due.to_system_time())?;
         Some(format!(
@@ -80,12 +80,12 @@ pub(super) fn parse_newest(
         let signer = signer(authorities, &fields.issuer, &der);
         lists.push(RevocationList { der, signer, fields });
     }
-    // A number is encoded with its length first, so its bytes sort as its value does.
+    // A number is encoded with its length first, so byte order matches numeric order.
     lists.sort_by_cached_key(|list| {
         let number = list.extension(NUMBER).map(<[u8]>::to_vec);
         Reverse((list.fields.this_update.to_system_time(), number))
     });
-    // rustls refuses more kinds of lists, such as delta lists. Those must not replace a complete list.
+    // rustls rejects additional kinds of lists, such as delta lists. Those must not replace a complete list.
     let all: Vec<_> = authorities.iter().collect();
     verifier::build(&all, lists.iter()).map_err(|error| wrong(error.to_string()))?;
 

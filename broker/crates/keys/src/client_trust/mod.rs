@@ -1,9 +1,7 @@
-//! [`ClientTrust`]: the operator's authorities for the certificates of clients, and their revocation lists.
+//! [`ClientTrust`]: the operator's CAs for client certificates, and their revocation lists.
 //!
-//! rustls trusts each authority that it is given, even an expired or a revoked one. It also uses only the first list with
-//! an issuer's name. So this module chooses the authorities and the lists, and `verifier` passes them to rustls.
-//!
-//! The *signer* of a certificate or a list is the authority in `tls.client_ca` whose key has signed it, if there is one.
+//! rustls trusts every CA that it is given, even an expired or revoked one. It also uses only the first list that has a
+//! given issuer name. So this module selects the CAs and the lists, and `verifier` passes them to rustls.
 
 mod list;
 mod verifier;
@@ -33,16 +31,17 @@ pub(crate) struct ClientTrust {
     lists: Vec<RevocationList>,
 }
 
-/// Why an authority is not trusted.
+/// Why a CA is not trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Distrust {
     Expired,
     Revoked,
-    /// The signer of the authority is not trusted.
+    /// The CA that signed this one is not trusted.
     Signer,
 }
 
-/// A name with a key, as the position of their first certificate in the file. A renewal with the same key has the same id.
+/// Identifies a name and key by the position of their first certificate in the file. A renewal with the same key has
+/// the same id.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AuthorityId(usize);
 
@@ -55,7 +54,7 @@ struct Authority {
 }
 
 impl ClientTrust {
-    /// `contents`: the authorities, then perhaps the revocation lists.
+    /// `contents` holds the CAs, optionally followed by the revocation lists.
     pub(crate) fn parse(contents: &[Content]) -> Result<Self, KeyError> {
         let mut authorities = parse_authorities(&contents[0])?;
         let lists = contents.get(1).map(|file| list::parse_newest(file, &authorities));
@@ -66,7 +65,7 @@ impl ClientTrust {
         Ok(Self { authorities, lists })
     }
 
-    /// For each authority, in the order of the file: why it is not trusted at `now`.
+    /// For each CA in file order, returns the reason it is not trusted at `now`, if any.
     pub(crate) fn distrust(&self, now: SystemTime) -> Vec<Option<Distrust>> {
         let mut reasons: Vec<_> = self.authorities.iter().map(|one| one.distrust(now)).collect();
         // Each pass goes at least one level down the chains.
@@ -85,7 +84,7 @@ impl ClientTrust {
         }
     }
 
-    /// Returns a verifier for the authorities that are trusted at `now`.
+    /// Returns a verifier for the CAs that are trusted at `now`.
     pub(crate) fn verifier(
         &self,
         now: SystemTime,
@@ -93,7 +92,8 @@ impl ClientTrust {
         Ok(Arc::new(ClientVerifier::new(self.trusted(&self.distrust(now)), &self.lists)?))
     }
 
-    /// The trusted authority that ends first. If none is trusted, no certificate logs in, and then all authorities count.
+    /// The expiry of the trusted CA that expires first. If none is trusted, so that no certificate can log in, all CAs
+    /// are considered.
     pub(crate) fn expiry(&self, now: SystemTime) -> Option<Expiry> {
         let reasons = self.distrust(now);
         let trusted = self.trusted(&reasons).map(|authority| &authority.der);
@@ -101,7 +101,7 @@ impl ClientTrust {
         first_expiry("tls.client_ca", trusted).or_else(|| first_expiry("tls.client_ca", all))
     }
 
-    /// One sentence for each authority that is not trusted, and for each list that is out of date.
+    /// Returns one sentence for each untrusted CA and each outdated revocation list.
     pub(crate) fn problems(&self, now: SystemTime) -> Vec<String> {
         let mut problems = Vec::new();
         for (authority, reason) in self.authorities.iter().zip(self.distrust(now)) {
@@ -142,7 +142,7 @@ impl Authority {
         self.certificate.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes()
     }
 
-    /// Does not consider the signer.
+    /// Does not consider the CA that signed this one.
     fn distrust(&self, now: SystemTime) -> Option<Distrust> {
         if self.is_revoked {
             return Some(Distrust::Revoked);
@@ -177,7 +177,8 @@ fn parse_authorities(file: &Content) -> Result<Vec<Authority>, KeyError> {
     Ok(authorities)
 }
 
-/// Returns the signer of a certificate or a list, which names `issuer`.
+/// Returns the CA in `tls.client_ca` whose key signed a certificate or revocation list that names `issuer`, if there is
+/// one.
 fn signer(authorities: &[Authority], issuer: &Name, signed: &[u8]) -> Option<AuthorityId> {
     let (message, signature) = split_signed(signed).ok()?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;

@@ -1,7 +1,7 @@
-//! [`ClientVerifier`]: verifies a client's certificate, also when two authorities have the same name.
+//! [`ClientVerifier`]: verifies client certificates, even when two CAs have the same name.
 //!
-//! A verifier of rustls finds a revocation list by name alone. So authorities with one name and different keys go into
-//! different *groups*, and each group gets a verifier with the lists that fit it. Usually there is one group.
+//! A rustls verifier looks up revocation lists by name alone. So CAs with the same name but different keys are put in
+//! different groups, and each group gets a verifier with its own revocation lists. Usually there is only one group.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::Authority;
 use super::list::RevocationList;
 use crate::tls::PROVIDER;
 
-/// Accepts a certificate that one of its groups accepts. Without a group, it refuses every certificate.
+/// Accepts a certificate if any of its groups does. With no groups, it rejects every certificate.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     groups: Vec<Arc<dyn ClientCertVerifier>>,
@@ -45,7 +45,8 @@ impl ClientVerifier {
                 let named = group.iter().find(|authority| authority.subject() == list.issuer());
                 named.is_none_or(|authority| list.signer == Some(authority.id))
             };
-            // Without any list, rustls would check no revocation. These authorities lack theirs, so their clients are refused.
+            // Without any list, rustls would skip revocation checks. These CAs have no list, so their clients are
+            // rejected.
             if !lists.is_empty() && !lists.iter().any(|list| fits(&list)) {
                 continue;
             }
@@ -57,7 +58,7 @@ impl ClientVerifier {
     }
 }
 
-/// Returns a verifier of rustls.
+/// Builds a rustls verifier.
 pub(super) fn build<'a>(
     authorities: &[&Authority],
     lists: impl Iterator<Item = &'a RevocationList>,
@@ -93,7 +94,7 @@ impl ClientCertVerifier for ClientVerifier {
         for group in &self.groups {
             match group.verify_client_cert(leaf, chain, now) {
                 Ok(verified) => return Ok(verified),
-                // Keep the reason of the group that has the client's issuer.
+                // Keep the error from the group that has the client's issuer.
                 Err(error) => {
                     if matches!(refusal, Error::InvalidCertificate(UnknownIssuer | BadSignature)) {
                         refusal = error;

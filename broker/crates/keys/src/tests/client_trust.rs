@@ -1,4 +1,4 @@
-//! The authorities and revocation lists that decide on a client's certificate.
+//! Tests the CAs and revocation lists that determine whether a client certificate is accepted.
 
 use super::*;
 use crate::ClientAuthority;
@@ -13,7 +13,7 @@ fn root(name: &str) -> TestAuthority {
     TestAuthority::named(name, None, in_days(100))
 }
 
-/// A client that shows its issuer's certificate after its own.
+/// A client that presents its own certificate, followed by its issuer's.
 fn client(issuer: &TestAuthority) -> TestCertificate {
     let mut client = issuer.client("shop", &[], in_days(50));
     client.certificate_pem += &issuer.pem();

@@ -1,4 +1,4 @@
-//! The handshakes that each port accepts, and the certificates that it shows.
+//! Tests which handshakes each port accepts, and which certificates it presents.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The key's file, and its rotation.
+//! Tests the key file and key rotation.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

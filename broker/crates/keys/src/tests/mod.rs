@@ -20,7 +20,7 @@ use crate::testing::TestCertificate;
 use crate::tls::PROVIDER;
 use crate::{ALPN_KEY, ClusterKey, Identity, Keyring, KeyringSettings, Port};
 
-/// The folder of one broker, with a copy of a key.
+/// One broker's directory, with a copy of a key.
 struct Host {
     folder: tempfile::TempDir,
     settings: KeyringSettings,
@@ -89,7 +89,7 @@ fn as_holder(identity: &Identity) -> Dialer {
     dialer(&identity.authorities_pem, &identity.server_name, Some(pair), &[ALPN_KEY])
 }
 
-/// Runs a handshake to its end, or to the first error of either side.
+/// Runs a handshake to completion, or until either side fails.
 fn connect(
     (config, name): Dialer,
     keyring: &Keyring,
@@ -121,7 +121,7 @@ fn connect(
     }
 }
 
-/// Returns the peer's identity as the broker learns it from a handshake. `None` if the handshake fails.
+/// Returns the peer's identity as the broker learns it from a handshake. Returns `None` if the handshake fails.
 fn transport(dialer: Dialer, keyring: &Keyring, port: Port) -> Option<Transport> {
     let (_, server) = connect(dialer, keyring, port).ok()?;
     Some(keyring.identify(&server).unwrap())

@@ -1,4 +1,4 @@
-//! The verification of tokens, and the sources of their keys.
+//! Tests token verification, and the sources of the verification keys.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -31,7 +31,7 @@ fn verify(key_set: &str, token: &str) -> Result<VerifiedToken, TokenError> {
     keys.verify(token.as_bytes(), TestIssuer::ISSUER, TestIssuer::AUDIENCE, now)
 }
 
-/// A token with valid claims, which `sign` signs.
+/// A token with valid claims, signed by `sign`.
 fn token_with(header: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> String {
     let message =
         format!("{}.{}", BASE64.encode(header.to_string()), BASE64.encode(claims().to_string()));
@@ -109,7 +109,7 @@ fn token_without_the_providers_signature_is_refused() {
     assert_eq!(verify(&keys, &token), Err(TokenError::UnknownKey));
 }
 
-/// A well-signed token with a claim that is missing or wrong.
+/// A correctly signed token with a missing or wrong claim.
 #[test]
 fn token_with_a_missing_or_wrong_claim_is_refused() {
     let issuer = TestIssuer::generate("a");
@@ -173,7 +173,7 @@ fn changed_key_file_replaces_the_keys() {
     }
 }
 
-/// An HTTPS server on loopback that answers every request with `body`.
+/// An HTTPS server on loopback that responds to every request with `body`.
 #[derive(Default)]
 struct Provider {
     body: Mutex<String>,
@@ -181,7 +181,7 @@ struct Provider {
 }
 
 impl Provider {
-    /// Returns the server and its address. Its thread ends with the test program.
+    /// Returns the server and its address. Its thread runs until the test program exits.
     fn start(certificate: &TestCertificate, body: String) -> (Arc<Self>, String) {
         let chain =
             vec![CertificateDer::from_pem_slice(certificate.certificate_pem.as_bytes()).unwrap()];

@@ -1,8 +1,8 @@
-//! Judges each sealed segment by itself: may it be dropped, may it be rewritten, and is that worth
-//! it now? `plan` then chooses among the segments that are due.
+//! Assesses each sealed segment individually: whether it may be dropped, whether it may be rewritten, and whether a
+//! rewrite is worthwhile now. `plan` then chooses among the segments that are due.
 //!
-//! *Superseded* records are those that compaction may remove. If they are *strict*, they must leave
-//! the disk even if that frees little space. A *cut* is this lane's end in a restore point.
+//! Superseded records are those that compaction may remove. If they belong to a strict compaction cycle, they must be
+//! removed from disk even if that frees little space.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
@@ -13,27 +13,26 @@ use super::swap::CleanContext;
 use crate::format::COMMITS_START;
 use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 
-/// Ticks for which a half-alive segment waits, since the rest often expires soon. Emptier segments wait less.
+/// Ticks that a half-live segment waits before a rewrite, since the rest often expires soon. Emptier segments wait
+/// less.
 const WAIT_TICKS: u64 = 120;
 
-/// The judgment of one segment.
 pub struct Assessment {
     pub candidate: Candidate,
     /// To be stored with the segment until the next tick.
     pub state: CleaningState,
-    /// The time at which the segment became due for a rewrite. `None` if it is not due.
+    /// The time at which the segment became due for a rewrite, or `None` if it is not due.
     pub due_at: Option<Monotonic>,
-    /// A rewrite is allowed and worthwhile, now or after a wait.
+    /// Whether a rewrite is allowed and worthwhile, either now or after a wait.
     pub is_cleanable: bool,
 }
 
 impl Cleaner {
-    /// True if the segment has to stay as it is, however little of it is alive.
+    /// Whether the segment must stay unchanged, however little of it is live.
     fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
-        // The reasons, in order: the active segment's first checkpoint is not durable, so recovery
-        // needs the older segments. The segment has uncommitted entries (`None` sorts below every
-        // LSN). Its file is being written. The shard still needs its entries for a replay. A
-        // restore point has still to upload it.
+        // The reasons, in order: the active segment's first checkpoint is not durable, so recovery needs the older
+        // segments. The segment has uncommitted entries (`None` sorts below every LSN). Its file is being written. The
+        // shard still needs its entries for a replay. A restore point has yet to upload it.
         cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
@@ -41,8 +40,8 @@ impl Cleaner {
             || self.waits_for_cut(cx, sealed)
     }
 
-    /// Whether a restore point needs the segment unchanged. Space and repairs must not wait for the
-    /// bucket (I29), so they go first, and the point is abandoned.
+    /// Whether a restore point needs the segment unchanged. Reclaiming space and repairs must not wait for the bucket
+    /// (I29), so they take priority and the restore point is abandoned.
     pub(super) fn waits_for_cut(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         let is_urgent = self.is_space_low
             || cx.segments.preparer.is_full()
@@ -54,8 +53,8 @@ impl Cleaner {
         let sealed = cx.segments.sealed();
 
         let Some(oldest) = sealed.front() else { return false };
-        // The first segment of a replicated log stays until the first one with batches has expired: a log that still has all
-        // its batches can send them to a new follower without a snapshot.
+        // The first segment of a replicated log is kept until the first segment with batches has expired, because a log
+        // that still has all its batches can send them to a new follower without a snapshot.
         let decisive = if cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
             sealed.iter().find(|sealed| !sealed.parts.is_empty())
         } else {
@@ -83,7 +82,7 @@ impl Cleaner {
         let kept_points =
             sealed.point_count() * kept_bytes.min(sealed.batch_bytes) / sealed.batch_bytes.max(1);
 
-        // A tiny segment loses its superseded records at once, unless a scan is about to find more.
+        // Remove superseded records from a tiny segment immediately, unless a scan is about to find more.
         let is_cheap = superseded.bytes > 0
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
@@ -104,16 +103,17 @@ impl Cleaner {
             _ => CleaningState::WorthwhileSince(now),
         };
 
-        // The more of a segment is alive, the longer it waits: entries that die meanwhile need no copy.
+        // The more of a segment is live, the longer it waits, because entries that die in the meantime need not be
+        // copied.
         let wait = if is_urgent || self.is_space_low {
             Nanos(0)
         } else {
             cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes)
         };
 
-        // A segment that reaches beyond the latest lane checkpoint (`cleanable_end`) keeps all
-        // entries from there on, so only strict records justify its rewrite. A rewrite would fail
-        // at a corrupt entry, but does not read a segment in which all has expired.
+        // A segment that extends past the latest lane checkpoint (`cleanable_end`) keeps all entries from there on, so
+        // only a strict compaction cycle justifies rewriting it. A rewrite would fail at a corrupt entry, but does not
+        // read a fully expired segment.
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.cleanable_end || superseded.is_strict)
@@ -124,7 +124,7 @@ impl Cleaner {
             .map_or(u64::MAX, |free| free.saturating_sub(cx.common.config.reserve_least_bytes));
         let mut due_at = None;
         let readiness = match state {
-            // The new file must fit, and only a tiny one may take from the metadata's reserve.
+            // The new file must fit on the disk, and only a tiny one may use the reserve kept for metadata.
             _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
             CleaningState::RetryAt(_) => Readiness::Pinned,
             CleaningState::WorthwhileSince(since) if now >= since + wait => {
@@ -142,16 +142,16 @@ impl Cleaner {
 
 /// Estimates the size of a segment after a rewrite.
 fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
-    // Stuck bytes have expired, but share a batch with live records, so the last rewrite had to
-    // keep them. They count as alive until the whole segment has expired.
+    // Stuck bytes have expired, but share a batch with live records, so the last rewrite had to keep them. They count
+    // as live until the whole segment has expired.
     let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
     let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
     // A segment that was never rewritten keeps just its live batches.
     if sealed.replaces_through.is_none() {
         return sealed.batch_bytes - dead;
     }
-    // Header, gaps and footer of a rewritten segment shrink only with its batches. Counted as dead, they would have it
-    // rewritten forever.
+    // A rewritten segment's header, gaps and footer shrink only along with its batches. If they counted as dead, the
+    // segment would be rewritten forever.
     let unused = match &sealed.index_location {
         IndexLocation::Footer(trailer) => trailer.image_position.saturating_sub(sealed.commits_end),
         _ => 0,

@@ -1,10 +1,8 @@
-//! Erasure: removes the bytes of deleted topics from all files of the log, whether or not that frees space.
+//! Erasure: removes the data of deleted topics from all of the log's files, whether or not that frees space.
 //!
-//! A segment is *tainted* if it has batches of a deleted partition, or if it may be a reused file with old bytes behind its
-//! commits. The cleaner rewrites tainted segments into new files, and no file is reused meanwhile. A rewritten segment is
-//! recognized after a restart, so an interrupted erasure goes on.
-//!
-//! A segment's *sequence* is its file number. A *spare* is an old file that is kept for reuse.
+//! A segment may contain deleted data if it has batches of a deleted partition, or if it may be a reused file with old
+//! bytes after its write groups. The cleaner rewrites such segments into new files, and no file is reused in the
+//! meantime. Rewritten segments are recognized after a restart, so an interrupted erasure resumes where it left off.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
@@ -21,7 +19,7 @@ use crate::store::segments::Segments;
 #[derive(Clone, Copy, Debug)]
 pub struct Erasure {
     number: u64,
-    /// Segments from this sequence on are new files.
+    /// Segments with this sequence number or higher are new files.
     fresh_from: u64,
     start_lsn: Lsn,
     bytes_per_second: u64,
@@ -29,13 +27,13 @@ pub struct Erasure {
     resume_at: Monotonic,
 }
 
-/// How far an erasure is.
+/// The progress of an erasure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErasureState {
     pub number: u64,
-    /// Size of the files that may still have erased bytes. At least 1 until the last of them is gone.
+    /// Size of the files that may still contain deleted data. At least 1 until the last of them is gone.
     pub bytes_left: u64,
-    /// End of the log when the erasure began, or its present end if it was truncated below that.
+    /// End of the log when the erasure began, or its current end if it was truncated below that.
     pub start_lsn: Lsn,
 }
 
@@ -46,8 +44,8 @@ impl Erasure {
 
     fn is_tainted(&self, sealed: &SealedSegment, partitions: &Partitions) -> bool {
         let is_deleted = |id| partitions.get(id).is_some_and(|partition| partition.deleted);
-        // `replaces_through` is set if the cleaner has written the segment. Such a file is always
-        // new, so only batches of a deleted partition can taint it.
+        // `replaces_through` is set if the cleaner wrote the segment. Such a file is always new, so the only deleted
+        // data that it can contain is batches of a deleted partition.
         sealed.replaces_through.is_none() && self.may_be_reused(sealed.sequence)
             || sealed.parts.iter().any(|part| is_deleted(part.partition))
     }
@@ -63,7 +61,7 @@ impl Erasure {
         now >= self.resume_at && self.is_tainted(sealed, partitions)
     }
 
-    /// A rewrite of so many bytes begins. The next one waits until the rate allows it.
+    /// Called when a rewrite of this size starts. The next one waits until the rate limit allows it.
     pub fn on_rewrite(&mut self, bytes: u64, now: Monotonic) {
         self.resume_at =
             now + Nanos::from_millis(bytes.saturating_mul(1_000) / self.bytes_per_second.max(1));
@@ -71,7 +69,7 @@ impl Erasure {
 }
 
 impl Cleaner {
-    /// Begins an erasure, in place of an earlier one. `start_lsn`: the end of the log.
+    /// Starts an erasure, replacing any earlier one. `start_lsn` is the end of the log.
     pub fn begin_erasure(
         &mut self,
         number: u64,
@@ -80,7 +78,7 @@ impl Cleaner {
         start_lsn: Lsn,
         now: Monotonic,
     ) {
-        // No file has been reused since a running erasure began.
+        // If an erasure is already running, no file has been reused since it started.
         let fresh_from =
             self.erasure.map_or(segments.next_sequence(), |running| running.fresh_from);
         self.erasure =
@@ -101,7 +99,7 @@ impl Cleaner {
         self.erasure = None;
     }
 
-    /// `None` without an erasure, and if the log has failed.
+    /// Returns `None` if there is no erasure or the log has failed.
     pub fn erasure_state(
         &self,
         common: &Common,
@@ -109,14 +107,14 @@ impl Cleaner {
         partitions: &Partitions,
         tail: &Tail,
     ) -> Option<ErasureState> {
-        // A failed log may have left files behind that it no longer knows.
+        // A failed log may have left behind files that it no longer tracks.
         let erasure = self.erasure.filter(|_| common.failure.is_none())?;
         let tainted =
             segments.sealed().iter().filter(|sealed| erasure.is_tainted(sealed, partitions));
         let active_bytes = match segments.active() {
             Some(active) if erasure.is_active_tainted(active, partitions) => active.position,
             Some(_) => 0,
-            // The first segment of this start is not begun yet, so the cleaner has not run.
+            // The first segment since startup has not been started yet, so the cleaner has not run.
             None => 1,
         };
         let removes_spare = common.purposes().any(|purpose| {

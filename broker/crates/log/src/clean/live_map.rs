@@ -1,7 +1,7 @@
-//! Where the index of a segment has live batches. A rewrite reads only there.
+//! Uses a segment's index to find where the live batches are, so that a rewrite reads only those parts.
 //!
-//! A point of the index says where a *stretch* of a partition's offsets begins, but not at which LSN it ends. The
-//! reader finds that out: the stretch is open until its last offset has been read.
+//! An index entry says at which LSN a stretch of a partition's offsets begins, but not where it ends. The reader has to
+//! find that out, so a stretch stays open until its last offset has been read.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +13,13 @@ use crate::state::partitions::Partitions;
 
 #[derive(Debug)]
 pub struct LiveMap {
-    /// Stretches that the reader has not reached, the next one last.
+    /// Stretches that the reader has not reached yet, in reverse order.
     ahead: Vec<Stretch>,
     /// The end offset of each open stretch.
     open: BTreeMap<PartitionId, u64>,
 }
 
-/// The offsets of a partition from one point up to the next.
+/// A partition's offsets from one index entry up to the next.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
     first_lsn: Lsn,
@@ -28,7 +28,7 @@ struct Stretch {
 }
 
 impl LiveMap {
-    /// Collects the stretches with an offset that has not expired.
+    /// Collects the stretches that contain an unexpired offset.
     pub fn new(index: &SegmentIndex, partitions: &Partitions) -> Self {
         let mut ahead = Vec::new();
         for part in &index.partitions {
@@ -47,7 +47,7 @@ impl LiveMap {
         Self { ahead, open: BTreeMap::new() }
     }
 
-    /// The reader has passed this entry.
+    /// Called when the reader has passed this entry.
     pub fn on_entry(&mut self, header: &EntryHeader) {
         // Open the stretches that begin at or before this entry. Then close the stretch of the
         // entry's partition, if this batch has its last offset.
@@ -62,7 +62,7 @@ impl LiveMap {
         }
     }
 
-    /// No live batch lies between the reader and the returned LSN. `None` while a stretch is open.
+    /// Returns the LSN up to which the reader can skip without missing a live batch, or `None` while a stretch is open.
     pub fn next_live_lsn(&self) -> Option<Lsn> {
         let next = self.ahead.last().map_or(Lsn(u64::MAX), |stretch| stretch.first_lsn);
         self.open.is_empty().then_some(next)

@@ -1,24 +1,18 @@
-//! The cleaner gives back the space of dead entries, wherever they lie (I16). Each replica cleans its own files.
+//! The cleaner reclaims the space of dead entries anywhere in the log (I16). Each replica cleans its own files.
 //!
 //! ```text
 //! before   │ 0 1 2 3 │ 4 5 6 7 │ 8 9 │ 10 = lane checkpoint …        only 2 and 8 are alive
 //! after    │ gap 0..2, 2, gap 3..8, 8, gap 9..10 │ 10 …
 //! ```
-//! The cleaner never decides that a record is dead. Committed log starts and local starts, deleted topics and compaction points do. It
-//! drops the oldest segment if nothing in it is alive, and rewrites other segments below the latest lane checkpoint.
+//! The cleaner never decides that a record is dead. That follows from committed log start offsets and local start
+//! offsets, topic deletions and compaction offsets. The cleaner drops the oldest segment if nothing in it is live, and
+//! rewrites other segments below the latest lane checkpoint.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | survivor | An entry that a rewrite keeps. |
-//! | gap | An entry that stands for removed entries, so that the LSNs have no hole. |
-//! | run | Neighboring segments that one rewrite replaces with one file. |
-//! | thin | To remove some records from a batch. |
-//! | pinned | A segment that must stay as it is for now. |
-//! | erasure | The rewriting of all files that may have bytes of deleted topics (`erase`). |
+//! A rewrite replaces a run of adjacent segments with one file. It copies the surviving entries and writes gaps for the
+//! rest, so that the LSNs stay contiguous. Erasure is in `erase`.
 //!
-//! At each tick, `assess` judges the segments, and `plan` chooses a run. `rewrite` makes the new
-//! file, `swap` puts it into the log, and `removal` removes the old files.
-//! `broker/docs/internals/decisions/0010` has the reasons.
+//! At each tick, `assess` evaluates the segments and `plan` chooses a run. `rewrite` writes the new file, `swap` puts
+//! it into the log, and `removal` removes the old files. `broker/docs/internals/decisions/0010` explains the design.
 
 mod assess;
 pub mod erase;
@@ -56,9 +50,10 @@ use crate::store::segments::Segments;
 
 /// Ticks until a discarded rewrite is tried again.
 const RETRY_TICKS: u64 = 5;
-/// Ticks for which the file of a removed segment waits for reuse.
+/// Ticks for which a removed segment's file is kept as a spare for reuse.
 const SPARE_TICKS: u64 = 120;
-/// A repair is given up if its segment may not be rewritten within this time. Short, since elections may wait for it.
+/// A repair is abandoned if its segment cannot be rewritten within this time. Kept short because elections may be
+/// waiting for the repair.
 const REPAIR_WAIT: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -67,19 +62,20 @@ pub struct Cleaner {
     removals: Removals,
     /// Entries from this LSN on must be kept for the shard. See [`super::Log::set_needed_from`].
     needed_from: Lsn,
-    /// The operator has paused rewrites and compaction. Repairs, and dropping the oldest segments, go on.
+    /// Whether the operator has paused rewrites and compaction. Repairs continue, and the oldest segments are still
+    /// dropped.
     is_paused: bool,
     erasure: Option<Erasure>,
-    /// The disk had no room for another segment at the last look.
+    /// Whether the disk had no space for another segment at the last check.
     is_space_low: bool,
-    /// Time from which the longest-waiting segment has been due for a rewrite.
+    /// When the longest-waiting segment became due for a rewrite.
     due_at: Monotonic,
-    /// Bytes of the segments that wait for a rewrite.
+    /// Total size of the segments waiting for a rewrite.
     cleanable_bytes: u64,
 }
 
 impl Cleaner {
-    /// When [`Self::advance`] has something to do, if only time passes.
+    /// The next time at which [`Self::advance`] has work to do, if no other event occurs.
     pub fn deadline(&self) -> Option<Monotonic> {
         self.rewrite.as_ref()?.deadline()
     }
@@ -100,12 +96,12 @@ impl Cleaner {
         self.rewrite.as_deref()
     }
 
-    /// The rewrite, if it waits for this read.
+    /// Returns the rewrite if it is waiting for this read.
     pub fn reader(&mut self, read: ReadId) -> Option<&mut Rewrite> {
         self.rewrite.as_deref_mut().filter(|rewrite| rewrite.is_reading(read))
     }
 
-    /// The rewrite, if it waits for an entry from another replica.
+    /// Returns the rewrite if it is waiting for an entry from another replica.
     pub fn waiting_repair(&mut self) -> Option<&mut Rewrite> {
         self.rewrite.as_deref_mut().filter(|rewrite| rewrite.missing_entry().is_some())
     }
@@ -114,7 +110,8 @@ impl Cleaner {
         self.rewrite.is_none() && self.removals.is_empty()
     }
 
-    /// Drops the segments that recovery has found void or empty. Only then are the sealed ones sorted by sequence and LSN.
+    /// Drops the segments that recovery found to be invalid or empty. The sealed segments are sorted by sequence number
+    /// and LSN only after this.
     pub fn drop_unused(&mut self, cx: &mut CleanContext<'_, '_>) {
         while let Some(at) = cx.segments.sealed().iter().position(|sealed| sealed.is_unused) {
             self.drop_segment(cx, at);
@@ -128,7 +125,7 @@ impl Cleaner {
         self.remove(cx, &sealed);
     }
 
-    /// Whether the active segment needs a rewrite, which only a sealed one can get.
+    /// Whether the active segment needs a rewrite, for which it must be sealed first.
     pub fn wants_roll(
         &self,
         segments: &Segments,
@@ -159,8 +156,8 @@ impl Cleaner {
         }
         self.watch_space(cx);
 
-        // The files of replaced segments must be gone before the next rewrite. Only the header of
-        // their replacement tells recovery to ignore them.
+        // The files of replaced segments must be gone before the next rewrite, because only their replacement's header
+        // tells recovery to ignore them.
         if !self.removals.is_empty() {
             return;
         }
@@ -168,7 +165,7 @@ impl Cleaner {
             return self.begin_repair(cx, lsn, since);
         }
 
-        // A paused cleaner still assesses, so that the operator sees how much waits.
+        // A paused cleaner still assesses segments, so that the operator can see the backlog.
         let candidates = self.assess_all(cx);
         let run = choose_run(&candidates, cx.common.config.segment_bytes, self.is_space_low);
         let Some(run) = run.filter(|_| !self.is_paused) else { return };
@@ -201,7 +198,7 @@ impl Cleaner {
     }
 
     fn remove(&mut self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) {
-        // A reused file takes new records, so the reserve is filled up first.
+        // A reused file would fill up with new records, so replenish the disk reserve first.
         let is_reserve_whole =
             cx.common.free_bytes.is_none_or(|free| free >= cx.common.config.reserve_bytes);
         // A segment that was sealed early is larger than the next one needs to be.
@@ -213,14 +210,15 @@ impl Cleaner {
         self.removals.push(sealed, is_reserve_whole && is_worth_keeping, until);
     }
 
-    /// Gives up spare files that other lanes may need, and polls the free space while this lane has files to give back.
+    /// Releases spare files whose space other lanes may need, and polls the free space while this lane has files that
+    /// it could release.
     fn watch_space(&mut self, cx: &mut CleanContext<'_, '_>) {
-        // Spare files whose time ends by `until` are discarded. So `NEVER` discards all of them.
+        // Spare files that expire by `until` are discarded, so `NEVER` discards all of them.
         let until = if self.is_space_low { Monotonic::NEVER } else { cx.io.now.monotonic };
         cx.segments.preparer.discard_spares(cx.common, cx.io, until);
 
-        // The lane may have space to give back if it has a spare file or two sealed segments. With
-        // a bucket, one sealed segment is enough.
+        // The lane may have space to release if it has a spare file or two sealed segments. With tiered storage, one
+        // sealed segment is enough.
         let has_more = cx.segments.preparer.has_spares()
             || cx.segments.sealed().len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
@@ -232,7 +230,7 @@ impl Cleaner {
         }
     }
 
-    /// The free space of the disk was measured.
+    /// Called when the disk's free space has been measured.
     pub fn on_space(&mut self, common: &Common) {
         let needed = common.config.reserve_bytes.saturating_add(common.config.segment_bytes);
         self.is_space_low = common.free_bytes.is_some_and(|free| free < needed);
@@ -251,26 +249,25 @@ impl Cleaner {
         }
     }
 
-    /// Continues the work in progress. True if a rewrite has ended, so that the next one may be due.
+    /// Continues the work in progress. Returns true if a rewrite has finished, in which case the next one may be due.
     pub fn advance(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
         let has_ended = self.advance_rewrite(cx);
         if let Some(mut rewrite) = self.rewrite.take_if(|_| has_ended) {
             self.on_ended(cx, &mut rewrite);
         }
 
-        // If a file were gone while the manifest lists it, the next start would report a loss.
+        // If a file were removed while the manifest still lists it, the next startup would report data loss.
         if cx.manifest.lists_current_segments() {
             self.removals.advance(cx.common, cx.io);
         }
         has_ended
     }
 
-    /// Returns true if the rewrite is discarded, or its segment can take the place of the old ones
-    /// now.
+    /// Returns true if the rewrite was discarded, or if its segment can now replace the old ones.
     fn advance_rewrite(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
         let Some(rewrite) = &mut self.rewrite else { return false };
 
-        // An ordinary rewrite gives way to a pause and to a repair, between two of its disk orders.
+        // Between two disk requests, an ordinary rewrite yields to a pause or a repair.
         let is_repair = rewrite.repair_counts().is_some();
         let must_yield = self.is_paused || cx.damage.needs_rewrite().is_some();
         if must_yield && !is_repair && rewrite.can_continue() {
@@ -287,9 +284,8 @@ impl Cleaner {
             return rewrite.stage() == Stage::Discarded;
         }
 
-        // The new file is complete, but the swap may have to wait. A restore point (a backup in the
-        // bucket) may have begun during the rewrite, and still has to upload the old segments.
-        // Reads go on during that wait.
+        // The new file is complete, but the swap may have to wait, because a restore point that started during the
+        // rewrite may still need to upload the old segments. Reads continue during that wait.
         let sequences = rewrite.sequences().clone();
         let mut old = cx.segments.sealed().range(cx.segments.indexes_of(&sequences));
         if old.clone().any(|sealed| self.waits_for_cut(cx, sealed)) {
@@ -297,14 +293,14 @@ impl Cleaner {
             return false;
         }
 
-        // The old segments stay while they are in use. New reads are held back, or they could delay
-        // the swap for ever.
+        // The old segments stay while they are in use. New reads are held back, because they could otherwise delay the
+        // swap forever.
         let is_in_use = old.any(|sealed| cx.is_in_use(sealed));
         cx.reads.hold_back(cx.common, is_in_use.then_some(sequences));
         !is_in_use
     }
 
-    /// A disk order of the rewrite is complete.
+    /// Called when one of the rewrite's disk requests completes.
     pub fn on_rewrite_done(&mut self, common: &mut Common, done: &DiskDone) {
         if let Some(rewrite) = &mut self.rewrite
             && let Err(failure) = rewrite.on_done(done)
@@ -313,7 +309,7 @@ impl Cleaner {
         }
     }
 
-    /// Puts the new segment in the place of the old ones, or postpones them.
+    /// Replaces the old segments with the new one, or schedules a retry if the rewrite was discarded.
     fn on_ended(&mut self, cx: &mut CleanContext<'_, '_>, rewrite: &mut Rewrite) {
         let indexes = cx.segments.indexes_of(rewrite.sequences());
         let Some(new) = rewrite.finish(cx.io.memory) else {
@@ -332,7 +328,7 @@ impl Cleaner {
             let old = cx.take_segment(indexes.start);
             old_bytes += old.written_bytes();
             if old.sequence == new.sequence {
-                // The rename has taken this file's name.
+                // The rename has already replaced this file.
                 cx.common.order(cx.io, Purpose::Close, DiskOrder::Close { file: old.file });
             } else {
                 self.remove(cx, &old);
@@ -352,7 +348,8 @@ impl Cleaner {
         }
     }
 
-    /// A disk order for an old segment's file is complete. The last one may leave a file for reuse.
+    /// Called when a disk request for an old segment's file completes. The last request may leave a spare file for
+    /// reuse.
     pub fn on_removal_done(
         &mut self,
         common: &mut Common,
@@ -369,7 +366,7 @@ impl Cleaner {
         }
     }
 
-    /// Goes on with a discarded spare file: close, remove, and during an erasure sync the folder.
+    /// Continues removing a discarded spare file: close it, remove it, and during an erasure fsync the directory.
     pub fn on_spare_done(
         &self,
         common: &mut Common,
@@ -383,8 +380,8 @@ impl Cleaner {
                 let place = name::preparation(directory, lane, sequence);
                 common.order(io, Purpose::RemoveSpare, DiskOrder::Remove { place });
             }
-            // Only an erasure depends on the result: a power cut must not bring the file back after
-            // its end.
+            // Only an erasure depends on the result, because a power failure must not bring the file back after the
+            // erasure has finished.
             _ if self.erasure.is_none() => {}
             _ if has_failed => common.fail(LogFailure::Write),
             Purpose::RemoveSpare => {
@@ -395,7 +392,7 @@ impl Cleaner {
         }
     }
 
-    /// Releases the memory, and forgets all files. No disk order may be in flight.
+    /// Releases the memory and forgets all files. No disk request may be in flight.
     pub fn abandon(&mut self, memory: &mut dyn Memory) {
         if let Some(mut rewrite) = self.rewrite.take() {
             rewrite.finish(memory);

@@ -1,8 +1,5 @@
-//! Lays out a rewritten segment: the surviving entries in large commits, gap entries for the LSNs between them, and the
-//! index. Knows nothing of files.
-//!
-//! A *survivor* is an entry that the rewrite keeps. A *slot* is a buffer of the shard's memory
-//! pool.
+//! Lays out a rewritten segment: the surviving entries in large write groups, gap entries for the LSNs between them,
+//! and the index. This module does not deal with files.
 
 use std::collections::VecDeque;
 
@@ -20,10 +17,10 @@ use crate::step::Body;
 use crate::store::segment::{ActiveSegment, Indexed};
 use crate::write::commit::OpenCommit;
 
-/// Size of a commit, in bytes. A producer's commit may have to wait behind one: 0.2 ms at 1.3 GB/s.
+/// Write group size in bytes. A producer's write group may have to queue behind one, which takes 0.2 ms at 1.3 GB/s.
 const COMMIT_BYTES: usize = 256 << 10;
 
-/// Blocks that wait to be written. They own a reference to their slot.
+/// Blocks waiting to be written. They hold a reference to their buffer pool slot.
 #[derive(Clone, Copy, Debug)]
 pub struct Blocks {
     pub position: u64,
@@ -39,14 +36,14 @@ pub struct Output {
     partitions: Partitions,
     /// Epochs of the log up to the end of this segment.
     epochs: Epochs,
-    /// LSN behind the last entry so far.
+    /// The LSN after the last entry so far.
     next: Lsn,
     open: Option<OpenCommit>,
     pub ready: VecDeque<Blocks>,
 }
 
 impl Output {
-    /// Begins the segment with a checkpoint that has only epochs. All other state is in a later lane checkpoint.
+    /// Starts the segment with a checkpoint that contains only epochs. All other state is in a later lane checkpoint.
     pub fn new(
         memory: &mut dyn Memory,
         lane: LaneId,
@@ -83,13 +80,13 @@ impl Output {
         self.lane
     }
 
-    /// Adds a surviving entry, behind gaps for the entries that were left out.
+    /// Adds a surviving entry, preceded by gaps for any omitted entries.
     pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         self.put_gaps(memory, header.lsn);
         self.put(memory, header, body);
     }
 
-    /// Each epoch gets a gap of its own, so that a follower learns the whole epoch history.
+    /// Each epoch gets its own gap, so that a follower learns the complete epoch list.
     fn put_gaps(&mut self, memory: &mut dyn Memory, end: Lsn) {
         assert!(self.next <= end);
         while self.next < end {
@@ -141,7 +138,7 @@ impl Output {
         self.segment.commits += 1;
     }
 
-    /// Ends the segment at this LSN, and returns its index, without the states of partitions.
+    /// Ends the segment at this LSN and returns its index, without partition states.
     pub fn finish(&mut self, memory: &mut dyn Memory, end: Lsn) -> SegmentIndex {
         self.put_gaps(memory, end);
         self.close_commit(memory);

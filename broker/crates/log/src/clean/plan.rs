@@ -1,23 +1,23 @@
-//! Chooses the run of neighboring segments to rewrite. Pure arithmetic.
+//! Chooses the run of adjacent segments to rewrite. This is pure computation.
 //!
 //! The emptiest segment goes first, as in the greedy policy of Rosenblum and Ousterhout, "The Design and Implementation
-//! of a Log-Structured File System" (1992). A segment is rewritten when it is at most half alive. So the cleaner writes
+//! of a Log-Structured File System" (1992). A segment is rewritten when it is at most half live, so the cleaner writes
 //! no more than it frees, and sealed segments take at most twice their live bytes (I16).
 
 use std::ops::Range;
 
 use crate::store::segment::POINTS_TARGET;
 
-/// A sealed segment, as the choice sees it.
+/// A sealed segment as seen by the planner.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     pub file_bytes: u64,
-    /// Estimate of the bytes that a rewrite would keep.
+    /// Estimated bytes that a rewrite would keep.
     pub kept_bytes: u64,
-    /// Estimate of their index points.
+    /// Estimated number of index entries for the kept bytes.
     pub kept_points: u64,
     pub readiness: Readiness,
-    /// The segment begins at the LSN where the one before ends.
+    /// Whether the segment starts at the LSN where the previous one ends.
     pub is_adjacent: bool,
 }
 
@@ -25,12 +25,12 @@ pub struct Candidate {
 pub enum Readiness {
     /// The segment must stay as it is for now.
     Pinned,
-    /// The segment may be merged into the rewrite of a neighbor.
+    /// The segment may be merged into the rewrite of an adjacent segment.
     Idle,
     Due,
 }
 
-/// Returns the indexes of the next run. `is_space_low`: the new file should be as small as possible.
+/// Returns the segment indexes of the next run. If `is_space_low` is set, the new file is kept as small as possible.
 pub fn choose_run(
     all: &[Candidate],
     segment_bytes: u64,
@@ -40,20 +40,20 @@ pub fn choose_run(
     let (at, first) =
         due.min_by_key(|(_, candidate)| candidate.kept_bytes * 1024 / candidate.file_bytes)?;
 
-    // The new file needs its space before the old ones give theirs back.
+    // The new file needs its space before the old files release theirs.
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
     let mut kept = first.kept_bytes;
     let mut total = first.file_bytes;
-    // Space comes back only at the end of a run, so a run reads a few segments at most.
+    // Space is reclaimed only when a run finishes, so a run reads at most a few segments.
     let mut read = 0;
     let mut points = first.kept_points;
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
-        // `joins` adds a neighbor to the run's totals if it returns true. A neighbor that is not
-        // due may join if it is tiny. It may also join if it is small, the run already copies a
-        // fair amount, and the run still frees three quarters of its files.
+        // `joins` adds an adjacent segment to the run's totals if it returns true. A segment that is not due may join
+        // if it is tiny. It may also join if it is small, the run already copies a fair amount, and the run would still
+        // free three quarters of its files' size.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;

@@ -1,13 +1,10 @@
-//! Removes the files of segments that have left the log, or renames them for reuse. Each removal is durable before the
-//! next one begins, so that no crash leaves a hole in the series of segments.
+//! Removes the files of segments that were removed from the log, or renames them for reuse. Each removal is durable
+//! before the next one begins, so that no crash leaves a hole in the series of segments.
 //!
 //! ```text
 //! [sync the folder] ─┬─ close ─ remove ───┬─ sync the folder
 //!                    └─ rename to `.new` ─┘
 //! ```
-//!
-//! A *spare* is a file that is kept for reuse. A segment is *void* if its entries were truncated or
-//! replaced, but its file still exists.
 
 use std::collections::VecDeque;
 
@@ -22,7 +19,7 @@ use crate::store::segment::SealedSegment;
 #[derive(Debug, Default)]
 pub struct Removals {
     queue: VecDeque<Removal>,
-    /// The disk order in flight for the first of the queue.
+    /// The in-flight disk request for the file at the front of the queue.
     step: Option<Step>,
 }
 
@@ -30,7 +27,8 @@ pub struct Removals {
 struct Removal {
     spare: Spare,
     is_reused: bool,
-    /// Recovery found the segment void. The name of the file that voids it may not be durable yet.
+    /// Whether recovery found that the segment's entries had been truncated or replaced. The name of the file that
+    /// invalidates the segment may not be durable yet.
     is_void: bool,
 }
 
@@ -52,7 +50,7 @@ impl Removals {
         self.queue.iter().map(|removal| removal.spare.file_bytes).sum()
     }
 
-    /// `is_reused`: the file is worth keeping, until `kept_until`.
+    /// `is_reused` means that the file is worth keeping for reuse, until `kept_until`.
     pub fn push(&mut self, sealed: &SealedSegment, is_reused: bool, kept_until: Monotonic) {
         let SealedSegment { sequence, file, file_bytes, is_unused: is_void, .. } = *sealed;
         let spare =
@@ -63,8 +61,8 @@ impl Removals {
     /// Begins the next removal, if none is in progress.
     pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>) {
         if let (None, Some(next)) = (self.step, self.queue.front()) {
-            // A void segment may go only when the name of the file that voids it is durable. So the
-            // folder is synced first.
+            // An invalid segment may be removed only once the name of the file that invalidates it is durable, so fsync
+            // the directory first.
             let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
             self.order(common, io, step);
         }
@@ -88,7 +86,7 @@ impl Removals {
         common.order(io, Purpose::Removal, order);
     }
 
-    /// The disk order is complete. Returns a file that may be reused.
+    /// Called when the disk request completes. Returns a file that may be reused.
     pub fn on_done(
         &mut self,
         common: &mut Common,
@@ -117,7 +115,7 @@ impl Removals {
         None
     }
 
-    /// Forgets all files, which the log closes. The next start removes them.
+    /// Forgets all files. The log closes them, and the next startup removes them.
     pub fn abandon(&mut self) {
         self.queue.clear();
     }

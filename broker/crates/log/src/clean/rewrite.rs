@@ -1,13 +1,13 @@
-//! Rewrites a run of sealed segments as one file, with one disk order in flight.
+//! Rewrites a run of adjacent sealed segments as one file, with one disk request in flight at a time.
 //!
 //! ```text
-//! measure ─ create `.new` ─ copy ─ flush ─ rename over the first segment ─ sync the folder ─ done
+//! measure ─ create `.new` ─ copy ─ fsync ─ rename over the first segment ─ sync the folder ─ done
 //! ```
-//! The first pass verifies the entries and finds the size of the new file. The second pass copies the survivors. The
-//! rename is the one atomic step: before it a start removes the new file, after it the other files of the run.
+//! The first pass verifies the entries and finds the size of the new file. The second pass copies the entries that are
+//! still needed, and replaces the others with gaps. The rename is the atomic step: a restart before it removes the new
+//! file, and a restart after it removes the run's other files.
 //!
-//! A *run* is a series of neighboring segments, and a *survivor* is an entry of it that is still
-//! needed. Gaps replace the other entries. The *pace* pauses the work while producers use the lane.
+//! The work is throttled while producers use the lane.
 
 use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
@@ -37,7 +37,7 @@ use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// Bytes that are written between two flushes. A producer's flush brings them to the medium, too.
+/// Bytes written between two fsyncs. Any fsync for a producer has to persist these bytes too.
 const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;
 
 #[derive(Debug)]
@@ -46,15 +46,15 @@ pub struct Rewrite {
     stage: Stage,
     wait: Wait,
     source: Source,
-    /// Sequence of the last segment whose footer the first pass has ordered.
+    /// Sequence number of the last segment whose footer the first pass has requested.
     mapped: Option<u64>,
-    /// Receives that footer.
+    /// The buffer for that footer.
     footer_slot: Option<Slot>,
     output: Output,
     unflushed_bytes: u32,
     /// The new segment, once its footer is laid out.
     sealed: Option<SealedSegment>,
-    /// Set if the rewrite is a repair: it takes unreadable entries from other replicas.
+    /// Set if the rewrite is a repair, which fetches unreadable entries from other replicas.
     repair: Option<RepairCounts>,
     pace: Pace,
 }
@@ -80,7 +80,7 @@ struct Run {
     file: FileId,
     file_bytes: u64,
     nonce: u64,
-    /// Count of rewrites in the header of the new file.
+    /// The rewrite count for the new file's header.
     rewrites: u32,
 }
 
@@ -155,7 +155,7 @@ impl Run {
 }
 
 impl Rewrite {
-    /// `indexes`: the run among the sealed segments. The latest lane checkpoint must be committed.
+    /// `indexes` selects the run among the sealed segments. The latest lane checkpoint must be committed.
     pub fn new(cx: &mut RewriteContext<'_, '_>, indexes: Range<usize>, cleanable_end: Lsn) -> Self {
         let file = cx.io.ops.next_file(cx.common.config.owner);
         let nonce = cx.common.segment_nonces.draw();
@@ -163,14 +163,13 @@ impl Rewrite {
         let last = &cx.segments.sealed()[indexes.end - 1];
         let sequences = first.sequence..=last.last_sequence();
         let lsns = first.first_lsn..last.end_lsn;
-        // The manifest has the sum of these counts, which exposes a copy from before the rewrite.
+        // The manifest stores the sum of these counts, so that a stale copy from before the rewrite can be detected.
         let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
 
-        // A segment in which all has expired becomes a gap without being read.
-        // The exception is a segment that reaches beyond `cleanable_end`, the latest lane
-        // checkpoint: all entries from there on survive.
+        // A fully expired segment becomes a gap without being read. The exception is a segment that reaches beyond
+        // `cleanable_end`, the latest lane checkpoint: all entries from there on survive.
         let with_survivors =
             cx.segments.sealed().range(indexes).filter(|sealed| {
                 !sealed.is_expired(cx.partitions) || sealed.end_lsn > cleanable_end
@@ -196,12 +195,12 @@ impl Rewrite {
         Self { repair: Some(RepairCounts::default()), ..self }
     }
 
-    /// `None` if the rewrite is no repair.
+    /// Returns `None` if the rewrite is not a repair.
     pub fn repair_counts(&self) -> Option<RepairCounts> {
         self.repair
     }
 
-    /// Sequences of the old segments.
+    /// Sequence numbers of the old segments.
     pub fn sequences(&self) -> &RangeInclusive<u64> {
         &self.run.sequences
     }
@@ -215,12 +214,12 @@ impl Rewrite {
         self.stage
     }
 
-    /// True if only the pace holds the next step back.
+    /// Whether only throttling is holding back the next step.
     pub fn can_continue(&self) -> bool {
         self.wait == Wait::Nothing && !matches!(self.stage, Stage::Done | Stage::Discarded)
     }
 
-    /// Gives the next disk order, if the pace allows it.
+    /// Issues the next disk request, if throttling allows it.
     pub fn advance(&mut self, cx: &mut RewriteContext<'_, '_>, priority: Priority) {
         while self.can_continue()
             && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
@@ -260,7 +259,8 @@ impl Rewrite {
         }
     }
 
-    /// Gives the source the map of the segment that it reads next. Returns the order for the footer, if that comes first.
+    /// Gives the source the live map of the segment that it reads next. If the footer must be read first, returns that
+    /// request.
     fn map_segment(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
         let sealed = cx.segments.sealed_with(self.source.next()?)?;
         let trailer = sealed.trailer()?;
@@ -273,7 +273,7 @@ impl Rewrite {
             }
             cx.io.memory.release(slot);
         }
-        // Each segment's footer is ordered only once. The next call finds it in `footer_slot`.
+        // Each segment's footer is requested only once. The next call finds it in `footer_slot`.
         if self.mapped.replace(sealed.sequence) == Some(sealed.sequence) {
             return None;
         }
@@ -284,15 +284,14 @@ impl Rewrite {
         Some(DiskOrder::Read { file: sealed.file, position: trailer.image_position, slot, len })
     }
 
-    /// One step of the first pass. It lays the new file out as the second pass will, and throws the
-    /// blocks away.
+    /// One step of the first pass, which lays out the new file exactly as the second pass will but discards the blocks.
     fn measure(&mut self, cx: &mut RewriteContext<'_, '_>) {
         self.output.drop_ready(cx.io.memory);
         if let Some(from) = self.source.next() {
             return self.read(cx, from);
         }
 
-        // All is read, so the size of the file is known.
+        // Everything has been read, so the file size is known.
         let index = self.finish_output(cx);
         let (image, pages) = footer::lay_out(&index, self.run.nonce);
         self.run.file_bytes =
@@ -305,11 +304,11 @@ impl Rewrite {
         self.stage = Stage::Create;
     }
 
-    /// One step of the second pass: a flush, a write or a read, in this order of preference.
+    /// One step of the second pass: an fsync, a write or a read, in this order of preference.
     fn copy(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
         let Run { file, file_bytes, .. } = self.run;
 
-        // The last flush makes the whole file durable before its rename.
+        // The final fsync makes the whole file durable before it is renamed.
         let is_written = self.sealed.is_some() && self.output.ready.is_empty();
         let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
         if is_flush_due {
@@ -325,8 +324,8 @@ impl Rewrite {
         }
 
         match self.source.next() {
-            // Blocks that are still ready here do not fit the file that the first pass has
-            // measured. Entries have expired since, and the rest happens to need more padding.
+            // Any blocks still pending here do not fit in the file size that the first pass measured. Entries have
+            // expired since then, and the remaining ones happen to need more padding.
             _ if !self.output.ready.is_empty() => self.discard(),
             Some(from) => self.read(cx, from),
             None if is_written => self.stage = Stage::Rename,
@@ -337,8 +336,8 @@ impl Rewrite {
 
     fn finish_output(&mut self, cx: &mut RewriteContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
-        // A lane with one copy must not reuse offsets if later checkpoints are lost. A replica's log may be truncated here,
-        // so it must not know later offsets.
+        // A single-replica lane must not reuse offsets if later checkpoints are lost. A replicated log may be truncated
+        // here, so it must not record later offsets.
         if !cx.common.config.replicated {
             index.states = cx.partitions.committed_states();
         }
@@ -386,7 +385,7 @@ impl Rewrite {
         self.wait == Wait::Read(read)
     }
 
-    /// Takes the answer to a read. Returns the LSN of a corrupt entry that ends the rewrite.
+    /// Handles the result of a read. Returns the LSN of a corrupt entry that aborts the rewrite.
     pub fn on_read(
         &mut self,
         cx: &mut RewriteContext<'_, '_>,
@@ -410,7 +409,7 @@ impl Rewrite {
         None
     }
 
-    /// The disk order in flight is complete.
+    /// Called when the in-flight disk request completes.
     ///
     /// # Errors
     /// The disk has failed.
@@ -421,7 +420,7 @@ impl Rewrite {
             (Stage::Measure, _) => Stage::Measure,
             (Stage::DiscardClose, _) => Stage::DiscardRemove,
             (Stage::DiscardRemove, _) => Stage::Discarded,
-            // A lack of space or of file descriptors may pass, so it does not fail the log.
+            // Running out of space or file descriptors may be temporary, so it does not fail the log.
             (Stage::Create, DiskDone::Failed(Full | Resources | Exists)) => Stage::DiscardRemove,
             (_, DiskDone::Failed(_)) => return Err(LogFailure::Write),
             (Stage::Create | Stage::Copy, _) => Stage::Copy,
@@ -437,8 +436,8 @@ impl Rewrite {
         if let Wait::Entry(lsn) = self.wait { Some(lsn) } else { None }
     }
 
-    /// Takes another replica's version of the missing entry: the original, a compacted one, a gap, or the mark of a lost
-    /// one. Epoch and LSN identify it (I7). False if it is another entry.
+    /// Accepts another replica's version of the missing entry: the original, a compacted version, a gap, or a
+    /// lost-entry marker. The entry is identified by epoch and LSN (I7). Returns false if it is a different entry.
     pub fn fill_missing(&mut self, epochs: &Epochs, entry: &[u8]) -> bool {
         let (Wait::Entry(lsn), Some(counts), Ok(header)) =
             (self.wait, &mut self.repair, EntryHeader::decode(entry))
@@ -451,7 +450,7 @@ impl Rewrite {
             && header.lsns().contains(&lsn)
             && epochs.of(lsn) == Some(header.epoch)
             && is_possible(&header);
-        // The mark of a lost entry keeps the original header, so its body fails the checksum.
+        // A lost-entry marker keeps the original header, so its body fails the checksum.
         match header.check_body(body) {
             Ok(()) if is_same => counts.filled += 1,
             Err(_) if is_same && header.is_lost(body) => counts.marked_lost += 1,
@@ -462,8 +461,8 @@ impl Rewrite {
         true
     }
 
-    /// Puts a mark in the place of the missing entry. Gives the rewrite up, and returns false, if
-    /// that is not possible.
+    /// Replaces the missing entry with a lost-entry marker. If that is not possible, abandons the rewrite and returns
+    /// false.
     pub fn mark_lost(&mut self, epochs: &Epochs, header: Option<EntryHeader>) -> bool {
         let mark = header.and_then(lost_entry);
         let is_marked = mark.is_some_and(|entry| self.fill_missing(epochs, &entry));
@@ -473,7 +472,7 @@ impl Rewrite {
         is_marked
     }
 
-    /// Gives the rewrite up, unless it is past its rename. No disk order may be in flight.
+    /// Abandons the rewrite, unless the rename has already happened. No disk request may be in flight.
     pub fn discard(&mut self) {
         self.wait = Wait::Nothing;
         self.stage = match self.stage {
@@ -498,7 +497,7 @@ impl Rewrite {
     }
 }
 
-/// The entry that stands for a lost one with this header.
+/// Builds the marker for a lost entry with this header.
 fn lost_entry(header: EntryHeader) -> Option<Vec<u8>> {
     let len = Some(header.body_len as usize).filter(|len| *len <= FRAME_BYTES_HARD)?;
     let mut entry = header.encode().to_vec();

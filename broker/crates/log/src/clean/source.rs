@@ -1,10 +1,8 @@
-//! The input of a rewrite: which entries are read next, and which of them survive.
+//! The input of a rewrite: which entries to read next, and which of them survive.
 //!
-//! A rewrite reads in two *passes*. The first one searches the old segments for survivors, and the
-//! second one reads only where it has found some. `fate` has the rules for a single entry.
-//!
-//! A *survivor* is an entry that the rewrite keeps. To *thin* a batch is to remove the records that
-//! compaction has found to be no longer needed (the *superseded* ones).
+//! A rewrite reads in two passes. The first searches the old segments for surviving entries, and the second reads only
+//! the ranges where some were found. `fate` decides whether a single entry is kept, dropped, or stripped of its
+//! superseded records.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +26,7 @@ use crate::store::segment::POINT_EVERY_BYTES;
 /// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
 const READ_BYTES: u32 = 256 << 10;
 const FIRST_READ_BYTES: u32 = POINT_EVERY_BYTES as u32;
-/// Entries that one rewrite takes from other replicas, at most, and their bytes.
+/// Limits on the number and total size of the entries that one rewrite fetches from other replicas.
 const COPIES_MAX: usize = 8_192;
 const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;
 
@@ -37,29 +35,31 @@ pub struct Source {
     /// Entries that this pass still has to read.
     unread: VecDeque<Range<Lsn>>,
     pass: Pass,
-    /// LSN behind the last entry that was read.
+    /// The LSN after the last entry read.
     read_end: Lsn,
     /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
     cleanable_end: Lsn,
-    /// The compaction points at the start of the rewrite.
+    /// The compaction offsets at the start of the rewrite.
     committed: UpkeepImage,
-    /// Entries of other replicas in place of unreadable ones.
+    /// Entries from other replicas that replace unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
     thinner: Thinner,
-    /// Records that are removed by key. The first pass counts them: the second one skips ranges without survivors.
+    /// Records removed by key. They are counted in the first pass, because the second skips ranges without surviving
+    /// entries.
     pub records_compacted: u64,
 }
 
 #[derive(Debug)]
 enum Pass {
-    /// Searches for survivors. Each unread range is the rest of one segment.
+    /// Searches for surviving entries. Each unread range is the rest of one segment.
     First {
-        /// Map of the segment that is being read. `None` without an intact footer: only that is known to list every batch.
+        /// Live map of the segment being read. `None` if the footer is not intact, since only the footer is known to
+        /// list every batch.
         live_map: Option<LiveMap>,
-        /// The ranges with survivors so far.
+        /// The ranges found so far that contain surviving entries.
         surviving: VecDeque<Range<Lsn>>,
     },
-    /// Reads the ranges in which the first pass has found survivors.
+    /// Reads the ranges in which the first pass found surviving entries.
     Second,
 }
 
@@ -68,7 +68,7 @@ enum Fate {
     Kept,
     /// The batch survives with this body, which has fewer records.
     Thinned(Vec<u8>),
-    /// The helper thread must thin the batch first.
+    /// The helper thread must first remove the batch's superseded records.
     Undecided,
 }
 
@@ -92,7 +92,7 @@ impl Source {
         }
     }
 
-    /// LSN of the next entry to read. `None`: the pass is complete.
+    /// Returns the LSN of the next entry to read, or `None` if the pass is complete.
     pub fn next(&mut self) -> Option<Lsn> {
         while self.unread.pop_front_if(|range| range.is_empty()).is_some() {}
         self.unread.front().map(|range| range.start)
@@ -133,7 +133,7 @@ impl Source {
         Some(Piece::new(slot, 0, entry.len()))
     }
 
-    /// Passes the survivors among these verified entries, which begin at [`Self::next`], to the output.
+    /// Passes the surviving entries to the output. The given entries are verified and start at [`Self::next`].
     pub fn sift(&mut self, cx: &mut RewriteContext<'_, '_>, pieces: &[Piece], output: &mut Output) {
         let Some(mut range) = self.unread.pop_front() else { return };
 
@@ -148,9 +148,9 @@ impl Source {
                     Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
                 at += header.entry_bytes();
 
-                // A costly batch (compressed or large) is undecided until the helper thread has
-                // thinned it. From the first such batch on, this loop only collects copies for that
-                // thread. `range.start` stays there, so the next read repeats these entries.
+                // A costly batch (compressed or large) is undecided until the helper thread has removed its superseded
+                // records. From the first such batch on, this loop only collects copies for that thread. `range.start`
+                // stays at that batch, so the next read returns these entries again.
                 let bytes = cx.io.memory.piece(body);
                 let fate =
                     if costly.is_empty() { self.fate(cx, &header, bytes) } else { Fate::Undecided };
@@ -188,7 +188,8 @@ impl Source {
             }
         }
 
-        // The first pass notes where the survivors are, and skips the stretches in which the index shows none.
+        // The first pass records where the surviving entries are, and skips the stretches in which the index shows
+        // none.
         self.read_end = range.start;
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
@@ -215,10 +216,10 @@ impl Source {
             // The output makes its own checkpoint and gaps.
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
-            // No lane checkpoint stands for this entry yet, so a replica may still need it.
+            // No lane checkpoint covers this entry yet, so a replica may still need it.
             _ if header.lsn >= self.cleanable_end => return Fate::Kept,
             EntryKind::Batch => {}
-            // The lane checkpoint has the effects of all other kinds.
+            // The effects of all other entry kinds are captured in the lane checkpoint.
             _ => return Fate::Dropped,
         }
 
@@ -242,9 +243,9 @@ impl Source {
             }
         }
 
-        // An emptied batch is dropped, with two exceptions. The last batch below the compaction
-        // point leads consumers and followers to the end of the partition. The mark of a batch that
-        // is lost on all replicas tells readers of the loss.
+        // An emptied batch is dropped, with two exceptions. The last batch below the compaction offset lets consumers
+        // and followers advance to the end of the partition. The marker for a batch lost on all replicas tells readers
+        // about the loss.
         let is_last = next_offset >= self.committed.compacted_end(header.partition);
         if !is_last
             && !header.is_lost(body)

@@ -1,5 +1,5 @@
-//! Counts which bytes on the disk are alive, dead, or only allocated. These are estimates from the
-//! summaries of the segments, and need no read.
+//! Estimates how many bytes on disk are live, dead, or merely allocated. The estimates come from the segment summaries,
+//! so they need no reads.
 
 use super::Cleaner;
 use crate::compact::Compactor;
@@ -22,12 +22,12 @@ pub fn live_bytes(partition: &Partition, segments: &Segments, compactor: &Compac
 }
 
 impl Cleaner {
-    /// Divides the size of the log's files. `live`: the sum of [`live_bytes`] over all partitions.
+    /// Breaks down the size of the log's files. `live` is the sum of [`live_bytes`] over all partitions.
     pub fn space(&self, segments: &Segments, live: u64) -> LogSpace {
         let sealed: u64 = segments.sealed().iter().map(|sealed| sealed.file_bytes).sum();
         let written = segments.active().map_or(0, |active| active.position);
         let unwritten = segments.active().map_or(0, |active| active.file_bytes - active.position);
-        // These segments have left the log, but their files still take space.
+        // These segments are no longer in the log, but their files still take up space.
         let leaving = self.removals.bytes();
 
         LogSpace {

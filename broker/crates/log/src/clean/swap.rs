@@ -1,5 +1,5 @@
-//! Takes segments out of the log, and puts rewritten ones in. Every part that knows something about
-//! a segment learns of that here, within one step. The files are removed later (`removal`).
+//! Removes segments from the log and inserts rewritten ones. Every component that keeps state about a segment is
+//! updated here, within one step. The files are removed later, by `removal`.
 
 use corelog_protocol::ids::Lsn;
 
@@ -16,7 +16,7 @@ use crate::store::segment::SealedSegment;
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// The parts of the log that change when a segment leaves it, and the limits of cleaning.
+/// The parts of the log that change when a segment is removed, and the limits on cleaning.
 pub struct CleanContext<'a, 'i> {
     pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
@@ -29,9 +29,10 @@ pub struct CleanContext<'a, 'i> {
     pub damage: &'a mut Damage,
     pub compactor: &'a mut Compactor,
     pub retention: &'a Retainer,
-    /// The nonces of the segments that a restore point has still to upload.
+    /// Nonces of the segments that a restore point has yet to upload.
     pub cut_segments: &'a [u64],
-    /// Entries below this LSN are committed. `None` while recovered log starts may still be truncated.
+    /// The commit index: entries below this LSN are committed. `None` while recovered log start offsets may still be
+    /// truncated.
     pub committed_end: Option<Lsn>,
     /// See [`crate::Log::cleanable_end`].
     pub cleanable_end: Lsn,
@@ -45,7 +46,7 @@ impl<'i> CleanContext<'_, 'i> {
         RewriteContext { io, common, reads, tail, writer, segments, partitions, compactor }
     }
 
-    /// Whether a disk order may be in flight for the segment's file.
+    /// Whether a disk request may be in flight for the segment's file.
     pub(super) fn is_in_use(&self, sealed: &SealedSegment) -> bool {
         self.reads.is_reading(sealed.sequence)
             || self.retention.is_reading(sealed.sequence)
@@ -65,14 +66,14 @@ impl<'i> CleanContext<'_, 'i> {
         sealed
     }
 
-    /// Puts a rewritten segment into the log, at the index of those that were taken out for it.
+    /// Inserts a rewritten segment into the log, at the index of the segments it replaces.
     pub(super) fn put_segment(&mut self, index: usize, mut new: SealedSegment) {
         for part in 0..new.parts.len() {
             let at = self.partitions.ensure_at(new.parts[part].partition);
             self.partitions.add_bytes(at, new.parts[part].bytes);
 
-            // A log start may lie inside a batch, which the rewrite then had to keep whole. Its
-            // expired bytes are noted as stuck, or they would cause one rewrite after another.
+            // A log start offset may fall inside a batch, which the rewrite then had to keep whole. Its expired bytes
+            // are recorded as stuck, because they would otherwise trigger one rewrite after another.
             let is_all_expired = new.count_expired(&mut self.partitions.list[at as usize]);
             if !is_all_expired {
                 new.stuck_bytes += new.parts[part].expired_bytes;

@@ -1,10 +1,8 @@
-//! Removes superseded records from batches. Compressed and large batches are thinned on the helper thread.
+//! Re-encodes batches without the records that compaction has found to be superseded. Compressed and large batches are
+//! processed on the helper thread.
 //!
-//! A rewrite stops in front of such a batch, and offloads copies of all such batches in its read. When the results are
-//! there, it repeats the read. So it holds no buffer of the pool meanwhile.
-//!
-//! To *thin* a batch is to encode it again without its *superseded* records: those that compaction
-//! has found to be no longer needed.
+//! A rewrite stops before such a batch, and offloads copies of all such batches in the current read. When the results
+//! arrive, it repeats the read, so it holds no pool buffers in the meantime.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,9 +15,10 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::Lsn;
 use roaring::RoaringTreemap;
 
-/// Largest uncompressed batch that is thinned within a step.
+/// Largest uncompressed batch that is re-encoded within a step.
 const STEP_BYTES_MAX: usize = 128 << 10;
-/// A task ends with the batch at which its records reach this size, uncompressed. That bounds its time and its result.
+/// A task stops after the batch that brings its uncompressed size to this limit. This bounds its run time and the size
+/// of its result.
 const TASK_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
@@ -42,7 +41,7 @@ pub struct CostlyBatch {
 }
 
 impl Thinner {
-    /// Whether a task is running. Takes over the results of one that has ended.
+    /// Whether a task is running. Collects the results of a finished one.
     pub fn is_waiting(&mut self) -> bool {
         if let Some(finished) = self.pending.as_mut().and_then(Pending::take) {
             *self = Self { pending: None, finished };
@@ -50,7 +49,7 @@ impl Thinner {
         self.pending.is_some()
     }
 
-    /// `None`: the batch needs [`Self::offload`].
+    /// Returns `None` if the batch needs [`Self::offload`].
     pub fn thin(
         &mut self,
         header: &EntryHeader,
@@ -63,11 +62,11 @@ impl Thinner {
         if superseded_in(header, superseded).is_empty() {
             return Some(Thinned::Unchanged);
         }
-        // Only the helper thread thins this batch. Without its result, the caller must offload.
+        // Only the helper thread may process this batch. If there is no result yet, the caller must offload it.
         self.finished.remove(&header.lsn)
     }
 
-    /// Returns a task that thins at least the first of these batches.
+    /// Returns a task that removes the superseded records from at least the first of these batches.
     pub fn offload(&mut self, batches: Vec<CostlyBatch>) -> Task {
         let (task, pending) = Task::new(move |_| {
             let mut codec = Codec::default();
@@ -88,7 +87,7 @@ impl Thinner {
 }
 
 impl CostlyBatch {
-    /// `None` if the batch needs no task.
+    /// Returns `None` if the batch does not need a task.
     pub fn copy(header: EntryHeader, body: &[u8], superseded: &RoaringTreemap) -> Option<Self> {
         let superseded = is_costly(body).then(|| superseded_in(&header, superseded))?;
         (!superseded.is_empty()).then(|| Self { header, body: body.to_vec(), superseded })
@@ -107,7 +106,7 @@ fn superseded_in(header: &EntryHeader, superseded: &RoaringTreemap) -> RoaringTr
     offsets
 }
 
-/// Adds about the uncompressed size of the batch to `bytes`.
+/// Adds the batch's approximate uncompressed size to `bytes`.
 fn thin(
     codec: &mut Codec,
     header: &EntryHeader,
@@ -126,7 +125,7 @@ fn thin(
 
     match kept {
         Ok(Cow::Owned(body)) if body.len() <= BODY_BYTES_HARD => Thinned::Changed { body, removed },
-        // Nothing was removed, or the batch has grown too large by its new compression.
+        // Nothing was removed, or recompression made the batch too large.
         Ok(_) => Thinned::Unchanged,
         Err(_) => {
             // The batch cannot be decoded, and stays as it is. Finding that out may have cost a

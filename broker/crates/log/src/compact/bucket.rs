@@ -1,8 +1,4 @@
-//! Keeps compaction from getting ahead of the uploads to the bucket.
-//!
-//! The bucket has two sets of batches. The *history* has those that may leave the disks, and the
-//! *backup* serves only a restore. A *renewal* replaces the backup with a new one. A *purge*
-//! removes deleted values and aborted records from all replicas.
+//! Keeps compaction from getting ahead of the uploads to the bucket, for both the remote log and the backup.
 
 use std::sync::Arc;
 
@@ -12,24 +8,23 @@ use crate::format::tier::TierImage;
 use crate::format::transactions::StoredRange;
 use crate::state::partitions::Partition;
 
-/// The tombstones and aborted ranges that the cleaner must leave for the bucket.
+/// The tombstones and aborted ranges that the cleaner must keep for tiered storage.
 ///
-/// The bucket keeps records that the cleaner removes later. So it must also get the tombstones that delete them, and the
-/// ranges that abort them. Both simply stay a little longer.
+/// The bucket retains records that the cleaner later removes, so it must also get the tombstones that delete them and
+/// the ranges that abort them. Both are simply kept a little longer.
 #[derive(Debug)]
 pub struct BucketNeeds {
-    /// The bucket's contents, as the next lane checkpoint will list them. `None`: the lane has
-    /// never had a bucket.
+    /// The bucket's contents, as the next lane checkpoint will list them. `None` if the lane has never had a bucket.
     pub image: Option<Arc<TierImage>>,
-    /// Further uploads are to be expected.
+    /// Whether more uploads are expected.
     pub may_write: bool,
-    /// An upload has read batches that `image` does not list yet. While this holds, no purge may
-    /// end.
+    /// Whether an upload has read batches that `image` does not list yet. No purge may complete while this is set.
     pub is_uploading: bool,
 }
 
 impl BucketNeeds {
-    /// Whether the bucket has records of this transaction, and not yet its marker. A catalog gets the range with the marker.
+    /// Whether the bucket has records of this transaction but not yet its marker. The aborted range is added to a
+    /// catalog along with the marker.
     pub fn needs_range(&self, range: &StoredRange) -> bool {
         let end =
             self.image.as_ref().map_or(Offset(0), |image| image.partition(range.partition).end);
@@ -41,7 +36,7 @@ impl BucketNeeds {
         let Some(image) = &self.image else { return false };
         let listed = image.partition(partition.id);
 
-        // The history is never compacted, so it may have any older value.
+        // The remote log is never compacted, so it may contain any older value.
         if listed.history_end > partition.log_start {
             return true;
         }

@@ -1,4 +1,4 @@
-//! [`Digest`]: the keys and sizes of a batch's records. A scan takes them in slices, however costly the batch was to open.
+//! [`Digest`]: the keys and sizes of a batch's records. A scan processes them in time slices, however costly the batch was to decode.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ struct Listed {
     offset_delta: u32,
     /// Position in `keys`.
     key: Option<Range<u32>>,
-    /// About the uncompressed size.
+    /// The approximate uncompressed size.
     weight: u32,
     is_tombstone: bool,
 }
@@ -25,13 +25,14 @@ struct Listed {
 pub struct DigestRecord<'a> {
     pub offset_delta: u32,
     pub key: Option<&'a [u8]>,
-    /// A compressed record has no size of its own on disk. So each record gets a share of its entry's bytes.
+    /// A compressed record has no individual size on disk, so each record is assigned a proportion of its entry's
+    /// bytes.
     pub stored_bytes: u32,
     pub is_tombstone: bool,
 }
 
 impl Digest {
-    /// Has no records if the batch cannot be decoded, or exhausts the effort.
+    /// The digest is empty if the batch cannot be decoded or exceeds the effort budget.
     pub fn of(codec: &mut Codec, body: &[u8], effort: &mut Effort) -> Self {
         let plain = codec.open(body, effort).unwrap_or_default();
         let Ok(batch) = BatchView::check_header(&plain) else { return Self::default() };

@@ -1,15 +1,14 @@
-//! The latest record of each key, within a limit of memory.
+//! Tracks the latest record of each key, within a memory limit.
 //!
-//! Keys are compared whole, so no hash collision can delete a record. If they do not fit the
-//! memory, the table keeps the smallest ones. The scan then reads the partition again for the rest:
-//! each such read is a *pass*.
+//! Keys are compared in full, so a hash collision can never delete a record. If the keys do not fit in memory, the
+//! table keeps the smallest ones, and the scan makes additional passes over the partition for the rest.
 
 use std::collections::BTreeMap;
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-/// Memory of a key in the table besides its own bytes.
+/// Memory overhead per key in the table, in addition to the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
 
 /// The latest record of each key from `first` up to `end`.
@@ -29,12 +28,12 @@ pub struct Version {
     /// The record's share of its stored batch.
     pub bytes: u32,
     pub is_tombstone: bool,
-    /// An older record of the key is still on this replica's disk.
+    /// Whether an older record with this key is still on this replica's disk.
     pub has_older: bool,
 }
 
 impl KeyTable {
-    /// Notes a record, and returns the one that it supersedes.
+    /// Inserts a record, and returns the one that it supersedes.
     pub fn insert(&mut self, key: &[u8], version: Version, bytes_max: usize) -> Option<Version> {
         // Another pass is responsible for this key.
         if key < &*self.first || self.end.as_deref().is_some_and(|end| key >= end) {
@@ -72,7 +71,7 @@ impl KeyTable {
         self.latest.is_empty()
     }
 
-    /// Changes to the keys that had no room in this pass. Returns false if there are none.
+    /// Moves on to the keys that did not fit in this pass. Returns false if there are none.
     pub fn begin_next_pass(&mut self) -> bool {
         let Some(first) = self.end.take() else { return false };
         *self = Self { first, ..Self::default() };

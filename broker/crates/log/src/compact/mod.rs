@@ -1,25 +1,20 @@
-//! Compaction finds the records in the middle of a partition that are no longer needed. The cleaner
-//! (`clean`) then removes them. This folder changes no file.
+//! Compaction finds the records in the middle of a partition that are no longer needed, and the cleaner (`clean`) then
+//! removes them. This module does not modify any file.
 //!
-//! Take a partition with the records `a=1 b=1 a=2`:
+//! A record is superseded if a later record has the same key, its transaction was aborted, or it is a finished job in a
+//! queue. For a partition with the records `a=1 b=1 a=2`, one compaction cycle works like this:
 //!
-//! 1. The leader moves the partition's point behind `a=2`, in a lane checkpoint (`rounds`).
-//! 2. When that is committed, each replica reads its own copy up to the point, and finds `a=1`
-//!    (`scan`).
-//! 3. The cleaner counts `a=1` as dead, and leaves it out when it rewrites that segment.
+//! 1. The leader advances the partition's compaction offset, a [`CompactionPoint`], past `a=2` in a lane checkpoint
+//!    (`rounds`).
+//! 2. Once that is committed, each replica reads its own log up to the compaction offset, and finds `a=1` (`scan`).
+//! 3. The cleaner counts `a=1` as dead, and omits it when it rewrites that segment.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | superseded | A record that may go: a later one has its key, its transaction is aborted, or it is a queue's finished job. |
-//! | point | A [`CompactionPoint`]: the offset up to which all replicas may compact a partition. |
-//! | round | The three steps above. Its number is the LSN behind its lane checkpoint. |
-//! | strict round | The cleaner must rewrite every segment with a superseded record, however little space that frees. |
-//! | purge | A strict round whose end on all replicas the leader waits for. |
-//! | tombstone | A record without a value, which deletes its key. |
-//! | least lag, greatest lag | Kafka's `min.compaction.lag.ms` and `max.compaction.lag.ms`. |
+//! A cycle's number is the LSN after its lane checkpoint. In a *strict* cycle, the cleaner must rewrite every segment
+//! with a superseded record, however little space that frees. A purge is a strict cycle for which the leader waits
+//! until all replicas have finished.
 //!
-//! This file has step 2. The [`Compactor`] runs one scan at a time, keeps the findings in each
-//! partition's `progress`, and sums them up for the cleaner.
+//! This file implements step 2. The [`Compactor`] runs one scan at a time, keeps the results in each partition's
+//! `progress`, and aggregates them for the cleaner.
 
 mod bucket;
 mod digest;
@@ -48,11 +43,12 @@ use crate::store::segment::SealedSegment;
 pub struct Compactor {
     partitions: BTreeMap<PartitionId, Progress>,
     scan: Option<Box<Scan>>,
-    /// Sums of all partitions at the last tick, by the first LSN of a segment.
+    /// Totals over all partitions as of the last tick, keyed by the segment's first LSN.
     by_segment: BTreeMap<Lsn, Superseded>,
-    /// Strict rewrites wait for the scans of all rounds up to this one, so that one rewrite serves many partitions.
+    /// Strict rewrites wait for the scans of all compaction cycles up to this one, so that one rewrite serves many
+    /// partitions.
     gathered_round: u64,
-    /// Lowest [`Self::purged_round`] of the followers, while this replica leads.
+    /// Lowest [`Self::purged_round`] among the followers, while this replica is the leader.
     purged_by_followers: u64,
 }
 
@@ -60,7 +56,7 @@ pub struct Compactor {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Superseded {
     pub bytes: u64,
-    /// Some of them belong to a strict round.
+    /// Whether some of them belong to a strict compaction cycle.
     pub is_strict: bool,
 }
 
@@ -72,7 +68,8 @@ impl Superseded {
 
 impl Compactor {
     pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Thinning>) {
-        // Superseded keys may be unfinished jobs, so no finding may outlive the kind of its policy.
+        // A record superseded by key may be an unfinished job, so scan results must be discarded when the kind of
+        // policy changes.
         let kind = |policy: &Thinning| std::mem::discriminant(policy);
         if let Some(progress) = self.partitions.get(&partition)
             && policy.as_ref().map(kind) != Some(kind(&progress.policy()))
@@ -103,7 +100,7 @@ impl Compactor {
         self.scan.is_some()
     }
 
-    /// Forgets all findings.
+    /// Discards all scan results.
     pub fn start_over(&mut self, reads: &mut Reads) {
         for progress in self.partitions.values_mut() {
             *progress = Progress::new(progress.policy());
@@ -117,7 +114,7 @@ impl Compactor {
         }
     }
 
-    /// Offsets that the cleaner removes from a partition. `None`: there are none.
+    /// Returns the offsets that the cleaner should remove from a partition, or `None` if there are none.
     pub fn superseded(&self, partition: PartitionId) -> Option<&RoaringTreemap> {
         let offsets = &self.partitions.get(&partition)?.findings().superseded;
         (!offsets.is_empty()).then_some(offsets)
@@ -134,7 +131,7 @@ impl Compactor {
             .fold(Superseded::default(), Superseded::plus)
     }
 
-    /// The segment was dropped, or rewritten without its superseded records.
+    /// Called when the segment has been dropped, or rewritten without its superseded records.
     pub fn on_cleaned(&mut self, sealed: &SealedSegment) {
         for (partition, progress) in &mut self.partitions {
             progress.on_cleaned(*partition, sealed);
@@ -145,8 +142,8 @@ impl Compactor {
         self.purged_by_followers = round.0;
     }
 
-    /// This replica has completed all strict rounds up to the returned one. `None`: no purge waits
-    /// for the answer.
+    /// Returns the number up to which this replica has completed all strict compaction cycles, or `None` if no purge is
+    /// waiting for it.
     pub fn purged_round(&self, image: &UpkeepImage) -> Option<Lsn> {
         let is_purge =
             |point: &CompactionPoint| matches!(point.tombstones, Tombstones::Purging { .. });
@@ -154,9 +151,8 @@ impl Compactor {
             return None;
         }
 
-        // A follower reports one number for the whole lane, so the slowest partition decides. If no
-        // partition has a strict round left, the answer is `checkpoint_end`: the highest number
-        // that a round can have so far.
+        // A follower reports one number for the whole lane, so the slowest partition decides. If no partition has a
+        // strict cycle left, the result is `checkpoint_end`, the highest number that any cycle can have so far.
         let unfinished = image.compactions.iter().filter_map(|point| {
             let progress = self.partitions.get(&PartitionId(point.partition));
             let purged = progress.map_or(0, Progress::purged_round);
@@ -165,8 +161,9 @@ impl Compactor {
         Some(Lsn(unfinished.min().unwrap_or(image.checkpoint_end)))
     }
 
-    /// Takes over the findings of a scan, and begins the next one. Not called during a rewrite, which relies on
-    /// findings that do not change. `log_first`: first LSN of the log. `may_scan`: the points are committed.
+    /// Collects the results of a finished scan and starts the next one. Not called during a rewrite, which relies on
+    /// the results not changing. `log_first` is the log's first LSN, and `may_scan` means that the compaction offsets
+    /// are committed.
     pub fn on_tick(
         &mut self,
         config: &LogConfig,
@@ -183,7 +180,7 @@ impl Compactor {
         self.follow_purges(image);
         self.sum_by_segment(image);
 
-        // The oldest round is scanned first, so that no partition starves.
+        // The oldest compaction cycle is scanned first, so that no partition starves.
         let due = self.points(image).filter(|(point, progress)| progress.is_scan_due(point, now));
         let next = due.map(|(point, _)| *point).min_by_key(|point| point.round);
         self.gather_strict_rewrites(image, next.map(|point| point.round));
@@ -197,7 +194,7 @@ impl Compactor {
         }
     }
 
-    /// The leader's points, each with this replica's progress.
+    /// The leader's compaction offsets, each with this replica's progress.
     fn points<'a>(
         &'a self,
         image: &'a UpkeepImage,
@@ -207,7 +204,7 @@ impl Compactor {
             .filter_map(|point| Some((point, self.partitions.get(&PartitionId(point.partition))?)))
     }
 
-    /// Scans go by partition, but the cleaner chooses segments.
+    /// Scans work per partition, but the cleaner chooses segments.
     fn sum_by_segment(&mut self, image: &UpkeepImage) {
         self.by_segment.clear();
         for point in &image.compactions {
@@ -224,11 +221,11 @@ impl Compactor {
         }
     }
 
-    /// Holds strict rewrites back while more scans are due. A segment with 100 partitions would
-    /// otherwise be rewritten 100 times. `due_round`: the oldest round that is not scanned yet.
+    /// Holds back strict rewrites while more scans are due, because a segment with 100 partitions would otherwise be
+    /// rewritten 100 times. `due_round` is the oldest compaction cycle that has not been scanned yet.
     fn gather_strict_rewrites(&mut self, image: &UpkeepImage, due_round: Option<u64>) {
-        // `gathered_round` stands still while the findings of a scan wait for their rewrite.
-        // Otherwise later rounds could delay that rewrite for ever.
+        // `gathered_round` does not advance while a scan's results are waiting for their rewrite. Otherwise later
+        // cycles could delay that rewrite forever.
         let are_findings_waiting = self.points(image).any(|(point, progress)| {
             progress.is_purging(point) && progress.scanned_round() <= self.gathered_round
         });
@@ -236,8 +233,8 @@ impl Compactor {
             self.gathered_round = image.checkpoint_end;
         }
 
-        // A round that should share the rewrite is not scanned yet. Hide the strict flags from the
-        // cleaner for this tick: `sum_by_segment` sets them again at the next one.
+        // A cycle that should share the rewrite has not been scanned yet. Hide the strict flags from the cleaner for
+        // this tick: `sum_by_segment` sets them again at the next one.
         if due_round.is_some_and(|round| round <= self.gathered_round) {
             for sum in self.by_segment.values_mut() {
                 sum.is_strict = false;
@@ -245,7 +242,7 @@ impl Compactor {
         }
     }
 
-    /// A partition without a policy takes part for the time of a purge.
+    /// A partition without a compaction policy is tracked for the duration of a purge.
     fn follow_purges(&mut self, image: &UpkeepImage) {
         for point in &image.compactions {
             let partition = PartitionId(point.partition);
@@ -262,12 +259,12 @@ impl Compactor {
         }
     }
 
-    /// When [`Self::advance`] has something to do, if only time passes.
+    /// The next time at which [`Self::advance`] has work to do, if no other event occurs.
     pub fn deadline(&self) -> Option<Monotonic> {
         self.scan.as_ref()?.deadline()
     }
 
-    /// Continues the scan. True if it has just ended.
+    /// Continues the scan. Returns true if it has just finished.
     pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) -> bool {
         let Some(scan) = self.scan.as_mut().filter(|scan| scan.deadline().is_some()) else {
             return false;
@@ -276,7 +273,7 @@ impl Compactor {
         scan.is_done()
     }
 
-    /// The scan that waits for this read.
+    /// Returns the scan that is waiting for this read.
     pub fn reader(&mut self, read: ReadId) -> Option<&mut Scan> {
         self.scan.as_deref_mut().filter(|scan| scan.read() == Some(read))
     }

@@ -1,13 +1,8 @@
-//! How far this replica has come with the rounds of one partition, and whether another round would
-//! repay its scan.
+//! Tracks this replica's progress through one partition's compaction cycles, and decides whether another cycle would be
+//! worth its scan.
 //!
-//! A round is first *scanned*: its superseded records are known. It is *purged* when the cleaner
-//! has removed all of them from this disk.
-//!
-//! A *round* compacts the partition up to an offset that the leader has chosen, its *point*. A
-//! *strict* round forces the rewrites, however little they free. A record is *superseded* if it may
-//! go: a later one has its key, its transaction is aborted, or it is a queue's finished job. The
-//! *least* and *greatest lag* are Kafka's `min.compaction.lag.ms` and `max.compaction.lag.ms`.
+//! A cycle is first scanned, which identifies its superseded records. It counts as purged once the cleaner has removed
+//! all of them from this replica's disk.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};
@@ -18,23 +13,24 @@ use crate::state::partitions::Partition;
 use crate::step::{Compaction, LogConfig, Thinning};
 use crate::store::segment::SealedSegment;
 
-/// Ticks between the end of a partition's scan and its next round, at least, unless the greatest lag is shorter.
+/// Minimum ticks between the end of a partition's scan and its next compaction cycle, unless `max.compaction.lag.ms` is
+/// shorter.
 const COOLDOWN_TICKS: u64 = 10;
 
 /// A compacted partition on this replica. After a restart it is scanned again.
 #[derive(Debug)]
 pub struct Progress {
     policy: Thinning,
-    /// Jobs that the leader has listed as removed since its last round.
+    /// Jobs that the leader has listed as removed since its last compaction cycle.
     removed_jobs: u64,
     scanned_round: u64,
-    /// Latest round whose superseded records have all left this disk.
+    /// The latest compaction cycle whose superseded records have all been removed from this disk.
     purged_round: u64,
-    /// Result of the last scan, less the records that are gone since.
+    /// The result of the last scan, minus the records removed since.
     findings: Findings,
-    /// Earliest time for a round that no greatest lag demands.
+    /// Earliest time for the next cycle, unless `max.compaction.lag.ms` forces one.
     cooldown_end: Monotonic,
-    /// Earliest time for the next scan, after one has failed.
+    /// Earliest time to retry after a failed scan.
     retry_at: Monotonic,
 }
 
@@ -79,18 +75,18 @@ impl Progress {
         self.removed_jobs = self.removed_jobs.saturating_add(records);
     }
 
-    /// Whether a strict round is not purged yet.
+    /// Whether a strict compaction cycle has not been purged yet.
     pub fn is_strict(&self, point: &CompactionPoint) -> bool {
         self.purged_round < point.strict_round
     }
 
-    /// Whether the present findings wait for strict rewrites.
+    /// Whether the current scan results are waiting for strict rewrites.
     pub fn is_purging(&self, point: &CompactionPoint) -> bool {
         self.is_strict(point) && self.purged_round < self.scanned_round
     }
 
     pub fn is_scan_due(&self, point: &CompactionPoint, now: Monotonic) -> bool {
-        // New findings would add to the purge in progress, which might then never end.
+        // New scan results would add to the purge in progress, which might then never finish.
         self.scanned_round < point.round && !self.is_purging(point) && now >= self.retry_at
     }
 
@@ -99,7 +95,7 @@ impl Progress {
         Scan::new(point, self.policy, now)
     }
 
-    /// Takes over the findings of a scan that has ended. `log_first`: first LSN of the log.
+    /// Stores the results of a finished scan. `log_first` is the log's first LSN.
     pub fn on_scanned(&mut self, scan: Scan, config: &LogConfig, log_first: Lsn, now: Monotonic) {
         let cooldown = config.ticks(COOLDOWN_TICKS);
         let Some(Scanned { round, began_at, mut findings }) = scan.finish() else {
@@ -112,13 +108,12 @@ impl Progress {
         self.findings = findings;
         self.scanned_round = round;
 
-        // A large partition rests as long as its scan took, so it is scanned at most half of the
-        // time.
+        // A large partition cools down for as long as its scan took, so it is being scanned at most half of the time.
         let duration_ns = now.0.saturating_sub(began_at.0);
         self.cooldown_end = now + Nanos(cooldown.0.max(duration_ns));
     }
 
-    /// The segment was dropped, or rewritten without its superseded records.
+    /// Called when the segment has been dropped, or rewritten without its superseded records.
     pub fn on_cleaned(&mut self, partition: PartitionId, sealed: &SealedSegment) {
         let lsns = sealed.first_lsn..sealed.end_lsn;
         self.findings.superseded_bytes.retain(|lsn, _| !lsns.contains(lsn));
@@ -127,14 +122,15 @@ impl Progress {
         }
     }
 
-    /// Counts the scanned round as purged, if none of its findings is left.
+    /// Marks the scanned cycle as purged if none of its superseded records remain.
     pub fn advance_purged_round(&mut self) {
         if self.findings.superseded_bytes.is_empty() {
             self.purged_round = self.scanned_round;
         }
     }
 
-    /// Whether the newly removed jobs take half as many bytes as the last scan would read today, by its average record.
+    /// Whether the newly removed jobs make up at least half of the bytes that the last scan would read now. Their size
+    /// is estimated from that scan's average record size.
     pub fn are_removed_jobs_worth_a_round(&self, now: Monotonic) -> bool {
         let Findings { clean_bytes, record_count, record_bytes, .. } = self.findings;
         let removed_bytes =
@@ -144,13 +140,14 @@ impl Progress {
             && removed_bytes >= (clean_bytes + self.superseded_bytes()) / 2
     }
 
-    /// Whether enough is superseded, and a period of `rewrite_every_ms` has ended since the last round.
+    /// Whether enough data is superseded, and a `rewrite_every_ms` period has ended since the last compaction cycle.
     pub fn is_rewrite_due(&self, policy: Compaction, since_round_ms: std::ops::Range<i64>) -> bool {
-        /// A rewrite may end the lane's active segment. All partitions share the ends of these steps, and so the rewrites.
+        /// A rewrite may roll the lane's active segment. Periods are multiples of this step, so that partitions share
+        /// period boundaries and therefore rewrites.
         const STEP_MS: u64 = 30_000;
 
-        // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and
-        // `since_round_ms` leads from the time of the last round to that of a new one.
+        // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and `since_round_ms` spans
+        // from the time of the last cycle to the time of a new one.
         let Some(every_ms) = policy.rewrite_every_ms else { return false };
         let period_ms = ((every_ms / STEP_MS).max(1) * STEP_MS).cast_signed();
         let is_new_period =
@@ -163,8 +160,8 @@ impl Progress {
             && 1_000 * superseded >= u64::from(policy.dirty_permille_min) * scanned
     }
 
-    /// A round reads the whole partition. So it waits until enough of that is new, as with Kafka's dirty ratio,
-    /// or until half of the time is used that the greatest lag allows.
+    /// A compaction cycle reads the whole partition, so it waits until enough of the data is new, as with Kafka's dirty
+    /// ratio, or until half of `max.compaction.lag.ms` has elapsed.
     pub fn is_round_due(
         &self,
         policy: Compaction,
@@ -184,13 +181,13 @@ impl Progress {
             return true;
         }
 
-        // If retention has removed all that was scanned, the whole partition is new.
+        // If retention has removed everything that was scanned, the whole partition is new.
         let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
         let new_bytes = partition.bytes.saturating_sub(scanned_bytes);
         let is_dirty = 1_000 * new_bytes >= u64::from(dirty_permille_min) * partition.bytes
             || partition.log_start.0 >= self.findings.end;
-        // Rounds are also a quarter of the least lag apart, so that more records have become old
-        // enough to take part.
+        // Cycles are also at least a quarter of `min.compaction.lag.ms` apart, so that more records have become old
+        // enough to compact.
         let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;
         has_new && is_dirty && has_cooled_down
     }

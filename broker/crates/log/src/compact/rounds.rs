@@ -1,28 +1,22 @@
-//! The leader's side of compaction: decides when a partition begins its next round. The result is a
-//! list of points for the next lane checkpoint. No state changes here.
+//! The leader's side of compaction: decides when a partition starts its next compaction cycle. The result is a list of
+//! compaction offsets for the next lane checkpoint. This module changes no state.
 //!
-//! A round begins because enough records are new, because `segment.ms` has passed while many are
-//! superseded (`plan_by_key`), or as a purge. A purge has one of two reasons.
+//! A cycle starts because enough records are new, because `segment.ms` has elapsed while many records are superseded
+//! (`plan_by_key`), or as a purge. A purge forces the rewrites however little they free, and the leader waits until all
+//! replicas have finished it. There are two reasons for a purge.
 //!
-//! **Tombstones.** If a tombstone left before the value that it deletes, a replica that was away
-//! could bring that value back. So tombstones pass three states:
+//! **Tombstones.** If a tombstone were removed before the value that it deletes, a replica that had been offline could
+//! bring that value back. So tombstones go through three states:
 //!
 //! ```text
 //! None ─ a scan finds some ─► Purging ─ all replicas have purged ─► InGrace ─ time ─► None
 //! ```
-//! The grace period lets a consumer that has read the value read its tombstone too. One more round
-//! then removes the tombstones.
+//! The grace period lets a consumer that has read the value also read its tombstone. One more cycle then removes the
+//! tombstones.
 //!
-//! **Aborted transactions.** The lane remembers the range of each, until no replica has its
-//! records. Their markers stay until then, since clients end a range at its marker. A lane that is
-//! crowded with ranges purges early, even in partitions that are not compacted. Such a purge uses
-//! the state `Purging` as well.
-//!
-//! A partition's *point* is the offset up to which replicas may compact it. In a *round*, the
-//! leader moves the point, and each replica scans and cleans up to it. A *strict* round forces the
-//! rewrites, however little they free. A *purge* is a strict round whose end on all replicas the
-//! leader awaits. The *least* and *greatest lag* are Kafka's `min.compaction.lag.ms` and
-//! `max.compaction.lag.ms`.
+//! **Aborted transactions.** The lane remembers each aborted range until no replica has its records. The abort markers
+//! are kept until then, because clients end a range at its marker. A lane that accumulates too many ranges purges
+//! early, even in partitions that are not compacted. Such a purge also uses the `Purging` state.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +32,7 @@ use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{Compaction, LogConfig, Thinning};
 
-/// The facts from which the leader decides about rounds.
+/// The inputs from which the leader plans compaction cycles.
 pub struct RoundPlanner<'a> {
     pub config: &'a LogConfig,
     pub compactor: &'a Compactor,
@@ -50,11 +44,12 @@ pub struct RoundPlanner<'a> {
 }
 
 impl RoundPlanner<'_> {
-    /// The compaction points for a lane checkpoint that is appended now.
+    /// The compaction offsets for a lane checkpoint appended now.
     pub fn next_points(&self, partitions: &Partitions) -> Vec<CompactionPoint> {
         let Tail { upkeep, transactions, .. } = self.tail;
         let mut ids: BTreeSet<_> = self.compactor.partitions.keys().copied().collect();
-        // A partition that is no longer compacted keeps its point. Without it, reads would take jumps in its offsets for corruption.
+        // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the gaps
+        // in its offsets for corruption.
         ids.extend(upkeep.compactions.iter().map(|point| PartitionId(point.partition)));
         if transactions.is_crowded(self.config) {
             ids.extend(transactions.partitions_with_aborted());
@@ -74,10 +69,10 @@ impl RoundPlanner<'_> {
         let mut point = *self.tail.upkeep.compaction(partition.id).unwrap_or(&first);
 
         match self.compactor.partitions.get(&partition.id) {
-            // The next round depends on the findings of this one.
+            // The next cycle depends on this cycle's scan results.
             Some(progress) if progress.scanned_round() < point.round => {}
             Some(progress) => match progress.policy() {
-                // The least lag and the grace period of tombstones rely on the clock.
+                // `min.compaction.lag.ms` and the tombstone grace period rely on the clock.
                 Thinning::ByKey(_) if !self.config.is_clock_confirmed => {}
                 Thinning::ByKey(policy) => {
                     self.plan_by_key(&mut point, partition, progress, policy)
@@ -86,7 +81,7 @@ impl RoundPlanner<'_> {
                     self.plan_without_keys(&mut point, partition, progress)
                 }
             },
-            // The compactor takes this purge up at one of its next ticks.
+            // The compactor will pick up this purge in one of its next ticks.
             None if matches!(point.tombstones, Tombstones::Purging { .. }) => {}
             None => self.plan_aborted(&mut point, partition),
         }
@@ -100,18 +95,18 @@ impl RoundPlanner<'_> {
         progress: &Progress,
         policy: Compaction,
     ) {
-        // Records that are younger than the least lag take no part.
+        // Records younger than `min.compaction.lag.ms` are excluded.
         let time_max = self.time.saturating_sub_unsigned(policy.lag_ms_min);
         let since_last_ms = time_max.saturating_sub(point.time_max);
         let stable_end = self.stable_end(partition);
         let mut begins_round =
             progress.is_round_due(policy, partition, since_last_ms, stable_end, self.now);
 
-        // Partitions begin to purge at common times, and so share the rewrites.
+        // Partitions start purging at aligned times, so that they share the rewrites.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
         let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
 
-        // A purge ignores the least lag, so it may reach only as far as the last scan did.
+        // A purge ignores `min.compaction.lag.ms`, so it may reach only as far as the last scan did.
         let findings = progress.findings();
         let purge_end = if policy.lag_ms_min == 0 { stable_end } else { findings.end };
 
@@ -122,7 +117,7 @@ impl RoundPlanner<'_> {
             }
             Tombstones::Purging { end, round } if self.purged_everywhere(progress) >= round => {
                 point.tombstones = Tombstones::InGrace { end, since: self.time };
-                // A later round may be strict for a reason of its own.
+                // A later cycle may be strict for a different reason.
                 if point.strict_round == round {
                     point.strict_round = 0;
                 }
@@ -131,14 +126,14 @@ impl RoundPlanner<'_> {
                 if self.time >= since.saturating_add_unsigned(policy.tombstone_ms)
                     && !self.bucket.needs_tombstones(partition, Offset(end)) =>
             {
-                // From this round on, scans count these tombstones as superseded.
+                // From this cycle on, scans count these tombstones as superseded.
                 point.tombstone_end = point.tombstone_end.max(end);
                 point.tombstones = Tombstones::None;
                 begins_round = true;
             }
-            // The lane's table of transactions is half full, so its aborted ranges cannot wait. A
-            // point has only one state: tombstones in their grace period join this purge, and get a
-            // new grace period after it.
+            // The lane's transaction table is half full, so its aborted ranges cannot wait. A compaction offset has
+            // only one tombstone state, so tombstones in their grace period join this purge and get a new grace period
+            // afterward.
             Tombstones::None | Tombstones::InGrace { .. }
                 if self.wants_purge(partition, purge_end) =>
             {
@@ -148,14 +143,14 @@ impl RoundPlanner<'_> {
             _ => {}
         }
 
-        // Kafka can compact superseded records once `segment.ms` has rolled their segment. A lane's
-        // segment is shared by its partitions, and may stay open much longer. So once in each
-        // `segment.ms`, a strict round is forced if the superseded share reaches the dirty ratio.
+        // Kafka can compact superseded records once `segment.ms` has rolled their segment. A lane's segment is shared
+        // by its partitions and may stay open much longer. So once per `segment.ms`, a strict cycle is forced if the
+        // superseded fraction reaches the dirty ratio.
         let is_rewrite_due = progress.is_rewrite_due(policy, point.time_max..time_max);
         if begins_round || is_rewrite_due {
             self.begin_round(point, partition, time_max);
-            // A greatest lag promises that old values leave the disk, whether or not that frees
-            // much space.
+            // `max.compaction.lag.ms` promises that old values are removed from disk, whether or not that frees much
+            // space.
             if policy.lag_ms_max.is_some() || is_rewrite_due {
                 point.strict_round = self.new_round();
             }
@@ -173,7 +168,7 @@ impl RoundPlanner<'_> {
             if self.purged_everywhere(progress) >= round {
                 end_purge(point);
             }
-            // The ranges of this purge are still listed, and must not begin another one.
+            // This purge's ranges are still listed, and must not trigger another purge.
             return;
         }
 
@@ -183,14 +178,14 @@ impl RoundPlanner<'_> {
         self.plan_aborted(point, partition);
     }
 
-    /// Begins a purge of the aborted records in a partition without keys, if the lane needs that.
+    /// Starts a purge of the aborted records in a partition without keys, if the lane needs one.
     fn plan_aborted(&self, point: &mut CompactionPoint, partition: &Partition) {
         let end = self.stable_end(partition);
         if self.wants_purge(partition, end) {
             self.begin_round(point, partition, self.time);
             self.begin_purge(point, end);
         } else {
-            // A former policy may have left its state behind.
+            // A previous policy may have left its state behind.
             end_purge(point);
         }
     }
@@ -198,8 +193,8 @@ impl RoundPlanner<'_> {
     fn begin_round(&self, point: &mut CompactionPoint, partition: &Partition, time_max: i64) {
         point.round = self.new_round();
         point.time_max = time_max;
-        // A record of an open transaction may yet be aborted, so it must supersede nothing. A point
-        // never goes back.
+        // A record in an open transaction may still be aborted, so it must not supersede anything. A compaction offset
+        // never decreases.
         point.end = point.end.max(self.stable_end(partition));
     }
 
@@ -208,7 +203,7 @@ impl RoundPlanner<'_> {
         point.tombstones = Tombstones::Purging { end, round: self.new_round() };
     }
 
-    /// The number of a round that begins now: the LSN behind its lane checkpoint.
+    /// The number of a compaction cycle that starts now: the LSN after its lane checkpoint.
     fn new_round(&self) -> u64 {
         self.tail.next_lsn.0 + 1
     }
@@ -217,18 +212,18 @@ impl RoundPlanner<'_> {
         self.tail.transactions.stable_end(partition).0
     }
 
-    /// Whether the lane is crowded, and a purge of this partition up to `end` would drop a range.
+    /// Whether the lane has too many aborted ranges, and purging this partition up to `end` would drop one.
     fn wants_purge(&self, partition: &Partition, end: u64) -> bool {
         let transactions = &self.tail.transactions;
         transactions.is_crowded(self.config)
             && transactions.aborted_in(partition.id).any(|range| range.last.0 < end)
     }
 
-    /// The latest round whose superseded records no replica has any more.
+    /// The latest compaction cycle whose superseded records are gone from all replicas.
     fn purged_everywhere(&self, progress: &Progress) -> u64 {
         if self.bucket.is_uploading {
-            // Round 0 lets no purge end. The upload may have read aborted records, and looks up
-            // their ranges only at its end.
+            // Returning 0 keeps any purge from completing. The upload may have read aborted records, and looks up their
+            // ranges only when it finishes.
             0
         } else if self.config.replicated {
             progress.purged_round().min(self.compactor.purged_by_followers)
@@ -243,7 +238,7 @@ fn end_purge(point: &mut CompactionPoint) {
     point.tombstones = Tombstones::None;
 }
 
-/// Puts new points into a lane checkpoint, and drops the aborted ranges of each purge that has ended with them.
+/// Stores new compaction offsets in a lane checkpoint, and drops the aborted ranges of each purge that they complete.
 pub fn move_points(
     image: &mut CheckpointImage,
     points: Vec<CompactionPoint>,
@@ -257,8 +252,8 @@ pub fn move_points(
         let stage =
             |points: &UpkeepImage| points.compaction(range.partition).map(|point| point.tombstones);
         match stage(&old) {
-            // The purge has ended, so no replica has aborted records below `end`. A range stays
-            // only if it reaches `end`, or if the bucket has its records and not yet its marker.
+            // The purge is complete, so no replica has aborted records below `end`. A range is kept only if it reaches
+            // `end`, or if the bucket has its records but not yet its marker.
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.upkeep) => {
                 range.last.0 >= end || bucket.needs_range(range)
             }

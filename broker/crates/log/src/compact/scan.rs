@@ -1,19 +1,16 @@
-//! Reads one partition up to its compaction point, and finds its superseded records. It changes no
-//! file.
+//! Reads one partition up to its compaction offset and finds its superseded records, which the cleaner may then remove.
+//! It does not modify any file.
 //!
 //! ```text
 //! advance: read ─ on_batch: whole batches ─ open: unpack ─ take_records: each record ─ end_pass
 //! ```
-//! Every scan finds the batches of aborted transactions. Its [`Goal`] says what else it looks for.
-//! A scan for finished jobs first reads the list of removed jobs from the queues' state partition.
-//! An incomplete list is safe: the scan then only keeps more records.
+//! Every scan finds the batches of aborted transactions. Its [`Goal`] says what else it looks for. A scan for finished
+//! jobs first reads the list of removed jobs from the queues' state partition. An incomplete list is safe: the scan
+//! then only keeps more records.
 //!
 //! Each step does a bounded amount of work, so a large batch may take several steps.
 //!
-//! The *point* is the offset up to which the leader allows compaction. A record is *superseded* if
-//! the cleaner may remove it. If the keys do not fit the memory, the scan takes several *passes*.
-//! The *least lag* is Kafka's `min.compaction.lag.ms`. A *purge* is a compaction that all replicas
-//! must complete before tombstones or aborted ranges may go.
+//! If the keys do not fit in memory, the scan makes several passes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -39,13 +36,13 @@ use crate::read::{ReadContext, Reads};
 use crate::state::clock::corrected_time;
 use crate::step::{Pace, Priority, Read, ReadId, Thinning};
 
-/// Bytes per read. Each record costs a search in the table of keys, so reads are small to keep steps short.
+/// Bytes per read. Each record costs a lookup in the key table, so reads are small to keep steps short.
 const READ_BYTES: u32 = 64 << 10;
-/// Work of that search.
+/// The work charged for that lookup.
 const RECORD_WORK: u64 = 250;
-/// Work after which a step opens no further batch, and takes no further record.
+/// Amount of work after which a step stops opening batches and processing records.
 const STEP_WORK: u64 = 4 * SLICE_WORK;
-/// Keys that one step takes out of the table, at the end of a pass.
+/// Number of keys that one step drains from the table at the end of a pass.
 const KEYS_PER_STEP: usize = 2_048;
 
 #[derive(Debug)]
@@ -55,13 +52,13 @@ pub struct Scan {
     findings: Findings,
     pace: Pace,
     began_at: Monotonic,
-    /// The kind of the partition's policy has changed since the scan began.
+    /// Whether the kind of the partition's policy has changed since the scan began, which invalidates the scan.
     is_void: bool,
     next: Offset,
     goal: Goal,
     keys: KeyTable,
     codec: Codec,
-    /// The batch below `next`, while some of its records are still to be taken.
+    /// The batch just before `next`, while some of its records are still unprocessed.
     unfinished: Option<OpenBatch>,
 }
 
@@ -71,19 +68,19 @@ struct OpenBatch {
     /// First LSN of its segment.
     segment: Lsn,
     digest: Digest,
-    /// Present until the helper thread has made the digest.
+    /// Present until the helper thread has computed the digest.
     offloaded: Option<Pending<Digest>>,
 }
 
 #[derive(Debug)]
 enum Goal {
-    /// Finds the records that a later record with the same key supersedes.
+    /// Finds the records that are superseded by a later record with the same key.
     SupersededKeys,
     /// Reads the state partition up to `end`, which is its high watermark at the first read.
     ListOfJobs { removed: OffsetSet, end: Option<Offset> },
     /// Follows `ListOfJobs`: finds the records with the listed offsets.
     RemovedJobs(OffsetSet),
-    /// Reads only these ranges, which are sorted in descending order. `None` until the first read.
+    /// Reads only these ranges, sorted in descending order. `None` until the first read.
     AbortedRecords(Option<Vec<Range<Offset>>>),
 }
 
@@ -95,7 +92,7 @@ enum ScanState {
     Failed,
 }
 
-/// A scan that has succeeded.
+/// A successful scan.
 pub struct Scanned {
     pub round: u64,
     pub began_at: Monotonic,
@@ -109,11 +106,11 @@ pub struct Findings {
     pub end: u64,
     /// Offsets of the records to remove.
     pub superseded: RoaringTreemap,
-    /// Their stored bytes, by the first LSN of their segment.
+    /// Their stored size in bytes, keyed by the first LSN of their segment.
     pub superseded_bytes: BTreeMap<Lsn, u64>,
-    /// Stored bytes of the records that stay.
+    /// Stored bytes of the retained records.
     pub clean_bytes: u64,
-    /// Some records that stay are tombstones.
+    /// Whether any retained record is a tombstone.
     pub has_tombstones: bool,
     /// Number and stored bytes of all records that were read. Only a scan for jobs counts them.
     pub record_count: u64,
@@ -165,17 +162,17 @@ impl Scan {
         PartitionId(self.point.partition)
     }
 
-    /// Lets the scan run out, and drops its findings then.
+    /// Invalidates the scan. It runs to completion, and its results are then discarded.
     pub fn make_void(&mut self) {
         self.is_void = true;
     }
 
-    /// The read that the scan waits for.
+    /// The read that the scan is waiting for.
     pub fn read(&self) -> Option<ReadId> {
         if let ScanState::Reading(read) = self.state { Some(read) } else { None }
     }
 
-    /// Time of the next step. `None` during a read, and after the end.
+    /// Time of the next step. `None` during a read and once the scan has finished.
     pub fn deadline(&self) -> Option<Monotonic> {
         (self.state == ScanState::Ready).then(|| self.pace.resume_at())
     }
@@ -188,7 +185,7 @@ impl Scan {
         matches!(self.state, ScanState::Done | ScanState::Failed)
     }
 
-    /// `None` if the scan has failed, or is void.
+    /// Returns `None` if the scan failed or was invalidated.
     pub fn finish(self) -> Option<Scanned> {
         if !self.is_done() || self.is_void {
             return None;
@@ -196,7 +193,7 @@ impl Scan {
         Some(Scanned { round: self.point.round, began_at: self.began_at, findings: self.findings })
     }
 
-    /// Reads the next batches, if it is time.
+    /// Reads the next batches if the next step is due.
     pub fn advance(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
         let now = cx.io.now.monotonic;
         let priority = Priority::by_age(self.began_at, now, &cx.common.config);
@@ -225,7 +222,7 @@ impl Scan {
         if let Goal::ListOfJobs { end, .. } = &mut self.goal
             && self.next < bounds.log_start
         {
-            // A snapshot has replaced the unread records, and ends behind the old end.
+            // A snapshot has replaced the unread records, and it ends after the old end offset.
             *end = None;
         }
         self.next = self.next.max(cx.partitions.list[at as usize].disk_start());
@@ -266,12 +263,13 @@ impl Scan {
             Read::Ready { .. } | Read::Loading(_) | Read::Busy => {}
             Read::Waiting(read) => self.state = ScanState::Reading(read),
             Read::MarkedLost { to, .. } => self.next = to,
-            // Only a lane with one copy skips corrupt records. A replica repairs them, and its scan must see them.
+            // Only a single-replica lane skips corrupt records. A replicated lane repairs them, so its scan must see
+            // them.
             Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
             _ => self.state = ScanState::Failed,
         }
 
-        // The next read repeats the batches that this step does not reach.
+        // Batches that this step does not reach are read again by the next read.
         let mut work = 0;
         for piece in pieces {
             let mut rest = cx.io.memory.piece(piece);
@@ -292,7 +290,7 @@ impl Scan {
         }
     }
 
-    /// Moves behind a batch. If its records matter, returns the first LSN of its segment.
+    /// Advances past a batch. If its records need processing, returns the first LSN of its segment.
     fn on_batch(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -312,9 +310,9 @@ impl Scan {
             return None;
         }
 
-        // A scan by key ends at the first batch that is younger than the least lag. The exception
-        // is `is_purged`: a running purge covers the batch, so the scan must go on. The batch's
-        // time is first corrected for jumps of the leader's clock.
+        // A scan by key ends at the first batch that is younger than `min.compaction.lag.ms`. The exception is
+        // `is_purged`: a running purge covers the batch, so the scan must continue. The batch's time is first corrected
+        // for jumps of the leader's clock.
         let time = corrected_time(
             &cx.tail.upkeep.clock_steps,
             header.lsn,
@@ -331,7 +329,7 @@ impl Scan {
             return None;
         }
 
-        // Findings are counted by segment. A batch in no sealed segment belongs to the active one.
+        // Results are counted per segment. A batch that is not in a sealed segment belongs to the active one.
         let sealed = cx.segments.sealed_with(header.lsn).map(|sealed| sealed.first_lsn);
         let segment = sealed
             .or(cx.segments.active_first_lsn())
@@ -341,9 +339,8 @@ impl Scan {
             self.findings.clean_bytes += header.entry_bytes() as u64;
         }
 
-        // The lane knows every aborted range below a committed point. That holds also on a follower
-        // that gets gaps in place of cleaned entries, since the point's checkpoint lists the
-        // ranges.
+        // The lane knows every aborted range below a committed compaction offset. This holds even on a follower that
+        // receives gaps instead of cleaned entries, because the checkpoint with the compaction offset lists the ranges.
         let is_aborted = cx
             .tail
             .transactions
@@ -354,8 +351,8 @@ impl Scan {
             return None;
         }
         let is_aborted = is_aborted && !is_planted(Bug::AbortedRecordSupersedes);
-        // An aborted batch goes as a whole. An empty one has nothing left to remove: the cleaner
-        // keeps the last batch below a point even without records.
+        // An aborted batch is removed as a whole. An empty one has nothing left to remove: the cleaner keeps the last
+        // batch below a compaction offset even if it has no records.
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
             self.findings.remove_batch(header, segment);
             return None;
@@ -364,7 +361,7 @@ impl Scan {
         (!matches!(self.goal, Goal::AbortedRecords(_))).then_some(segment)
     }
 
-    /// Makes a batch the unfinished one. Returns a task if it is too costly for this step.
+    /// Makes this batch the current, unfinished one. Returns a task if the batch is too costly to decode in this step.
     fn open(
         &mut self,
         header: EntryHeader,
@@ -385,7 +382,7 @@ impl Scan {
         task
     }
 
-    /// Takes records of the unfinished batch, until the `work` of this step is enough.
+    /// Processes records of the unfinished batch until this step has done enough `work`.
     fn take_records(&mut self, cx: &ReadContext<'_, '_>, work: &mut u64) {
         let Self { unfinished: Some(batch), keys, findings, .. } = self else { return };
         if let Some(offloaded) = &mut batch.offloaded {
@@ -415,7 +412,7 @@ impl Scan {
                     removed.contains(Offset(version.offset)).then_some(version)
                 }
                 (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
-                // A record without a key is from before the topic was compacted. It stays.
+                // A record without a key predates compaction of the topic, and is kept.
                 (_, None) => None,
             };
             if let Some(superseded) = superseded {
@@ -424,8 +421,8 @@ impl Scan {
         }
     }
 
-    /// Removes a transaction marker when a tombstone or a finished job at its offset would be removed.
-    /// `is_listed`: its aborted range is still in the lane's state.
+    /// Removes a transaction marker when a tombstone or a finished job at its offset would be removed. `is_listed`
+    /// means that its aborted range is still in the lane's state.
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
             Goal::SupersededKeys => header.base_offset.0 < self.point.tombstone_end,
@@ -435,16 +432,16 @@ impl Scan {
         // A marker that is not due counts as a tombstone. In a topic with keys, the leader then
         // begins a purge, and later moves `tombstone_end` past the marker.
         self.findings.has_tombstones |= !is_due;
-        // The cleaner empties the last batch below a point instead of dropping it, and not every
-        // client can read an empty marker. A marker with a listed range stays too: clients end the
-        // range at it.
+        // The cleaner empties the last batch below a compaction offset instead of dropping it, and not every client can
+        // read an empty marker. A marker whose range is still listed is also kept, because clients end the range at the
+        // marker.
         let is_last = header.next_offset().0 >= self.point.end;
         if !is_last && is_due && !is_listed {
             self.findings.remove_batch(header, segment);
         }
     }
 
-    /// Empties the table of keys, a part in each step. Then the next pass begins, or the scan is done.
+    /// Drains the key table, a part in each step. Then the next pass starts, or the scan is done.
     fn end_pass(&mut self) {
         if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
             self.goal = Goal::RemovedJobs(std::mem::take(removed));
@@ -453,8 +450,8 @@ impl Scan {
         }
 
         for version in std::iter::from_fn(|| self.keys.pop()).take(KEYS_PER_STEP) {
-            // A tombstone goes after its grace period, and never while this disk has a value that
-            // it deletes.
+            // A tombstone is removed after its grace period, and never while this disk still has a value that it
+            // deletes.
             if version.is_tombstone
                 && version.offset < self.point.tombstone_end
                 && !version.has_older

@@ -1,14 +1,13 @@
-//! Copies a log to another data directory while it runs, for a move between the disks of one broker.
+//! Copies a running log to another data directory, to move it between a broker's disks.
 //!
 //! ```text
 //! manifest that lists a missing segment ─ segments, round by round ─ the log stops ─ the rest ─ true manifest
 //! ```
-//! Until the last step the copy looks like a log that has lost its files, so it never passes for a complete one. Nothing is
-//! written to the source, whose disk may be full. A failure of the copy does not fail the log.
+//! Until the last step the copy looks like a log that has lost its files, so it is never mistaken for a complete one.
+//! Nothing is written to the source, whose disk may be full. A failure of the copy does not fail the log.
 //!
-//! A *source* is a segment of the log, and a *target* is its file on the other disk.
-//!
-//! The vote is not copied. The replica makes a new one as if it had lost it (`shard/src/lanes/replication/lost_vote.rs`).
+//! The vote is not copied. The replica creates a new one as if it had lost its vote
+//! (`shard/src/lanes/replication/lost_vote.rs`).
 
 mod source;
 
@@ -26,22 +25,22 @@ use crate::format::manifest::Manifest;
 use crate::format::name;
 use crate::step::{Common, Io, Lifecycle, Purpose};
 
-/// Bytes of one read and write.
+/// Bytes per read and write.
 const PIECE_BYTES: u64 = 512 << 10;
 /// The log may stop for the rest of the copy when at most this many bytes are left.
 const NEARLY_DONE_BYTES: u64 = 4 << 20;
 
-/// How far the copy of a log is.
+/// The progress of copying a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyState {
     Copying,
     /// Little is left: see [`crate::Log::stop_with_copy`].
     NearlyDone,
-    /// The copy is durable, and has all that the stopped log has.
+    /// The copy is durable and contains everything in the stopped log.
     Complete,
-    /// The source could not be read, or the target not be written.
+    /// The source could not be read, or the target could not be written.
     Failed,
-    /// The copy was cancelled, or the log has stopped without it.
+    /// The copy was canceled, or the log stopped without it.
     Cancelled,
 }
 
@@ -50,17 +49,17 @@ enum Stage {
     Running,
     /// The log is writing its last entries.
     AwaitingStop,
-    /// The log writes nothing more.
+    /// The log has finished writing.
     Finishing,
     /// All segments are copied, and the manifest that lists them is being written.
     ListingSegments,
-    /// Only the first manifest is written: the source is lost.
+    /// Only the first manifest is written, because the source is lost.
     Abandoning,
-    /// All is decided. The open file remains to be closed.
+    /// The outcome is final, but the open file still has to be closed.
     Ending(CopyState),
 }
 
-/// The file in the target directory that stands for a segment.
+/// A segment's copy in the target directory.
 #[derive(Clone, Copy, Debug)]
 struct Target {
     nonce: u64,
@@ -72,26 +71,26 @@ struct Target {
 pub struct DiskCopy {
     to: DirectoryId,
     stage: Stage,
-    /// Orders that follow each other without a decision in between, the next one last.
+    /// Planned disk requests that run back to back, in reverse order.
     script: Vec<DiskOrder>,
-    /// The order in flight.
+    /// The disk request in flight.
     order: Option<DiskOrder>,
-    /// The open file in the target directory, with the sequence of its segment. The manifest's file has no sequence.
+    /// The open file in the target directory, with its segment's sequence number. The manifest file has none.
     open: Option<(FileId, Option<u64>)>,
     targets: BTreeMap<u64, Target>,
-    /// The content of the manifest's next write.
+    /// The manifest to write next.
     manifest: Manifest,
 
-    /// Size of the file that waits for a look at the free space.
+    /// Size of the file that is waiting for the free space check.
     needed_bytes: u64,
-    /// Bytes that may be copied until the next allowance. Negative after a larger piece.
+    /// Bytes that may be copied before the next allowance. Goes negative after a piece larger than the remainder.
     allowance: i64,
     copied_bytes: u64,
     left_bytes: u64,
 }
 
 impl DiskCopy {
-    /// `epoch`: the lane's present one.
+    /// `epoch` is the lane's current epoch.
     pub fn new(to: DirectoryId, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
         let lane = common.config.lane;
         let file = io.ops.next_file(common.config.owner);
@@ -109,7 +108,7 @@ impl DiskCopy {
             copied_bytes: 0,
             left_bytes: u64::MAX,
         };
-        // The lost entries may be of any epoch up to this one.
+        // The lost entries may be from any epoch up to this one.
         copy.manifest.promised = epoch;
         copy.manifest.accepted = epoch;
         let create =
@@ -123,7 +122,7 @@ impl DiskCopy {
         copy
     }
 
-    /// Makes this the copy of a failed log: it ends after the first manifest.
+    /// Turns this into the copy of a failed log, which finishes after the first manifest.
     pub fn without_entries(self) -> Self {
         Self { stage: Stage::Abandoning, ..self }
     }
@@ -138,14 +137,14 @@ impl DiskCopy {
         self.end(CopyState::Cancelled);
     }
 
-    /// The log is about to stop for this copy. Any other stop cancels the copy.
+    /// Called when the log is about to stop for this copy. Any other stop cancels the copy.
     pub fn await_stop(&mut self) {
         if self.stage == Stage::Running {
             self.stage = Stage::AwaitingStop;
         }
     }
 
-    /// The stopping log has made its last write.
+    /// Called when the stopping log has made its last write.
     pub fn on_last_write(&mut self) {
         if self.stage == Stage::AwaitingStop {
             self.stage = Stage::Finishing;
@@ -167,7 +166,7 @@ impl DiskCopy {
         self.copied_bytes
     }
 
-    /// Gives the next order, if none is in flight.
+    /// Issues the next disk request if none is in flight.
     pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>, original: &Original<'_>) {
         if self.stage != Stage::Abandoning && common.failure.is_some() {
             self.end(CopyState::Failed);
@@ -182,7 +181,7 @@ impl DiskCopy {
             self.plan_next(common, io, original);
         }
         let order = match self.stage {
-            // The rest of the script is void, and only the open file matters.
+            // The rest of the script is obsolete. Only the open file matters.
             Stage::Ending(_) => self.open.map(|(file, _)| DiskOrder::Close { file }),
             _ => self.script.pop(),
         };
@@ -191,14 +190,14 @@ impl DiskCopy {
         }
     }
 
-    /// All planned orders are complete: decides on the next ones.
+    /// Plans the next disk requests once all planned ones have completed.
     fn plan_next(&mut self, common: &Common, io: &mut Io<'_>, original: &Original<'_>) {
         match self.stage {
             Stage::Running if self.allowance > 0 && original.lifecycle.is_recovered() => {
                 self.plan_segments(common, io, &original.sources(false));
             }
             Stage::Finishing => {
-                // The replica is out of service now, so the allowance does not count.
+                // The replica is out of service now, so the allowance does not apply.
                 if self.plan_segments(common, io, &original.sources(true)) {
                     return;
                 }
@@ -234,7 +233,7 @@ impl DiskCopy {
         }
     }
 
-    /// True if no order is in flight, and none will follow.
+    /// Whether no disk request is in flight and none will follow.
     pub fn is_over(&self) -> bool {
         matches!(self.stage, Stage::Ending(_)) && self.order.is_none() && self.open.is_none()
     }
@@ -248,7 +247,8 @@ impl DiskCopy {
         common.order(io, purpose, order);
     }
 
-    /// The order in flight is complete. A read is followed by its write at once, which takes the slot.
+    /// Called when the in-flight disk request completes. A read is immediately followed by its write, which takes over
+    /// the buffer slot.
     pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
         let Some(order) = self.order.take() else { return };
 
@@ -294,7 +294,7 @@ impl DiskCopy {
         }
     }
 
-    /// The manifest's file is open: writes, flushes and closes it.
+    /// Writes, fsyncs and closes the manifest file once it is open.
     fn write_manifest(&mut self, common: &mut Common, io: &mut Io<'_>, file: FileId) {
         self.open = Some((file, None));
         let slot = io.memory.allocate(BLOCK_BYTES);
@@ -308,9 +308,10 @@ impl DiskCopy {
         );
     }
 
-    /// Plans the next step towards a copy of `sources`. False if they are copied as far as they go.
+    /// Plans the next step in copying `sources`. Returns false if they are fully copied so far.
     fn plan_segments(&mut self, common: &Common, io: &mut Io<'_>, sources: &[Source]) -> bool {
-        // A rewritten segment keeps its sequence. Only the nonce tells whether a copy is still that of its source.
+        // A rewritten segment keeps its sequence number, so only the nonce shows whether a copy still matches its
+        // source.
         let is_current = |sequence: u64, target: &Target| {
             let at = sources.binary_search_by_key(&sequence, |source| source.sequence);
             at.is_ok_and(|at| sources[at].nonce == target.nonce)
@@ -323,7 +324,7 @@ impl DiskCopy {
         self.left_bytes =
             sources.iter().map(|source| source.end.saturating_sub(copied_end(source))).sum();
 
-        // Outdated copies go first: a new copy may need the name and the space.
+        // Remove outdated copies first, because a new copy may need the name and the space.
         let outdated =
             self.targets.iter().find(|(sequence, target)| !is_current(**sequence, target));
         let outdated = outdated.map(|(sequence, _)| *sequence);
@@ -332,12 +333,12 @@ impl DiskCopy {
             .find(|source| copied_end(source) < source.end)
             .filter(|_| outdated.is_none());
 
-        // One target file is open at a time, and it is flushed before it is closed.
+        // One target file is open at a time, and it is fsynced before it is closed.
         match (self.open, outdated, next) {
             (Some((_, open)), _, Some(source)) if open == Some(source.sequence) => {
                 self.plan_piece(io, source)
             }
-            // The active segment stays open for its next commits.
+            // The active segment stays open for its next write groups.
             (Some(_), None, None) if self.stage != Stage::Finishing => return false,
             (Some((file, _)), ..) => {
                 self.plan([DiskOrder::Flush { file }, DiskOrder::Close { file }])

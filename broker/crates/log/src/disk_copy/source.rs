@@ -1,4 +1,4 @@
-//! The bytes of a running log that a copy may take: those that will not change any more.
+//! Determines which bytes of a running log can be copied: those that will no longer change.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// The log that is copied. The copy changes no part of it.
+/// The log being copied. Copying does not modify it.
 pub struct Original<'a> {
     pub lifecycle: &'a Lifecycle,
     pub segments: &'a Segments,
@@ -24,7 +24,7 @@ pub struct Original<'a> {
     pub replica: &'a ReplicaState,
 }
 
-/// A segment of the log, as far as it will not change any more.
+/// The part of a log segment that will no longer change.
 #[derive(Clone, Debug)]
 pub struct Source {
     pub sequence: u64,
@@ -33,12 +33,12 @@ pub struct Source {
     pub file_bytes: u64,
     /// End of the bytes that can be copied now.
     pub end: u64,
-    /// The bytes between the commits and the footer, which are skipped.
+    /// The bytes between the write groups and the footer, which are skipped.
     unused: Range<u64>,
 }
 
 impl Source {
-    /// The next bytes to copy from this position on.
+    /// The next byte range to copy, starting at this position.
     pub fn next_part(&self, position: u64) -> Range<u64> {
         if position < self.unused.start {
             position..self.unused.start
@@ -49,7 +49,7 @@ impl Source {
 }
 
 impl Original<'_> {
-    /// The segments by sequence. `is_final`: the log writes nothing more.
+    /// The segments, ordered by sequence number. `is_final` means that the log has finished writing.
     pub fn sources(&self, is_final: bool) -> Vec<Source> {
         let mut sources = Vec::new();
         for sealed in self.segments.sealed().iter().filter(|sealed| !sealed.is_unused) {
@@ -57,11 +57,12 @@ impl Original<'_> {
                 IndexLocation::Footer(trailer) => {
                     (sealed.file_bytes, sealed.commits_end..trailer.image_position)
                 }
-                // The segment's last commits or its footer may be in flight.
+                // The segment's last write groups or its footer may be in flight.
                 _ if !is_final && self.writer.is_in_flight(sealed.file) => (0, 0..0),
-                // The footer is still to be written, so only the commits can be copied now.
+                // The footer has not been written yet, so only the write groups can be copied now.
                 IndexLocation::Memory if !is_final => (sealed.commits_end, 0..0),
-                // Recovery walks such a segment, and needs the traces of damaged commits behind the last one.
+                // Recovery scans such a segment, and needs to see any traces of damaged write groups after the last
+                // one.
                 _ => (sealed.file_bytes, 0..0),
             };
             let SealedSegment { sequence, nonce, file, file_bytes, .. } = *sealed;
@@ -82,9 +83,9 @@ impl Original<'_> {
     pub fn final_manifest(&self, config: &LogConfig) -> Manifest {
         let mut manifest =
             self.manifest.next_content(config, self.segments, self.tail, self.replica);
-        // This does not take the promise back. The vote file is not copied, so the replica obeys no
-        // leader until it has promised the lane's current epoch, which is at least as high (see the
-        // shard's `lost_vote.rs`). A promise here would make it report the missing vote as a loss.
+        // This does not revoke the promise. The vote file is not copied, so the replica obeys no leader until it has
+        // promised the lane's current epoch, which is at least as high (see the shard's `lost_vote.rs`). A promise here
+        // would make it report the missing vote as a loss.
         manifest.promised = Epoch(0);
         manifest
     }

@@ -1,13 +1,12 @@
-//! The body of the log's checkpoint: the state of its partitions, their producers and its epochs. It is the first entry
-//! of each segment. So this state survives when the segments that it came from are dropped.
+//! The body of a log checkpoint: the state of the log's partitions, their producers and its epochs. A checkpoint is the
+//! first entry of each segment, so this state survives when the segments that it came from are dropped.
 //!
-//! `crc u32 | version u32 | rkyv image`. The CRC is verified first, then bytecheck validates the image.
-//! Version 6 has a length u32 and the lane's transactions in front of the image. Version 7 has another length and the
-//! owners behind the transactions. Version 8 has a third length and the state of the bucket.
+//! `crc u32 | version u32 | rkyv image`. The CRC is verified first, and then bytecheck validates the rkyv image.
+//! Version 6 adds a u32 length and the lane's transactions before the image. Version 7 adds another length and the
+//! owner accounts after the transactions. Version 8 adds a third length and the tiered storage state.
 //!
-//! An *image* is state as plain data for encoding. An *owner* is the account that has created a
-//! producer's state or a transaction. A value is *possible* if it lies in the range that a broker
-//! writes: a checksum does not stop forged bytes.
+//! A checksum does not stop forged bytes, so the decoder also checks that values are in the range that a broker would
+//! write.
 
 use std::sync::Arc;
 
@@ -27,9 +26,9 @@ const VERSION: u32 = 5;
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
 /// A lane that knows an owner writes this version.
 const VERSION_WITH_OWNERS: u32 = 7;
-/// A lane that has had a bucket writes this version.
+/// A lane that has had tiered storage writes this version.
 const VERSION_WITH_TIER: u32 = 8;
-/// Upper bounds for the size of a body, in bytes: fixed part, per partition, and per epoch.
+/// Upper bounds on the body size in bytes: the fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
 pub const CHECKPOINT_EPOCH_BYTES: usize = 16;
@@ -58,7 +57,7 @@ pub struct EpochImage {
     pub first_lsn: u64,
 }
 
-/// True if epochs and LSNs ascend, and all values are possible.
+/// Whether epochs and LSNs ascend and all values are in range.
 pub fn are_possible(epochs: &[EpochImage]) -> bool {
     epochs.is_sorted_by(|a, b| a.epoch < b.epoch && a.first_lsn < b.first_lsn)
         && epochs.last().is_none_or(|last| last.epoch < EPOCH_END && last.first_lsn <= POSITION_MAX)
@@ -75,7 +74,7 @@ pub struct CheckpointImage {
 }
 
 impl CheckpointImage {
-    /// Moves the times from which waits are counted along with a clock that jumps.
+    /// Shifts the timestamps that waits are measured from, to follow a clock jump.
     pub fn shift_times(&mut self, ClockStep { time: new_time, jump_ms, .. }: ClockStep) {
         let shift = |time: &mut i64| *time = time.saturating_add(jump_ms);
         self.producers.shift_times(jump_ms);
@@ -86,17 +85,16 @@ impl CheckpointImage {
         for point in &mut self.upkeep.compactions {
             shift(&mut point.time_max);
             if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
-                // `since` is when the grace period of these tombstones began. A jump back of the
-                // clock may only undo a jump forward that counted as downtime, and so shifted
-                // nothing. Moving `since` back would then end the period early. So it follows only
-                // jumps forward, and is capped at the new time.
+                // `since` is when the grace period of these tombstones began. A backward jump may merely undo a forward
+                // jump that counted as downtime and therefore shifted nothing. Moving `since` back would then end the
+                // period early, so it follows only forward jumps, and is capped at the new time.
                 *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }
     }
 }
 
-/// Upper bound of a body's size, in bytes, without [`UpkeepImage::list_bytes`], the transactions and the owners.
+/// Upper bound on the body size in bytes, excluding [`UpkeepImage::list_bytes`], the transactions and the owners.
 pub const fn bytes_bound(partitions: usize, producers: usize, epochs: usize) -> usize {
     CHECKPOINT_FIXED_BYTES
         + CHECKPOINT_PARTITION_BYTES * partitions
@@ -148,7 +146,7 @@ fn take_section<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(section)
 }
 
-/// `None` if the body is damaged, or of another version.
+/// Returns `None` if the body is damaged or has an unsupported version.
 pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     if body.len() < 8 || !is_body_intact(body) {
         return None;
@@ -171,7 +169,7 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
         _ => None,
     };
 
-    // rkyv needs aligned bytes, and the sections in front have any length.
+    // rkyv needs aligned bytes, but the preceding sections can have any length.
     let mut bytes = AlignedVec::<16>::with_capacity(rest.len());
     bytes.extend_from_slice(rest);
     let mut image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
@@ -228,7 +226,7 @@ mod tests {
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode(&damaged), None, "bit {bit}");
         }
-        // An attacker can compute the right CRC. Then bytecheck must refuse the image without a panic.
+        // An attacker can compute a valid CRC, so bytecheck must reject the bytes without panicking.
         for start in 8..body.len() {
             let mut hostile = body.clone();
             hostile[start..].fill(0xff);

@@ -1,7 +1,4 @@
-//! The header of a commit: 64 bytes at the start of a block.
-//!
-//! The *nonce* is a random number for each use of a segment file. A *local* entry, such as padding,
-//! concerns only this replica's files.
+//! The write group header: 64 bytes at the start of a block.
 
 use corelog_protocol::checksum::Crc;
 use corelog_protocol::ids::Lsn;
@@ -14,21 +11,21 @@ pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRLC");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommitHeader {
-    /// Nonce of the segment. A commit from an earlier use of the file has another one.
+    /// The segment's nonce. A write group left over from an earlier use of the file has a different one.
     pub nonce: u64,
-    /// Number of the commit in its segment, dense from 0.
+    /// Number of the write group within its segment, consecutive from 0.
     pub number: u64,
     /// File position of this header, which reveals a misdirected write.
     pub position: u64,
-    /// Bytes of the header and all entries, without the padding.
+    /// Size of the header and all entries in bytes, excluding padding.
     pub length: u32,
     pub entry_count: u32,
     /// Number of LSNs that the entries take: none for a local entry, several for a gap.
     pub lsn_count: u32,
     pub first_lsn: Lsn,
-    /// Every entry below this LSN was durable on this broker when the commit was written.
+    /// Every entry below this LSN was durable on this broker when the write group was written.
     pub durable_end: Lsn,
-    /// CRC32C over the header CRCs of the entries, in order. Reveals stale entries in their place.
+    /// CRC32C over the entries' header CRCs, in order. Detects stale entries where the real ones should be.
     pub entries_digest: u32,
 }
 
@@ -50,7 +47,8 @@ impl CommitHeader {
         bytes
     }
 
-    /// Reads the header at the start of `bytes`, whatever segment it belongs to. `None` if it is damaged.
+    /// Decodes the header at the start of `bytes`, regardless of which segment it belongs to. Returns `None` if it is
+    /// damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; COMMIT_HEADER_BYTES] = bytes.first_chunk()?;
         if u32_at(bytes, 0) != MAGIC || u32_at(bytes, 4) != crc(bytes) {
@@ -74,7 +72,7 @@ impl CommitHeader {
         sane.then_some(header)
     }
 
-    /// LSN behind the last entry.
+    /// The LSN after the last entry.
     pub const fn end_lsn(&self) -> Lsn {
         self.first_lsn.advance(self.lsn_count as u64)
     }

@@ -1,4 +1,4 @@
-//! The body of an epoch start: `crc u32 | bound of the producer table u32 | epoch before u64`.
+//! The body of an epoch start entry: `crc u32 | bound of the producer table u32 | epoch before u64`.
 
 use corelog_protocol::checksum::seal_body;
 use corelog_protocol::ids::Epoch;
@@ -16,9 +16,9 @@ pub fn encode(producers_max: u32, before: Epoch) -> [u8; BODY_BYTES] {
     body
 }
 
-/// The bound of the producer table from this entry on. 0: the body names none.
+/// The producer table's size limit from this entry on, or 0 if the body does not specify one.
 pub fn producers_max(body: &[u8]) -> u32 {
-    // An entry that was marked as lost keeps its length, and has the mark in place of the bound.
+    // An entry that was marked as lost keeps its length, and has the lost marker in place of the limit.
     let is_intact = body.len() == BODY_BYTES && body[4..8] != LOST_MARK[..];
     if is_intact { u32_at(body, 4) } else { 0 }
 }

@@ -1,15 +1,12 @@
-//! The footer of a sealed segment: its index as an rkyv image, and a trailer in the last 64 bytes of the file. It is
-//! written when all commits of the segment are durable, so it also proves that they were.
+//! The footer of a sealed segment: its index serialized with `rkyv`, and a trailer in the last 64 bytes of the file. It
+//! is written once all of the segment's write groups are durable, so it also proves that they were.
 //!
-//! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the trailer's
-//! CRC, the nonce and the image's CRC were verified. Then bytecheck validates it.
+//! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the
+//! trailer's CRC, the nonce and the image's CRC have been verified. It is then validated by bytecheck, rkyv's
+//! validator.
 //!
-//! The points lie in the [`pages`]. A footer of another version counts as missing, so recovery walks
-//! its segment. Release 0.4.0 still writes version 3 in the metadata lane.
-//!
-//! A *point* is an item of the index, and covers some neighboring batches of one partition. The
-//! *nonce* is a random number that tells this use of the file from earlier ones. *Bytecheck* is the
-//! validator of the serialization crate `rkyv`.
+//! The index entries are stored in the [`pages`]. A footer with a different version is treated as missing, so recovery
+//! scans its segment. Release 0.4.0 still writes version 3 in the metadata lane.
 
 use corelog_protocol::checksum::crc32c;
 use rkyv::util::AlignedVec;
@@ -30,7 +27,7 @@ pub const FOOTER_BYTES_MAX: u64 = 16 << 20;
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPartition {
     pub partition: u32,
-    /// Index of its first point in `SegmentIndex::points`.
+    /// Index of its first index entry in `SegmentIndex::points`.
     pub point_first: u32,
     pub point_count: u32,
     pub first_offset: u64,
@@ -39,11 +36,11 @@ pub struct IndexPartition {
     pub bytes: u64,
     /// Latest append time, in ms since the Unix epoch.
     pub time_max: i64,
-    /// Highest timestamp of its records. `i64::MIN`: it has none.
+    /// Highest timestamp of its records, or `i64::MIN` if there is none.
     pub timestamp_max: i64,
 }
 
-/// Batches of one partition that lie close together in the file.
+/// An index entry, covering batches of one partition that are close together in the file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPoint {
     pub offset: u64,
@@ -52,14 +49,14 @@ pub struct IndexPoint {
     pub position: u32,
     /// Bytes from there to the end of the last batch.
     pub length: u32,
-    /// Latest append time of the partition's batches from here up to its next point, in ms since the Unix epoch.
+    /// Latest append time of the partition's batches from here up to its next index entry, in ms since the Unix epoch.
     pub time: i64,
-    /// Highest timestamp of the records in these batches. `i64::MIN`: they have none.
+    /// Highest timestamp of the records in these batches, or `i64::MIN` if there is none.
     pub timestamp_max: i64,
 }
 
 impl IndexPoint {
-    /// File position behind the last batch.
+    /// File position just past the last batch.
     pub fn end(&self) -> u64 {
         u64::from(self.position) + u64::from(self.length)
     }
@@ -75,18 +72,18 @@ impl IndexPoint {
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct SegmentIndex {
     pub first_lsn: u64,
-    /// LSN behind the last entry.
+    /// The LSN after the last entry.
     pub end_lsn: u64,
     pub epoch_last: u64,
     /// Append time of the last entry.
     pub time_last: i64,
-    /// File position behind the last commit.
+    /// File position just past the last write group.
     pub commits_end: u64,
-    /// LSN behind the last entry that is replayed to the shard. 0: there is none.
+    /// The LSN after the last entry that is replayed to the shard, or 0 if there is none.
     pub replay_end: u64,
     /// Sorted by partition.
     pub partitions: Vec<IndexPartition>,
-    /// Grouped by partition, in the order of offsets. Empty in a stored image.
+    /// Grouped by partition, in offset order. Empty in the serialized form.
     pub points: Vec<IndexPoint>,
     /// All partitions of the lane when the segment was sealed.
     pub states: Vec<PartitionImage>,
@@ -105,10 +102,10 @@ impl SegmentIndex {
         self.points.get(first..first + partition.point_count as usize).unwrap_or(&[])
     }
 
-    /// Checks the relations between fields, which bytecheck does not know. The footer has `point_count` points.
+    /// Checks the relationships between fields, which bytecheck cannot. The footer has `point_count` index entries.
     fn is_sane(&self, file_bytes: u64, point_count: usize) -> bool {
         let sorted = self.partitions.is_sorted_by(|a, b| a.partition < b.partition);
-        // The points of each partition must follow those of the one before.
+        // Each partition's index entries must follow those of the previous partition.
         let mut end = 0;
         let ranges = self.partitions.iter().all(|entry| {
             let is_adjacent = u64::from(entry.point_first) == end;
@@ -135,7 +132,7 @@ impl SegmentIndex {
     }
 }
 
-/// Upper bound of a footer's size on disk, in bytes. `points` includes those of the lane page.
+/// Upper bound on a footer's size on disk, in bytes. `points` includes the index entries in the lane page.
 pub const fn bytes_bound(partitions: u64, points: u64, states: u64, epochs: u64) -> u64 {
     256 + 64 * partitions
         + 40 * points
@@ -144,7 +141,7 @@ pub const fn bytes_bound(partitions: u64, points: u64, states: u64, epochs: u64)
         + TRAILER_BYTES as u64
 }
 
-/// Location and checksum of the image.
+/// Location and checksum of the serialized index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Trailer {
     pub nonce: u64,
@@ -152,12 +149,12 @@ pub struct Trailer {
     pub image_position: u64,
     pub image_bytes: u64,
     pub image_crc: u32,
-    /// Bytes of the pages, which follow the image.
+    /// Size of the pages, which follow the serialized index.
     pub pages_bytes: u32,
 }
 
 impl Trailer {
-    /// Bytes of the image and the pages.
+    /// Total size of the serialized index and the pages.
     pub fn index_bytes(&self) -> u64 {
         self.image_bytes.saturating_add(self.pages_bytes.into())
     }
@@ -206,7 +203,7 @@ pub const fn disk_bytes(index_bytes: u64) -> u64 {
     blocks(index_bytes + TRAILER_BYTES as u64)
 }
 
-/// Returns the image and the pages of a footer.
+/// Returns a footer's serialized index and pages.
 pub fn lay_out(index: &SegmentIndex, nonce: u64) -> (AlignedVec, Vec<u8>) {
     let table = SegmentIndex {
         partitions: index.partitions.clone(),
@@ -222,8 +219,8 @@ pub fn encode(index: &SegmentIndex) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(index).expect("an index in memory serialises")
 }
 
-/// Reads the index from an image, without the points in pages.
-/// `None` if the image does not match the trailer, or has impossible values.
+/// Decodes the serialized index, without the index entries in the pages. Returns `None` if it does not match the
+/// trailer or has out-of-range values.
 pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
     if image.len() as u64 != trailer.image_bytes || crc32c(image) != trailer.image_crc {
         return None;
@@ -232,14 +229,14 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
 
-    // There is one page for each partition, and one for searches by LSN. Each ends with a seal: its
-    // number and checksum. All other bytes of the pages are points.
+    // There is one page per partition, plus one for lookups by LSN. Each ends with a seal, consisting of its number and
+    // checksum. All other bytes in the pages are index entries.
     let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
     let point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
     index.is_sane(file_bytes, point_count).then_some(index)
 }
 
-/// As [`decode`], with all points. `bytes` begin with the image.
+/// Like [`decode`], but including all index entries. `bytes` starts with the serialized index.
 pub fn decode_whole(trailer: &Trailer, bytes: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
     let (image, mut rest) = bytes.split_at_checked(trailer.image_bytes as usize)?;
     let mut index = decode(trailer, image, file_bytes)?;
@@ -333,7 +330,7 @@ mod tests {
             let mut damaged = image.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode(&trailer, &damaged, file_bytes), None);
-            // A forged image with a matching CRC may be refused or accepted, but must not cause a panic.
+            // A forged index with a matching CRC may be rejected or accepted, but must not cause a panic.
             let forged = Trailer { image_crc: crc32c(&damaged), ..trailer };
             let _ = decode(&forged, &damaged, file_bytes);
         }

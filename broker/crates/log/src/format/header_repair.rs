@@ -1,11 +1,8 @@
-//! Corrects a single wrong bit in a header. Bits often flip one at a time, and a lost header costs more than its own
-//! bytes: the length up to the next entry, or the offsets that the entry had.
+//! Corrects a single flipped bit in a header. Bits often flip one at a time, and losing a header loses more than its
+//! own bytes: the distance to the next entry, or the entry's offsets.
 //!
-//! A client can put a valid entry header into a record, so these functions must only be called where a header is known
-//! to have been written (I34).
-//!
-//! The *nonce* is a random number for each use of a segment file, which every commit header
-//! repeats.
+//! A client can embed a valid entry header in a record, so these functions must be called only at positions where a
+//! header is known to have been written (I34).
 
 use corelog_base::bit_flip;
 use corelog_protocol::batch::BATCH_FORMAT;
@@ -18,7 +15,7 @@ use super::commit_header::{COMMIT_HEADER_BYTES, CommitHeader, MAGIC};
 #[cold]
 pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
     let bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
-    // The known fields reject most bytes before the costly trial of every bit.
+    // The known fields reject most bytes before the costly search over every bit.
     if !resembles_entry_header(&bytes, lane) || wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes()) > 1
     {
         return None;
@@ -27,14 +24,15 @@ pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader>
         .filter(|header| header.lane == lane && header.lsn == lsn)
 }
 
-/// Decodes an entry header, or else corrects it as [`entry_header`] does. An intact header is returned even if it has
-/// another lane or LSN.
+/// Decodes an entry header, or else corrects it as [`entry_header`] does. An intact header is returned even if it has a
+/// different lane or LSN.
 pub fn decode_or_correct(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
     EntryHeader::decode(bytes).ok().or_else(|| entry_header(bytes, lane, lsn))
 }
 
 /// True if at most one bit differs from the fields that all entry headers of this lane share: magic number, version,
-/// lane, three zero bytes and batch format. Other bytes are never taken for such a header, with or without a correction.
+/// lane, three zero bytes and batch format. Other bytes are never mistaken for such a header, with or without a
+/// correction.
 pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
     let Some(bytes) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else { return false };
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
@@ -45,7 +43,7 @@ pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
     wrong <= 1
 }
 
-/// Restores a commit header with at most one wrong bit.
+/// Restores a write group header with at most one wrong bit.
 #[cold]
 pub fn commit_header(bytes: &[u8], nonce: u64, position: u64) -> Option<CommitHeader> {
     let bytes: [u8; COMMIT_HEADER_BYTES] = *bytes.first_chunk()?;
@@ -59,22 +57,22 @@ pub fn commit_header(bytes: &[u8], nonce: u64, position: u64) -> Option<CommitHe
         .filter(|header| header.nonce == nonce && header.position == position)
 }
 
-/// True if the bytes look like a damaged commit header of this segment: at most two bytes of the nonce are wrong, and
-/// the magic number or the position is right. A header from an earlier use of the file has another nonce.
+/// Whether the bytes look like a damaged write group header of this segment: at most two bytes of the nonce are wrong,
+/// and the magic number or the position is correct. A header from an earlier use of the file has a different nonce.
 pub fn is_damaged_commit_header(bytes: &[u8], nonce: u64, position: u64) -> bool {
     let field = |at: usize, expected: &[u8]| bytes.get(at..at + expected.len()) == Some(expected);
     let stored = bytes.get(8..16).unwrap_or_default();
     let intact_bytes =
         stored.iter().zip(nonce.to_le_bytes()).filter(|(found, own)| **found == *own);
-    // Six bytes leave a client one chance in 10^13 for each block that it fills with guesses.
+    // Requiring six bytes gives a client a one in 10^13 chance for each block that it fills with guesses.
     intact_bytes.count() >= 6
         && (field(0, &MAGIC.to_le_bytes()) || field(24, &position.to_le_bytes()))
 }
 
-/// True if a commit of this segment begins with these bytes, although its header is beyond repair. The remains of the
-/// nonce prove that the broker wrote the block, so the first entry follows the header.
+/// Whether a write group of this segment starts at these bytes, even though its header is beyond repair. What is left
+/// of the nonce proves that the broker wrote the block, so the first entry follows the header.
 ///
-/// A well-formed entry behind the header would prove nothing: a reused file is full of old record values.
+/// A well-formed entry after the header would prove nothing, because a reused file is full of old record values.
 pub fn begins_damaged_commit(bytes: &[u8], nonce: u64, position: u64) -> bool {
     // An intact header that names another position belongs to a misdirected write.
     is_damaged_commit_header(bytes, nonce, position) && CommitHeader::decode(bytes).is_none()

@@ -1,4 +1,4 @@
-//! The body of a log start entry: the new log starts of partitions.
+//! The body of a log start entry: the partitions' new log start offsets.
 
 use corelog_protocol::checksum::{is_body_intact, seal_body};
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -25,13 +25,13 @@ pub fn encode(starts: impl Iterator<Item = (PartitionId, Offset)>) -> Vec<u8> {
     body
 }
 
-/// Divides the bytes of two bodies. The second part is empty if there is only one.
+/// Splits two concatenated bodies. The second part is empty if there is only one.
 pub fn split_first(bodies: &[u8]) -> (&[u8], &[u8]) {
     let count = bodies.get(..8).map_or(0, |head| u32_at(head, 4));
     bodies.split_at_checked(body_bytes(count as usize)).unwrap_or((bodies, &[]))
 }
 
-/// `None` if the checksum, the count or an offset is wrong.
+/// Returns `None` if the checksum, the count or an offset is invalid.
 pub fn decode(body: &[u8]) -> Option<impl Iterator<Item = (PartitionId, Offset)>> {
     if body.len() < 8 || !is_body_intact(body) {
         return None;

@@ -1,12 +1,11 @@
-//! The manifest of a log: which segment files it has, and how far it is durable. It lies outside the lane's folder, so
-//! it tells a log that has lost files from one that never had them.
+//! A log's manifest records which segment files the log has and how far it is durable. It is stored outside the lane's
+//! folder, so it can distinguish a log that has lost files from one that never had them.
 //!
-//! The manifest may lag behind the log, but never claims more than the log has. All fields lie in the first sector of
-//! one block, so a torn write leaves the old manifest or the new one.
+//! The manifest may lag behind the log, but never claims more than the log has. All fields are in the first sector of
+//! one block, so a torn write leaves either the old manifest or the new one.
 //!
-//! It also repeats two epochs of the replica's *vote*, which is a file of its own. Like Raft's
-//! current term, the *promised* epoch bars older leaders. The *accepted* epoch is that of the
-//! latest leader that the log has followed.
+//! It also duplicates two epochs from the replica's vote, which is a separate file. The promised epoch fences off older
+//! leaders, like Raft's current term. The accepted epoch is that of the latest leader that the log has followed.
 
 use std::ops::RangeInclusive;
 
@@ -26,32 +25,37 @@ const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
-    /// Every entry below this LSN was durable. Segments that are newer than all listed ones may have truncated some.
+    /// Every entry below this LSN was durable. Some may have been truncated since by segments newer than all the listed
+    /// ones.
     pub durable_end: Lsn,
-    /// The replica's vote has promised at least this epoch. 0 in a lane with one copy.
+    /// The replica's vote has promised at least this epoch. 0 in a single-replica lane.
     pub promised: Epoch,
-    /// The log has had this epoch. In a replicated lane: the accepted epoch.
+    /// An epoch that the log has reached. In a replicated lane, this is the accepted epoch.
     pub accepted: Epoch,
-    /// Lanes with one copy only: the log has gone on without lost entries below this LSN. 0: it never has.
+    /// Single-replica lanes only: the log has continued despite losing entries below this LSN. 0 if that never
+    /// happened.
     pub lost_end: Lsn,
     /// LSN of the first entry in the listed segments.
     pub first_lsn: Lsn,
-    /// Sum of the listed segments' counts of rewrites. Only an old copy of a segment makes that sum fall.
+    /// Sum of the listed segments' rewrite counts. Only a stale copy of a segment can make this sum decrease.
     pub rewrites: u64,
     /// LSN of the next entry that the scrub reads. `None` between two passes.
     pub scrub_position: Option<Lsn>,
-    /// Sequences of the segments that must exist, ascending. A rewritten segment stands for all that it replaces.
+    /// Sequence numbers of the segments that must exist, in ascending order. A rewritten segment covers all the
+    /// segments that it replaces.
     segments: Vec<RangeInclusive<u64>>,
 }
 
 impl Manifest {
-    /// Stands in for the manifest of a log that is gone with all its files. Its end is unknown, and assumed far away.
+    /// Substitutes for the manifest of a log whose files are all gone. The log's end is unknown, and is assumed to be
+    /// far ahead.
     pub fn of_vanished_log() -> Self {
         Self { durable_end: Lsn(1 << 32), segments: vec![0..=0], ..Self::default() }
     }
 
-    /// Lists the segments with these ascending sequences. Each start leaves a hole between them. If there are too many
-    /// holes, segments behind the oldest range are left out: the loss of one still shows as a gap in the LSNs.
+    /// Lists the segments with these ascending sequence numbers. Each startup leaves a hole in the numbers. If there
+    /// are too many holes, segments after the oldest range are omitted, since the loss of one still shows up as a gap
+    /// in the LSNs.
     pub fn set_segments(&mut self, sequences: impl Iterator<Item = RangeInclusive<u64>>) {
         self.segments.clear();
         for range in sequences {
@@ -68,17 +72,18 @@ impl Manifest {
         }
     }
 
-    /// Sequence of the oldest listed segment.
+    /// Sequence number of the oldest listed segment.
     pub fn oldest_sequence(&self) -> Option<u64> {
         self.segments.first().map(|range| *range.start())
     }
 
-    /// Sequence of the newest listed segment.
+    /// Sequence number of the newest listed segment.
     pub fn newest_sequence(&self) -> Option<u64> {
         self.segments.last().map(|range| *range.end())
     }
 
-    /// Returns the listed sequences that no file stands for, ascending. `present` is ordered by its starts.
+    /// Returns the listed sequence numbers that no file covers, in ascending order. `present` must be sorted by range
+    /// start.
     pub fn missing(&self, present: &[RangeInclusive<u64>]) -> Vec<RangeInclusive<u64>> {
         let mut missing = Vec::new();
         for listed in &self.segments {
@@ -120,7 +125,7 @@ impl Manifest {
         put(block, CRC_COVERED_BYTES, &crc.to_le_bytes());
     }
 
-    /// `None` if the block is damaged, or the manifest of another lane or broker.
+    /// Returns `None` if the block is damaged or belongs to another lane or broker.
     pub fn decode(lane: LaneId, incarnation: Incarnation, block: &[u8]) -> Option<Self> {
         let is_ours = block.len() >= CRC_COVERED_BYTES + 4
             && u64_at(block, 0) == MAGIC

@@ -1,4 +1,5 @@
-//! Names of a log's files. A segment has 20 digits and `.seg`, or `.new` while it is being prepared or waits for reuse.
+//! Log file names. A segment's name is 20 digits plus `.seg`, or `.new` while it is being prepared or is waiting for
+//! reuse.
 
 use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_protocol::ids::LaneId;
@@ -9,7 +10,7 @@ pub enum Name {
     Segment(u64),
     /// A file in preparation, or a spare one. It contains no acknowledged data.
     Preparation,
-    /// A file of other origin, which stays untouched.
+    /// An unrelated file, which is left alone.
     Other,
 }
 
@@ -37,7 +38,7 @@ pub fn preparation(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskP
     DiskPath { directory, path: format!("lanes/{lane}/{sequence:020}.new").into() }
 }
 
-/// Name for a file that had the name of a segment, but no header of this log. The log never touches it again.
+/// The new name for a file that was named like a segment but has no header of this log. The log never touches it again.
 pub fn unusable(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskPath {
     DiskPath { directory, path: format!("lanes/{lane}/{sequence:020}.unusable").into() }
 }

@@ -1,10 +1,8 @@
-//! The section of a checkpoint that names the owner of each item in the tables of producers and
-//! transactions.
+//! The section of a checkpoint that records the owner of each item in the producer and transaction tables.
 //!
-//! The *owner* of an item is an [`Account`]: a user, an application without a login, or the broker
-//! itself (`Account::Reserve`). The log needs it to divide a full table fairly, and to keep users
-//! with the same producer id apart. A *pair* is an item in the table of producers: one producer id
-//! in one partition.
+//! An item's owner is an [`Account`]: a user, an application without a login, or the broker itself
+//! (`Account::Reserve`). The log needs it to share a full table fairly, and to distinguish users with the same producer
+//! id.
 //!
 //! Thousands of items share a few owners, so each name is stored once:
 //!
@@ -20,12 +18,12 @@ use corelog_protocol::ids::{PartitionId, ProducerId};
 
 const FORMAT: u8 = 1;
 
-/// Upper bound for an encoded image without its names and indexes, and for an empty section of transactions, in bytes.
+/// Upper bound in bytes on the encoded section without its names and indexes, plus an empty transactions section.
 pub const OWNERS_FIXED_BYTES: usize = 96;
 /// Bytes for the owner of one item.
 pub const OWNER_INDEX_BYTES: usize = size_of::<u16>();
 
-/// The owners of a table's items, in the order of those items. Empty if all are unknown.
+/// The owners of a table's items, in item order. Empty if all are unknown.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OwnerList {
     accounts: Vec<Account>,
@@ -33,8 +31,8 @@ pub struct OwnerList {
     indexes: Vec<u16>,
 }
 
-/// Names the sender of this producer's next batch in this partition. A stored batch has no field
-/// for that, so the leader *announces* it in an entry before the batch.
+/// Identifies the sender of this producer's next batch in this partition. A stored batch has no field for that, so the
+/// leader announces it in an entry before the batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PairOwner {
     pub partition: PartitionId,
@@ -42,14 +40,14 @@ pub struct PairOwner {
     pub owner: Account,
 }
 
-/// The owners in a table of producers.
+/// The owners in a producer table.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerOwners {
     pub pairs: OwnerList,
-    /// The latest announcement, if this checkpoint lies between it and its batch.
+    /// The latest announcement, if this checkpoint falls between it and its batch.
     pub announced: Option<PairOwner>,
-    /// The users whose pairs a full table has dropped. Retries of other users are safe to append.
-    /// An empty list rules out no user.
+    /// The users whose producer entries were evicted from a full table. Retries from other users are safe to append. An
+    /// empty list does not rule out any user.
     pub evicted: Vec<Account>,
 }
 
@@ -77,7 +75,7 @@ impl OwnerList {
         let mut positions = BTreeMap::new();
         let mut previous = None;
         for owner in owners {
-            // Neighbors mostly have one owner, and then need no search.
+            // Adjacent items usually have the same owner, which avoids the lookup.
             let index = match previous {
                 Some((account, index)) if account == owner => index,
                 _ => *positions.entry(owner).or_insert_with(|| {

@@ -1,12 +1,10 @@
-//! The pages of a footer. Each partition's points form one page with a checksum of its own, so a reader loads only the
-//! pages of its partitions. The last page is the *lane page*: a few points of any partitions, for searches by LSN.
+//! The pages of a footer. Each partition's index entries form one page with its own checksum, so a reader loads only
+//! the pages for its partitions. The last page is the lane page, a sample of index entries from any partition that
+//! serves lookups by LSN.
 //!
 //! ```text
 //! page = point … point | number of the page u32 | CRC32C u32
 //! ```
-//!
-//! A *footer* is a sealed segment's index on disk. A *point* is an item of that index, and covers
-//! some neighboring batches of one partition.
 
 use std::borrow::Cow;
 
@@ -16,16 +14,16 @@ use super::footer::{IndexPoint, SegmentIndex};
 use super::{put, u32_at, u64_at};
 
 pub const POINT_BYTES: usize = 40;
-/// Bytes behind the points of a page.
+/// Bytes after a page's index entries.
 pub const SEAL_BYTES: usize = 8;
-/// The lane page has the first point in each part of the file of this size.
+/// The lane page holds the first index entry from each file region of this size.
 pub const LANE_POINT_EVERY_BYTES: u64 = 32 << 10;
 
-/// The points of one page, in the order of the file.
+/// One page's index entries, in file order.
 #[derive(Debug)]
 pub enum Points<'a> {
     Decoded(&'a [IndexPoint]),
-    /// The active segment has the points of all partitions in one list. `numbers` are indexes into it.
+    /// The active segment keeps the index entries of all partitions in one list. `numbers` are indexes into that list.
     Listed {
         all: &'a [IndexPoint],
         numbers: &'a [u32],
@@ -34,7 +32,7 @@ pub enum Points<'a> {
 }
 
 impl<'a> Points<'a> {
-    /// The points of a page that has passed [`is_intact`].
+    /// The index entries of a page that has passed [`is_intact`].
     pub fn of_page(page: &'a [u8]) -> Self {
         Self::Stored(page.as_chunks().0)
     }
@@ -47,7 +45,8 @@ impl<'a> Points<'a> {
         }
     }
 
-    /// Index of the last point that `is_reached`, which must hold for the first points only.
+    /// Position of the last index entry that satisfies `is_reached`. The predicate must hold only for a prefix of the
+    /// entries.
     pub fn last_reached(&self, is_reached: impl Fn(&IndexPoint) -> bool) -> Option<usize> {
         let after = match self {
             Self::Decoded(points) => points.partition_point(is_reached),
@@ -74,7 +73,7 @@ impl<'a> Points<'a> {
     }
 }
 
-/// Position of a page, counted from the first one.
+/// Position of a page relative to the first page.
 pub const fn start_of(number: usize, points_before: u32) -> usize {
     number * SEAL_BYTES + points_before as usize * POINT_BYTES
 }
@@ -117,7 +116,8 @@ fn lane_points(index: &SegmentIndex) -> Vec<IndexPoint> {
     firsts.into_iter().flatten().copied().collect()
 }
 
-/// The checksum covers the nonce, since a reused file may still have a page of its earlier life at the same place.
+/// The checksum covers the nonce, because a reused file may still have a page from its previous use at the same
+/// position.
 fn seal(points: &[u8], nonce: u64, number: usize) -> [u8; SEAL_BYTES] {
     let mut crc = Crc::new();
     crc.update(&nonce.to_le_bytes());

@@ -1,8 +1,9 @@
-//! The table of producers in a checkpoint, and the compact form in which a producer's batches are kept in memory too.
+//! The producer table in a checkpoint, and the compact representation of a producer's batches that is also used in
+//! memory.
 //!
-//! A *pair* is one producer id in one partition, with its last five batches. By these the leader
-//! recognizes a retry, and answers with the first offset. The table is large, and is written into
-//! every segment. So most numbers are stored as small differences to their neighbors.
+//! A producer entry holds the last five batches of one producer id in one partition. The leader uses them to recognize
+//! a retry and respond with the original offset. The table is large and is written into every segment, so most numbers
+//! are delta-encoded.
 //!
 //! ```text
 //! pair:   producer u64 | partition | producer epoch | latest | count of older batches u8 | older batches, newest first
@@ -19,18 +20,19 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::owners::ProducerOwners;
 use super::{EPOCH_END, POSITION_MAX};
 
-/// Batches that are remembered per producer and partition. A producer may have as many in flight.
+/// Number of batches remembered per producer and partition. A producer may have this many in flight.
 pub const REMEMBERED: usize = 5;
 /// Ranges in one [`ForgottenImage`].
 pub const FORGOTTEN_RANGES_MAX: usize = 32;
 
-/// Upper bounds of the packed sizes: of a pair with its latest batch, and of each older batch.
+/// Upper bounds on the packed size of a producer entry with its latest batch, and of each older batch.
 const PAIR_BYTES_MAX: usize = (8 + 5 + 3) + (4 * 10 + 2 * 5 + 4) + 1;
 const OLDER_BYTES_MAX: usize = 6 * 5 + 4;
 const _: () = assert!(PAIR_BYTES_MAX + (REMEMBERED - 1) * OLDER_BYTES_MAX <= PRODUCER_IMAGE_BYTES);
 const _: () = assert!(with_overdraft(PRODUCERS_MAX) * PAIR_BYTES_MAX <= PRODUCERS_IMAGE_BYTES_MAX);
 
-/// The most pairs in a table with this bound. It exceeds the bound to spare open transactions, and other accounts' retries.
+/// The maximum number of producer entries in a table with this limit. The table may exceed its limit to protect open
+/// transactions and other accounts' retries.
 pub const fn with_overdraft(count_max: usize) -> usize {
     count_max + count_max / 8
 }
@@ -48,7 +50,7 @@ pub struct KnownBatch {
     pub append_time: i64,
 }
 
-/// A batch, described by how far it lies before the next one of its producer.
+/// A batch, stored as deltas from its producer's next batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct OlderBatch {
     offsets: u32,
@@ -62,7 +64,7 @@ struct OlderBatch {
 }
 
 impl OlderBatch {
-    /// `None` if the batches are billions of entries or weeks apart. No producer retries for that long.
+    /// Returns `None` if the batches are billions of entries or weeks apart. No producer retries for that long.
     #[inline]
     fn between(older: &KnownBatch, newer: &KnownBatch) -> Option<Self> {
         let distance = |from: u64, to: u64| u32::try_from(to.wrapping_sub(from)).ok();
@@ -90,7 +92,7 @@ impl OlderBatch {
     }
 }
 
-/// One producer in one partition, with the last batches of its epoch.
+/// A producer entry: one producer in one partition, with the last batches of its current epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair {
     pub partition: PartitionId,
@@ -119,7 +121,7 @@ impl Pair {
         }
     }
 
-    /// Adds the producer's next batch. A new epoch forgets the earlier batches.
+    /// Adds the producer's next batch. A new epoch discards the earlier batches.
     #[inline]
     pub fn push(&mut self, epoch: u16, batch: KnownBatch) {
         match OlderBatch::between(&self.latest, &batch).filter(|_| epoch == self.epoch) {
@@ -146,7 +148,8 @@ impl Pair {
         std::iter::successors(Some(self.latest), move |newer| Some(older.next()?.before(newer)))
     }
 
-    /// Writes all fields in front of the count of older batches. `base`: the latest batch of the pair before.
+    /// Writes all fields that precede the count of older batches. `base` is the latest batch of the previous producer
+    /// entry.
     fn pack_latest(&self, base: &KnownBatch, out: &mut Vec<u8>) {
         let latest = &self.latest;
         out.extend_from_slice(&self.producer.0.to_le_bytes());
@@ -176,7 +179,7 @@ impl Pair {
         }
     }
 
-    /// Reads a pair from the front of `bytes`. `None` if it is incomplete or impossible.
+    /// Reads a producer entry from the start of `bytes`. Returns `None` if it is incomplete or out of range.
     fn unpack(base: &KnownBatch, bytes: &mut &[u8]) -> Option<Self> {
         let producer = ProducerId(u64::from_le_bytes(take_array(bytes)?));
         let partition = PartitionId(take(bytes)?);
@@ -233,7 +236,7 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*array)
 }
 
-/// Ranges of producer ids that contain all those which a full table has dropped within about a day.
+/// Producer id ranges that cover all ids evicted from a full table within about a day.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct ForgottenImage {
     /// Append times of the first and of the latest forgotten batch.
@@ -246,23 +249,23 @@ pub struct ForgottenImage {
 /// The producers of a lane. Times are append times, in ms since the Unix epoch.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducersImage {
-    /// Bound of the table. 0: unknown, in the checkpoint of a rewritten segment.
+    /// The table's size limit. 0 means unknown, as in the checkpoint of a rewritten segment.
     pub count_max: u32,
-    /// Upper bound for the time of batches that corruption may have hidden. `None`: there are none.
+    /// Upper bound on the time of any batches that corruption may have hidden, or `None` if there are none.
     pub lost_time: Option<i64>,
     /// Sets of evicted ids: at most two, oldest first.
     pub forgotten: Vec<ForgottenImage>,
-    /// The time of the first pair is counted from here.
+    /// The base for the first producer entry's time delta.
     time_base: i64,
-    /// Packed pairs, the longest idle first.
+    /// Packed producer entries, longest idle first.
     pairs: Vec<u8>,
-    /// Stored in a section of its own.
+    /// Stored in a separate section.
     #[rkyv(with = rkyv::with::Skip)]
     pub owners: ProducerOwners,
 }
 
 impl ProducersImage {
-    /// Upper bound of the bytes of this image's lists.
+    /// Upper bound on the size of this snapshot's lists, in bytes.
     pub const fn bytes_bound(pairs: usize) -> usize {
         let packed = match PRODUCER_IMAGE_BYTES * pairs {
             0 => return 0,
@@ -272,8 +275,9 @@ impl ProducersImage {
         packed + 2 * (32 + 16 * FORGOTTEN_RANGES_MAX)
     }
 
-    /// An image of these pairs, the longest idle first. If they take more than [`PRODUCERS_IMAGE_BYTES_MAX`], the first
-    /// ones keep only their latest batch. Retries of their other batches are still recognized, but get no offset.
+    /// Builds a snapshot of these producer entries, given longest idle first. If they take more than
+    /// [`PRODUCERS_IMAGE_BYTES_MAX`], the first ones keep only their latest batch. Retries of their other batches are
+    /// still recognized, but get no offset.
     pub fn of<'a>(pairs: impl Iterator<Item = &'a Pair> + Clone) -> Self {
         let mut packed = pack(pairs.clone(), 0);
         if let Some(excess @ 1..) = packed.len().checked_sub(PRODUCERS_IMAGE_BYTES_MAX) {
@@ -282,7 +286,7 @@ impl ProducersImage {
         Self { pairs: packed, ..Self::default() }
     }
 
-    /// The pairs, the longest idle first. A last item `None` stands for bytes that are no pair.
+    /// The producer entries, longest idle first. A final `None` item indicates bytes that could not be decoded.
     pub fn pairs(&self) -> impl Iterator<Item = Option<Pair>> {
         let mut base = KnownBatch { append_time: self.time_base, ..KnownBatch::default() };
         let mut bytes = &self.pairs[..];
@@ -306,7 +310,7 @@ impl ProducersImage {
             && self.pairs().all(|pair| pair.is_some())
     }
 
-    /// Moves all times along with a clock that jumps.
+    /// Shifts all times to follow a clock jump.
     pub fn shift_times(&mut self, jump_ms: i64) {
         let forgotten =
             self.forgotten.iter_mut().flat_map(|set| [&mut set.first_time, &mut set.last_time]);
@@ -316,7 +320,7 @@ impl ProducersImage {
     }
 }
 
-/// Packs pairs, and leaves out the older batches of the first ones until `excess` bytes are saved.
+/// Packs producer entries, omitting the older batches of the first ones until `excess` bytes are saved.
 fn pack<'a>(pairs: impl Iterator<Item = &'a Pair>, mut excess: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut base = KnownBatch::default();
@@ -325,7 +329,7 @@ fn pack<'a>(pairs: impl Iterator<Item = &'a Pair>, mut excess: usize) -> Vec<u8>
         base = pair.latest;
         let latest_end = out.len();
         pair.pack_older(&mut out);
-        // The older batches were written only to measure them. A count of 0 takes their place.
+        // The older batches were written only to measure their size. Replace them with a count of 0.
         if excess > 0 {
             excess = excess.saturating_sub(out.len() - latest_end - 1);
             out.truncate(latest_end);

@@ -1,8 +1,6 @@
 //! The segment header, stored twice in the first two blocks. It is written while the segment is being prepared, so that
-//! a roll need not wait for it. So it does not contain the first LSN, which the first commit has.
-//!
-//! A segment's *sequence* is its file number. *Void* entries are truncated, but still in their
-//! file.
+//! a roll does not have to wait for it. It therefore cannot contain the first LSN, which is in the first write group
+//! instead.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
@@ -13,7 +11,7 @@ use super::{EPOCH_END, POSITION_MAX, put, u32_at, u64_at};
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGSEGM");
 /// Format version. 2: local entries take no LSN. 3: upper bound of unreplaced entries.
 const VERSION: u32 = 3;
-/// Version of headers with which a log begins from a snapshot. Brokers that do not know it refuse the segment.
+/// Header version used when a log starts from a snapshot. Brokers that do not know this version reject the segment.
 const VERSION_FROM_SNAPSHOT: u32 = 4;
 /// Bytes that the checksum covers. The rest of the block is zero and has no meaning.
 const CRC_COVERED_BYTES: usize = 124;
@@ -25,23 +23,24 @@ pub struct SegmentHeader {
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
     pub sequence: u64,
-    /// Random number that tells this use of the file from earlier ones. It never leaves the broker.
+    /// Random number that distinguishes this use of the file from earlier ones. It never leaves the broker.
     pub nonce: u64,
-    /// In older segments, entries from this LSN on are void.
+    /// In older segments, entries from this LSN on are truncated.
     pub supersedes: Option<Lsn>,
-    /// All older segments are void: the log begins with this one, at `supersedes`, from a snapshot.
+    /// Whether all older segments are invalid because the log starts with this one, from a snapshot at `supersedes`.
     pub is_from_snapshot: bool,
     /// Every entry below this LSN was durable on this broker when the header was written.
     pub durable_end: Lsn,
     /// Epoch of the log at that time. In a replicated lane, the accepted epoch.
     pub epoch: Epoch,
-    /// Upper bound of the entries that this replica may have acknowledged, but cannot read, and that are not replaced
-    /// yet.
+    /// Upper bound on the entries that this replica may have acknowledged but cannot read, and that have not been
+    /// replaced yet.
     pub unreplaced: Option<Position>,
     pub file_bytes: u64,
-    /// Set if the cleaner wrote this segment: it replaces those from its own sequence up to and including this one.
+    /// Set if the cleaner wrote this segment. It replaces the segments from its own sequence number through this one,
+    /// inclusive.
     pub replaces_through: Option<u64>,
-    /// Number of rewrites that have led to this segment, with those of all segments that it replaces.
+    /// Number of rewrites that led to this segment, including those of all the segments it replaces.
     pub rewrites: u32,
 }
 
@@ -72,7 +71,7 @@ impl SegmentHeader {
         let bound = self.unreplaced.unwrap_or_default();
         put(&mut bytes, 88, &bound.epoch.0.to_le_bytes());
         put(&mut bytes, 96, &bound.end.0.to_le_bytes());
-        // Stored plus one, so that 0 can mean `None`.
+        // Stored as the value plus one, so that 0 can mean `None`.
         put(&mut bytes, 104, &self.replaces_through.map_or(0, |last| last + 1).to_le_bytes());
         put(&mut bytes, 112, &self.rewrites.to_le_bytes());
         let crc = crc32c(&bytes[..CRC_COVERED_BYTES]);
@@ -118,8 +117,8 @@ impl SegmentHeader {
             replaces_through: u64_at(bytes, 104).checked_sub(1),
             rewrites: u32_at(bytes, 112),
         };
-        // A checksum does not stop forged bytes, so numbers that could overflow are refused. The
-        // end of `unreplaced` may also be `u64::MAX`, which means "unknown".
+        // A checksum does not stop forged bytes, so numbers that could overflow are rejected. The end of `unreplaced`
+        // may also be `u64::MAX`, which means "unknown".
         let is_possible = header.sequence < POSITION_MAX
             && header.epoch.0 < EPOCH_END
             && header

@@ -1,13 +1,8 @@
-//! The part of a checkpoint that says what the bucket has of the lane. Only a lane checkpoint changes it, so that entry's
-//! commit is the moment from which an upload counts.
+//! The part of a checkpoint that describes the lane's data in tiered storage. Only a lane checkpoint changes it, so an
+//! upload takes effect when that entry is committed.
 //!
-//! Batches lie in the bucket in objects called *packs*. One more object, the *root*, leads to all
-//! packs of the lane. They form two sets. The *history* has the partitions whose records only
-//! expire, and which may therefore leave the disks. The *backup* has the others, such as compacted
-//! ones, and serves only a restore.
-//!
-//! A *generation* numbers the cluster's right to write to the bucket. An *erasure* is an operator's
-//! order to remove all bytes of deleted topics.
+//! The remote log holds the partitions whose records only expire, and which may therefore be evicted from local disk.
+//! The backup holds the others, such as compacted partitions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,13 +17,14 @@ use corelog_protocol::ids::{ClusterId, LaneId, Lsn, Offset, PartitionId};
 use super::POSITION_MAX;
 
 const FORMAT: u8 = 1;
-/// Upper bounds for the size of an image, in bytes. The fixed part includes the sections that its checkpoint then always has.
+/// Upper bounds on the serialized size, in bytes. The fixed part includes the sections that a checkpoint with this
+/// state always has.
 const FIXED_BYTES: usize = 256;
 const PARTITION_BYTES: usize = 52;
 const SKIP_BYTES: usize = 16;
-/// Behind the image, this id is followed by the skipped numbers. No partition has it.
+/// In the items after the main encoding, this id introduces the skipped numbers. No partition has this id.
 const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
-/// The same for each gap.
+/// Likewise, this id introduces each gap.
 const GAP_MARK: PartitionId = PartitionId(u32::MAX - 1);
 const GAP_BYTES: usize = 24;
 const GAPS_MAX: usize = 4_096;
@@ -37,7 +33,7 @@ const GAPS_MAX: usize = 4_096;
 pub struct TierImage {
     /// See [`LaneFolder::chain`].
     pub chain: u64,
-    /// Names the bucket that has the objects.
+    /// Identifies the bucket that holds the objects.
     pub founder: ClusterId,
     /// `None` until the first upload.
     pub root: Option<ObjectRef>,
@@ -45,31 +41,32 @@ pub struct TierImage {
     pub uploaded_end: Lsn,
     pub backup: Backup,
     pub renewal: Option<Renewal>,
-    /// Size of the packs in the root's history.
+    /// Total size of the packs in the root's remote log.
     pub history_bytes: u64,
     pub partitions: BTreeMap<PartitionId, TierPartition>,
     /// Empty before cluster version 4.
     pub skipped: SkippedNumbers,
-    /// Offsets between two packs of the history that the cleaner has removed before their upload: each
-    /// partition and first offset, with the next offset. A repair would otherwise take them for a lost pack.
+    /// Offset ranges between two packs of the remote log that the cleaner removed before they were uploaded. Maps each
+    /// partition and first offset to the end offset. Without this, a repair would mistake them for a lost pack.
     pub gaps: BTreeMap<(PartitionId, Offset), Offset>,
 }
 
 /// The backup in the root.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backup {
-    /// The generation of the bucket's claim in which it was begun. A backup of another one may have missed tombstones.
-    /// A repair lowers it too, since no restore point may have the backup before its renewal.
+    /// The generation of the bucket claim under which the backup was started. A backup from another generation may have
+    /// missed tombstones. A repair also lowers this value, because no restore point may use the backup until it is
+    /// renewed.
     pub generation: u64,
-    /// Number of the last erasure that it, and the history, have completed. 0: none.
+    /// Number of the last erasure completed in both the backup and the remote log, or 0 if there is none.
     pub erased: u64,
     pub bytes: u64,
-    /// The backup's size, and the time, when it replaced the previous one.
+    /// The backup's size when it replaced the previous one, and when that happened.
     pub renewed_bytes: u64,
     pub renewed_at: Wall,
 }
 
-/// A new backup that is being read from the log. It has none of the records that the cleaner has removed by then.
+/// A new backup being built from the log. It omits the records that the cleaner has already removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
     /// The new backup has the live batches below this LSN.
@@ -85,16 +82,17 @@ pub struct Renewal {
 /// log start            local start         history end               end
 ///     │ only in the bucket │ in the history     │ in the backup        │ only on the disks
 /// ```
-/// Usually a partition has either a history or a backup. It has both after a change of its policy.
+/// Usually a partition has either a remote log or a backup. It has both after a policy change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TierPartition {
     pub local_start: Offset,
     pub history_end: Offset,
     pub end: Offset,
-    /// The renewal has put a batch into the new backup, so it cannot add later ones to the history.
+    /// Whether the renewal has put one of this partition's batches into the new backup, in which case it cannot add
+    /// later ones to the remote log.
     pub is_in_renewal: bool,
-    /// No live batch below the local start has later times, so a lookup of a later one needs no
-    /// bucket. `None`: unknown, as after a restore or before cluster version 4.
+    /// Upper bound on the times of the live batches below the local start offset, so that a lookup of a later time can
+    /// skip the bucket. `None` if unknown, such as after a restore or before cluster version 4.
     pub evicted_times: Option<Times>,
 }
 
@@ -118,7 +116,8 @@ fields!(TierImage {
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
 
-/// The fields of cluster version 4 follow behind the image, which so keeps the bytes of release 0.4.0.
+/// The fields added in cluster version 4 come after the main encoding, which therefore stays byte-compatible with
+/// release 0.4.0.
 fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
     Ok(T::default())
 }
@@ -200,8 +199,8 @@ impl TierImage {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
         let mut image: Self = reader.get()?;
-        // Items follow the image, each behind a partition id. A real id introduces that partition's
-        // `evicted_times`. The two marks are ids that no partition has.
+        // The main encoding is followed by items, each prefixed with a partition id. A real id introduces that
+        // partition's `evicted_times`. The two sentinels are ids that no partition has.
         while !reader.is_at_end() {
             match reader.get()? {
                 GAP_MARK => _ = image.gaps.insert(reader.get()?, reader.get()?),

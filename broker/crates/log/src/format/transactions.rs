@@ -1,17 +1,16 @@
 //! The body of a transaction entry, and the parts of a checkpoint that describe transactions.
 //!
-//! Take a transaction that writes to partition P, and commits a consumer's offset. A lane with both
-//! has these entries:
+//! Consider a transaction that writes to partition P and commits a consumer's offset. A lane that hosts both gets these
+//! entries:
 //!
 //! ```text
 //! Join ─ batch in P ─ Enlist ─ the offset, pending ─ End ─ marker in P ─ the offset, final ─ Done
 //! ```
-//! As in Kafka, a *coordinator* decides the outcome, and a *marker* ends the transaction in a
-//! partition. The coordinator stores its decisions as records, its *journal*, in one partition of
-//! `__transactions`, its *home*.
+//! As in Kafka, a coordinator decides the outcome, and a marker ends the transaction in a partition. The coordinator
+//! journals its decisions in one partition of `__transactions`.
 //!
-//! An *atomic write* is a transaction in one request to one lane, which needs no coordinator. The
-//! *owner* of a transaction is the user or application that has begun it.
+//! An atomic write needs no coordinator, because it is a single request to one lane. A transaction's owner is the
+//! account that started it.
 
 use std::ops::Range;
 
@@ -30,30 +29,30 @@ use super::owners::{OwnerList, PairOwner};
 
 const FORMAT: u8 = 1;
 
-/// Upper bound for one item of a [`TransactionsImage`] with the index of its owner, in bytes.
+/// Upper bound in bytes on one item of a [`TransactionsImage`], including its owner index.
 pub const ITEM_BYTES: usize = 40;
 
-/// Names a transaction among those of its producer.
+/// Identifies a transaction among those of its producer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransactionNumber {
-    /// The journal offset at which the coordinator has opened the transaction.
+    /// The journal offset at which the coordinator opened the transaction.
     Coordinated(Offset),
-    /// The client's number for an atomic write, which the lane decides by itself.
+    /// The client's number for an atomic write, whose outcome the lane decides itself.
     Atomic(u64),
-    /// The entry that named the transaction is corrupt, or lies in a gap.
+    /// The entry that identified the transaction is corrupt or has been replaced by a gap.
     Unknown,
 }
 
-/// A step of a transaction in a lane. Its batches and markers are entries of their own.
+/// One stage of a transaction in a lane. Its batches and markers are separate entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionEntry {
-    /// The lane takes part from here on. `deadline` is when the coordinator will abort.
+    /// The lane joins the transaction. `deadline` is when the coordinator will abort it.
     Join { producer: ProducerEpoch, number: TransactionNumber, deadline: Wall, owner: Account },
     /// The transaction also commits offsets of a consumer group, or finishes jobs of a queue.
     /// `state` is the partition that stores that group or queue.
     Enlist { producer: ProducerId, state: PartitionId },
-    /// The outcome. `decided_end` is the journal offset behind the coordinator's decision, and 0
-    /// for an atomic write. By it the lane recognizes late messages of transactions that are over.
+    /// The outcome. `decided_end` is the journal offset after the coordinator's decision, or 0 for an atomic write. The
+    /// lane uses it to recognize late messages from finished transactions.
     End {
         producer: ProducerId,
         number: TransactionNumber,
@@ -63,8 +62,8 @@ pub enum TransactionEntry {
     /// The outcome is written to all partitions, including the enlisted ones. The lane forgets the
     /// transaction.
     Done { producer: ProducerId },
-    /// No step of a transaction: it only shares this kind of entry. Names the sender of an
-    /// idempotent producer's next batch.
+    /// Identifies the sender of an idempotent producer's next batch. This is not part of a transaction, and only shares
+    /// the entry kind.
     Owner(PairOwner),
 }
 
@@ -76,26 +75,27 @@ pub struct LaneTransaction {
     pub deadline: Wall,
     /// `None` until the `End`.
     pub outcome: Option<TransactionOutcome>,
-    /// The partitions with records and without a marker, ascending. Each has the span from its first record to its last.
+    /// The partitions that have records but no marker yet, in ascending order, each with the range from its first
+    /// record to its last.
     pub spans: Vec<(PartitionId, Range<Offset>)>,
-    /// The enlisted partitions of groups and queues.
+    /// The enlisted state partitions of groups and queues.
     pub states: Vec<PartitionId>,
     pub owner: Account,
 }
 
-/// The outcome of the latest atomic write of a producer.
+/// The outcome of a producer's latest atomic write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AtomicOutcome {
     pub number: u64,
     pub outcome: TransactionOutcome,
-    /// Counts the lane's atomic writes. The outcome with the lowest count is forgotten first.
+    /// Position in the sequence of the lane's atomic writes. The outcome with the lowest value is evicted first.
     pub ordinal: u64,
     pub owner: Account,
 }
 
-/// The offsets from the `first` record of an aborted transaction to its marker, `last`. Readers
-/// skip the producer's batches there. With the fields in this order, the ranges of a producer in a
-/// partition are neighbors, sorted by their markers.
+/// The offsets from the `first` record of an aborted transaction to its marker, `last`. Readers skip the producer's
+/// batches there. With the fields in this order, a producer's ranges in a partition sort next to each other, ordered by
+/// marker.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StoredRange {
     pub partition: PartitionId,
@@ -110,7 +110,7 @@ pub struct StoredRange {
 pub struct TransactionsImage {
     pub unfinished: Vec<LaneTransaction>,
     pub aborted: Vec<StoredRange>,
-    /// For each coordinator, by the number of its home: the highest `decided_end` of any `End`.
+    /// The highest `decided_end` of any `End`, for each coordinator partition.
     pub decided_ends: Vec<(u32, Offset)>,
     pub atomic_outcomes: Vec<(ProducerId, AtomicOutcome)>,
 }
@@ -126,7 +126,7 @@ impl TransactionEntry {
         codec::encode(FORMAT, &(), self)
     }
 
-    /// `None` if the body is damaged.
+    /// Returns `None` if the body is damaged.
     pub fn decode(body: &[u8]) -> Option<Self> {
         codec::decode(FORMAT, body).ok().map(|((), entry)| entry)
     }

@@ -1,8 +1,7 @@
-//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time, compaction and the bucket.
+//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time, compaction and
+//! tiered storage.
 //!
-//! Each replica cleans its own files, and these decisions make all of them remove the same records.
-//! In a *round* of compaction, each replica searches a partition for *superseded* records: those
-//! with a later record of the same key. A *tombstone* is a record that deletes its key.
+//! Each replica cleans its own files, and these decisions ensure that they all remove the same records.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use super::tier::TierImage;
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct UpkeepImage {
-    /// LSN behind the latest lane checkpoint. 0: there is none.
+    /// The LSN after the latest lane checkpoint, or 0 if there is none.
     pub checkpoint_end: u64,
     /// Oldest first.
     pub clock_steps: Vec<ClockStep>,
@@ -25,7 +24,7 @@ pub struct UpkeepImage {
     pub tier: Option<Arc<TierImage>>,
 }
 
-/// A jump of the append times, because the leader's clock was set.
+/// A jump in the append times, caused by a change to the leader's clock.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockStep {
     /// First entry with the new time.
@@ -36,35 +35,38 @@ pub struct ClockStep {
     pub jump_ms: i64,
 }
 
-/// How far every replica may compact a partition. A *round* is named by the `checkpoint_end` that began it.
+/// A compaction offset: how far every replica may compact a partition. A compaction cycle is identified by the
+/// `checkpoint_end` that started it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CompactionPoint {
     pub partition: u32,
     pub round: u64,
-    /// Latest round whose superseded records have to leave the disk, even if that frees little space. 0: none.
+    /// The latest compaction cycle whose superseded records must be removed from disk even if that frees little space,
+    /// or 0 if there is none.
     pub strict_round: u64,
-    /// Only records below this offset take part.
+    /// Only records below this offset are compacted.
     pub end: u64,
-    /// Only records up to this append time take part, in ms since the Unix epoch.
+    /// Only records up to this append time are compacted. In ms since the Unix epoch.
     pub time_max: i64,
     /// Tombstones below this offset may be removed.
     pub tombstone_end: u64,
     pub tombstones: Tombstones,
 }
 
-/// The way of the next tombstones, those below the offset `end`, to their removal.
+/// The removal state of the next tombstones to go, which are those below the offset `end`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Tombstones {
     #[default]
     None,
-    /// First round in which the replicas remove the values that the tombstones delete.
+    /// The replicas are removing the values that the tombstones delete, starting with the given compaction cycle.
     Purging { end: u64, round: u64 },
-    /// No replica has had these values since this time. Consumers that read one before can still read its tombstone.
+    /// These values have been gone from all replicas since this time. Consumers that read one earlier can still read
+    /// its tombstone.
     InGrace { end: u64, since: i64 },
 }
 
 impl UpkeepImage {
-    /// LSN of the latest lane checkpoint. It stands for all entries below it, so only those may become gaps.
+    /// LSN of the latest lane checkpoint. It covers all entries below it, so only those may be replaced by gaps.
     pub fn cleanable_end(&self) -> Lsn {
         Lsn(self.checkpoint_end.saturating_sub(1))
     }
@@ -79,7 +81,7 @@ impl UpkeepImage {
         self.compaction(partition).map_or(0, |point| point.end)
     }
 
-    /// Bytes of the lists in a checkpoint.
+    /// Size of the lists in a checkpoint, in bytes.
     pub fn list_bytes(&self) -> usize {
         self.clock_steps.len() * size_of::<ArchivedClockStep>()
             + self.compactions.len() * size_of::<ArchivedCompactionPoint>()

@@ -1,7 +1,6 @@
-//! Reads from the tail cache: no disk, and no copy of a written commit.
+//! Reads from the tail cache, without disk I/O and without copying any written write group.
 //!
-//! The *tail cache* keeps the latest commits in memory. To *hand out* a piece of a buffer gives the
-//! caller a reference to that buffer, which the caller must release.
+//! The returned pieces hold references to the cache's buffers, which the caller must release.
 
 use std::ops::Range;
 
@@ -15,7 +14,7 @@ use crate::state::partitions::Partition;
 use crate::step::LaneRead;
 use crate::write::cache::{CachedCommit, TailCache};
 
-/// Hands out the cached batches of a partition in the range `offsets`: about `bytes_max` bytes, and at least one
+/// Adds a partition's cached batches in the range `offsets` to the output: about `bytes_max` bytes, and at least one
 /// batch. Returns the number of bytes.
 pub fn read_partition(
     memory: &mut dyn Memory,
@@ -29,8 +28,8 @@ pub fn read_partition(
     let mut bytes = 0;
     let mut run: Option<Piece> = None;
     for entry in partition.cached.range(first..) {
-        // The read stops in front of a batch that is marked as lost. The next read begins there,
-        // and the caller then reports the loss.
+        // The read stops before a batch that is marked as lost. The next read begins there, and the caller then reports
+        // the loss.
         let is_enough = bytes > 0 && bytes + entry.len > bytes_max;
         let Some(commit) = cache.get(entry.commit) else { break };
         if entry.next > offsets.end || is_enough || entry.is_lost {
@@ -39,7 +38,7 @@ pub fn read_partition(
 
         bytes += entry.len;
         match &mut run {
-            // Adjacent entries of one commit are handed out as one piece.
+            // Adjacent entries in one write group are returned as one piece.
             Some(piece) if piece.slot == commit.slot && piece.start + piece.len == entry.start => {
                 piece.len += entry.len;
             }
@@ -58,7 +57,7 @@ pub fn read_partition(
     bytes
 }
 
-/// Hands out cached commits from LSN `from` on, the last one in part if they exceed `bytes_max`.
+/// Outputs the cached write groups starting at LSN `from`. The last one is partial if they exceed `bytes_max`.
 pub fn read_lane<'a>(
     memory: &mut dyn Memory,
     commits: impl Iterator<Item = &'a CachedCommit>,
@@ -69,7 +68,7 @@ pub fn read_lane<'a>(
     let mut end = from;
     let mut bytes = 0;
     for commit in commits {
-        // Such a commit has only local entries, which no other replica needs.
+        // Such a write group has only local entries, which no other replica needs.
         if commit.end_lsn == commit.first_lsn {
             continue;
         }
@@ -97,7 +96,8 @@ pub fn read_lane<'a>(
     LaneRead::Ready { end, bytes }
 }
 
-/// Hands out a copy of the open commit's entries from LSN `from` on. Its own slot still changes, so it cannot be sent.
+/// Outputs a copy of the open write group's entries starting at LSN `from`. Its own slot is still being modified, so it
+/// cannot be sent.
 pub fn read_open(
     memory: &mut dyn Memory,
     entries: Piece,
@@ -115,8 +115,8 @@ pub fn read_open(
     LaneRead::Ready { end, bytes: copy.len }
 }
 
-/// The entries of a commit from LSN `from` on that fit `room`, but at least `least` entries. Also returns the LSN behind
-/// them.
+/// Returns a write group's entries starting at LSN `from` that fit in `room`, but at least `least` entries. Also
+/// returns the LSN after them.
 fn part_of(
     memory: &dyn Memory,
     commit: Piece,
@@ -129,8 +129,7 @@ fn part_of(
     let mut start = None;
     while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
         let len = header.entry_bytes() as u32;
-        // A *local* entry is one that a replica writes only for itself. The piece never begins with
-        // one, but includes later ones, which the follower skips.
+        // The piece never starts with a local entry, but includes later ones, which the follower skips.
         let is_skipped = header.is_before(from) || header.is_local() && start.is_none();
         if !is_skipped {
             let begin = *start.get_or_insert(at);

@@ -4,10 +4,10 @@ use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::state::partitions::Partition;
 
-/// The cold partitions of a fetch that have one lane and one source, after a pass of that fetch.
+/// The cold partitions of a fetch that share a lane and a source, as found by one pass of that fetch.
 #[derive(Debug)]
 pub struct ColdFetch<'a> {
-    /// In the order of the request.
+    /// In request order.
     pub partitions: &'a [ColdPartition],
     /// Their share of the reply.
     pub bytes_max: usize,
@@ -15,7 +15,8 @@ pub struct ColdFetch<'a> {
     pub room: usize,
     /// Bytes that may be loaded for the consumer's next fetches.
     pub ahead_room: usize,
-    /// The consumer is known to read on. Otherwise the log reads ahead only if the fetch continues an earlier one.
+    /// Whether the consumer is known to read sequentially. Otherwise the log reads ahead only if the fetch continues an
+    /// earlier one.
     pub is_sequential: bool,
 }
 
@@ -24,7 +25,7 @@ pub struct ColdPartition {
     pub partition: PartitionId,
     pub offset: Offset,
     pub bytes_max: u32,
-    /// Bytes that the fetch has got, and will send.
+    /// Bytes that the fetch has already found and will send.
     pub found_bytes: u32,
 }
 

@@ -1,8 +1,7 @@
-//! Walks through one segment for a read, from entry to entry and from piece to piece. The cursor verifies every entry
-//! and collects those that a [`Selection`] wants: `partition.rs` selects the batches of one
-//! partition, `entries.rs` all entries.
+//! Scans one segment for a read, entry by entry and piece by piece. The cursor verifies every entry and collects those
+//! that a [`Selection`] wants: `partition.rs` selects one partition's batches, and `entries.rs` selects all entries.
 //!
-//! Behind a damaged header the cursor continues with the next readable commit. It never searches the bytes in between,
+//! After a damaged header, the cursor resumes at the next readable write group. It never searches the bytes in between,
 //! because they are record contents, in which a client may have hidden well-formed entries (I34).
 
 use corelog_base::io::memory::{Memory, Piece, Slot};
@@ -31,7 +30,7 @@ pub struct FilePart {
     pub bytes: u64,
 }
 
-/// Result of walking through a part of the file.
+/// Result of scanning part of the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress<End> {
     /// The next part is needed.
@@ -52,26 +51,26 @@ pub enum Choice<End> {
     End(End),
 }
 
-/// Decides which entries a read wants, and says why it ends without any.
+/// Decides which entries a read wants, and provides the reason if it ends without any.
 pub trait Selection {
     type End;
 
-    /// `found_bytes`: bytes of the entries taken so far.
+    /// `found_bytes` is the size of the entries taken so far.
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Self::End>;
 
-    /// The entry was taken.
+    /// Called when the entry is taken.
     fn on_taken(&mut self, header: &EntryHeader);
 
-    /// The wanted entry is corrupt.
+    /// Called when the wanted entry is corrupt.
     fn on_corrupt(&self, header: &EntryHeader) -> Self::End;
 
-    /// The wanted entry is marked as lost on all replicas. `None`: it is taken like any other.
+    /// Called when the wanted entry is marked as lost on all replicas. Returning `None` takes it like any other entry.
     fn on_marked_lost(&self, header: &EntryHeader) -> Option<Self::End>;
 
-    /// The entries from `next` up to `found` are missing. `None`: the read continues behind them.
+    /// Called when the entries from `next` up to `found` are missing. Returning `None` continues the read after them.
     fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Self::End>;
 
-    /// The readable part of the segment ends in front of the entry `next`.
+    /// Called when the readable part of the segment ends before the entry `next`.
     fn on_end(&self, next: Lsn) -> Self::End;
 
     /// True if no entry from `next` on may be served.
@@ -85,13 +84,13 @@ pub struct SegmentCursor {
     position: u64,
     /// End of the part that may be read.
     end_position: u64,
-    /// LSN of the entry at `position`, or of the next commit.
+    /// LSN of the entry at `position`, or of the next write group.
     next_lsn: Lsn,
     expects: Expects,
-    /// The index names this position for the next entry. A repair may have moved the entry: then the cursor searches the
-    /// segment from its first commit, which begins with this LSN.
+    /// Set if the position came from the index. A repair may have moved the entry, in which case the cursor scans the
+    /// segment from its first write group, which starts at this LSN.
     is_at_point: Option<Lsn>,
-    /// Smallest number of bytes that the next read must have.
+    /// Minimum size of the next read, in bytes.
     read_bytes_min: u64,
     /// Bytes of the entries taken so far.
     found_bytes: u32,
@@ -101,13 +100,13 @@ pub struct SegmentCursor {
 /// The kind of header that the cursor expects at its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Expects {
-    /// The next commit. The position is a block boundary.
+    /// The next write group. The position is a block boundary.
     Commit,
-    /// The next entry of a commit. Its end in the file is known if the cursor has read its header.
+    /// The next entry in a write group. The group's end position is known if the cursor has read its header.
     Entry { commit_end: Option<u64> },
 }
 
-/// Where a cursor has stopped. The position alone is not enough to go on: behind damage it may lie in a record.
+/// Where a cursor stopped. The position alone is not enough to resume, because after damage it may be inside a record.
 #[derive(Clone, Copy, Debug)]
 pub struct Bookmark {
     position: u64,
@@ -137,14 +136,14 @@ impl SegmentCursor {
         }
     }
 
-    /// Goes on where another cursor has stopped.
+    /// Resumes where another cursor stopped.
     pub fn start_at(&mut self, Bookmark { position, next_lsn, expects }: Bookmark) {
         self.position = position;
         self.next_lsn = next_lsn;
         self.expects = expects;
     }
 
-    /// Starts at a point of the index. `first_lsn`: first LSN of the segment.
+    /// Starts at an index entry. `first_lsn` is the segment's first LSN.
     pub fn start_at_point(&mut self, position: u64, next_lsn: Lsn, first_lsn: Lsn) {
         self.start_at(Bookmark {
             position,
@@ -154,14 +153,14 @@ impl SegmentCursor {
         self.is_at_point = Some(first_lsn);
     }
 
-    /// Starts with the segment's first commit, which begins with `first_lsn`.
+    /// Starts at the segment's first write group, which begins at `first_lsn`.
     pub fn start_at_first_commit(&mut self, first_lsn: Lsn) {
         self.position = COMMITS_START;
         self.next_lsn = first_lsn;
         self.expects = Expects::Commit;
     }
 
-    /// `None` behind the last commit. If an entry should follow there, its header is damaged.
+    /// Returns `None` past the last write group. If an entry should follow there, its header is damaged.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let Self { position, next_lsn, expects, .. } = *self;
         (position < self.end_position).then_some(Bookmark { position, next_lsn, expects })
@@ -179,12 +178,12 @@ impl SegmentCursor {
         self.large.as_ref().map_or(0, Large::held_bytes)
     }
 
-    /// Position of the next read, block-aligned, and the smallest number of bytes to read.
+    /// The block-aligned position of the next read, and the minimum number of bytes to read.
     pub fn next_read(&self) -> (u64, u64) {
         (self.position - self.position % BLOCK, self.read_bytes_min)
     }
 
-    /// Walks through a part of the file, and adds the wanted entries to `pieces`.
+    /// Scans part of the file, and adds the wanted entries to `pieces`.
     pub fn feed<S: Selection>(
         &mut self,
         selection: &mut S,
@@ -202,7 +201,7 @@ impl SegmentCursor {
             match self.step(selection, memory, part) {
                 Step::Moved => {}
                 Step::Take(entry) => match &mut run {
-                    // Adjacent entries are handed out as one piece.
+                    // Adjacent entries are returned as one piece.
                     Some(piece) if piece.range().end == entry.range().start => {
                         piece.len += entry.len
                     }
@@ -225,7 +224,7 @@ impl SegmentCursor {
         progress
     }
 
-    /// Handles the next commit header or entry.
+    /// Handles the next write group header or entry.
     fn step<S: Selection>(
         &mut self,
         selection: &mut S,
@@ -254,7 +253,8 @@ impl SegmentCursor {
             return self.need_more();
         }
 
-        // A wrong point of the index must not cost any entry. The walk then starts again at the segment's first commit.
+        // A wrong index entry must not cause any log entry to be lost, so the scan restarts at the segment's first
+        // write group.
         let found = entry_header(bytes, self.lane, self.next_lsn);
         if let Some(first_lsn) = self.is_at_point.take()
             && found.is_none()
@@ -263,7 +263,7 @@ impl SegmentCursor {
             return Step::Done(Progress::More);
         }
         let Some((header, is_corrected)) = found else {
-            // The commit ends here, or a header is damaged. The next commit follows.
+            // The write group ends here, or a header is damaged. Continue with the next write group.
             return self.leave_commit();
         };
 
@@ -283,8 +283,8 @@ impl SegmentCursor {
         }
         let body = &bytes[ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize];
         if header.check_body(body).is_err() && !is_planted(Bug::BodyChecksumNotChecked) {
-            // A batch that is lost on all replicas has a mark in place of its body, which fails the
-            // checksum too. A consumer's read ends there, but a follower copies it.
+            // A batch that is lost on all replicas has a marker in place of its body, which fails the checksum too. A
+            // consumer's read ends there, but a follower copies it.
             let end = match header.is_lost(body) {
                 true => selection.on_marked_lost(&header),
                 false => Some(selection.on_corrupt(&header)),
@@ -324,12 +324,12 @@ impl SegmentCursor {
         self.next_lsn = header.next_lsn();
     }
 
-    /// Looks for a commit at this block.
+    /// Looks for a write group at this block.
     fn seek<S: Selection>(&mut self, selection: &mut S, bytes: &[u8]) -> Step<S::End> {
         let commit_end = match block_start(bytes, self.nonce, self.position) {
             BlockStart::Commit(header) => {
                 if header.first_lsn < self.next_lsn && header.end_lsn() <= self.next_lsn {
-                    // All its entries were found before.
+                    // All its entries have already been seen.
                     self.position += blocks(u64::from(header.length));
                     return Step::Moved;
                 }
@@ -352,7 +352,7 @@ impl SegmentCursor {
         Step::Moved
     }
 
-    /// Moves to the next block boundary, where another commit may begin.
+    /// Moves to the next block boundary, where another write group may begin.
     fn leave_commit<End>(&mut self) -> Step<End> {
         self.position = blocks(self.position);
         self.expects = Expects::Commit;
@@ -367,8 +367,8 @@ impl SegmentCursor {
         header: &EntryHeader,
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
-        // If the read has entries already, `end` returns them and ignores the reason, so the next
-        // read gets this entry. The entry is corrupt only if it reaches beyond the readable part.
+        // If the read has entries already, `end` returns them and ignores the reason, so the next read gets this entry.
+        // The entry is corrupt only if it extends beyond the readable part.
         if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
             return self.end(selection.on_corrupt(header));
         }
@@ -431,8 +431,8 @@ enum Step<End> {
     Done(Progress<End>),
 }
 
-/// Copies the entries to a smaller slot if they fill at most half of theirs. So a slow reader does not pin a large slot
-/// for a few entries.
+/// Copies the entries to a smaller slot if they fill at most half of their current one, so that a slow reader does not
+/// pin a large slot for a few entries.
 fn compact(memory: &mut dyn Memory, slot: Slot, bytes: usize, pieces: &mut Vec<Piece>) {
     if bytes * 2 > memory.capacity(slot) {
         return;

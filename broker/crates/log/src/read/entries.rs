@@ -1,8 +1,5 @@
-//! Selects all entries of the lane, in the order of LSNs and without a gap, for followers, repairs and the scrub. Local
-//! entries between them are included, and the follower skips them.
-//!
-//! A *local* entry is one that a replica writes only for itself, and uses up no LSN. The *scrub*
-//! reads stored entries in the background to find corruption.
+//! Selects all of the lane's entries in LSN order, without omissions, for followers, repairs and the scrub. Interleaved
+//! local entries are included, and the follower skips them.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::Lsn;
@@ -26,7 +23,7 @@ pub enum Scope {
     Entries,
     /// The scrub verifies the checksums of the entries. Scrub reads have their own counter.
     Scrub,
-    /// Only the checkpoint in front of the first entry is wanted: the snapshot of the lane.
+    /// Only the checkpoint before the first entry is wanted: the snapshot of the lane.
     Snapshot,
 }
 
@@ -52,8 +49,7 @@ impl Selection for EntrySelection {
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Lsn> {
         let is_first = found_bytes == 0;
         let is_snapshot = self.scope == Scope::Snapshot;
-        // An answer never begins with a local entry, except for a snapshot: that is the local
-        // checkpoint in front of `from`.
+        // A result never starts with a local entry, except for a snapshot, which is the local checkpoint before `from`.
         if header.is_before(self.from) || header.is_local() && is_first && !is_snapshot {
             return Choice::Skip;
         }
@@ -78,8 +74,8 @@ impl Selection for EntrySelection {
     }
 
     fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Lsn> {
-        // The entries from `next` up to `found` are missing. That ends the read only if one of them
-        // was requested; `None` lets the read go on.
+        // The entries from `next` up to `found` are missing. That ends the read only if one of them was requested;
+        // `None` lets the read continue.
         let missing = next.max(self.from);
         (found > missing).then_some(missing)
     }

@@ -1,5 +1,5 @@
-//! Reads an *extent*: a few bytes at a known position of a segment, such as one record of a large
-//! batch. No checksum of the log covers them alone, so the reader must bring its own.
+//! Reads an extent: a few bytes at a known position in a segment, such as one record of a large batch. None of the
+//! log's checksums covers just these bytes, so the reader must bring its own.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::state::partitions::Partition;
 use crate::step::Read;
 use crate::write::cache::TailCache;
 
-/// Where the entry of a batch begins in its segment.
+/// Where a batch's entry starts in its segment.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchPosition {
     partition: PartitionId,
@@ -42,8 +42,8 @@ impl Reads {
             return Some(commit_start as u32 + entry.start);
         }
 
-        // The batch is not in the tail cache. Its position is then known only if the latest read of
-        // a single partition from the disk has returned it.
+        // The batch is not in the tail cache, so its position is known only if the latest single-partition disk read
+        // returned it.
         let key_of = |batch: &BatchPosition| (batch.partition, batch.base);
         let at = self.latest_positions.binary_search_by_key(&(partition.id, base), key_of).ok()?;
         Some(self.latest_positions[at].position)
@@ -60,7 +60,7 @@ impl Reads {
         let Some(partition) = cx.partitions.get(partition) else { return Read::UnknownPartition };
         let Ok((segment, _)) = locate_want(cx, partition, offset, 0) else { return Read::Failed };
 
-        // The cleaner may have shortened the segment since the reader has learned the positions.
+        // The cleaner may have shortened the segment since the reader learned the positions.
         if positions.is_empty() || u64::from(positions.end) > segment.end_position {
             return Read::Failed;
         }

@@ -1,12 +1,11 @@
-//! A *gather* is a planned read of one or many partitions from one segment. It has many disk orders in flight.
+//! Batched reads: planned reads of one or more partitions from one segment, with many disk requests in flight.
 //!
 //! ```text
-//! load the missing index pages ─ plan ─ read the blocks, and sieve them ─ answer
+//! load the missing index pages ─ plan ─ read the blocks, and filter them ─ reply
 //! ```
 //!
-//! A *want* names the offsets to read of one partition. The *sieve* copies the wanted batches out
-//! of the blocks. They go to a single reader, or to a *load*, which keeps them in a cache for
-//! fetches: the *shelf*. An *extent* is a range of bytes whose position the reader knows already.
+//! The caller requests an offset range for each partition, and the batch filter copies the matching batches out of the
+//! blocks. They go either to a single reader or to a load, which stores them in the read-ahead cache for later fetches.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -26,9 +25,10 @@ use crate::format::pages::Points;
 use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
-/// Disk orders that the gathers of a log share. Each may have one. The driver runs 64 at once, and commits must not wait.
+/// Limit on the disk requests that a log's batched reads share, although each read may always have one. The driver runs
+/// 64 at a time, and write groups must not wait.
 const ORDERS_MAX: usize = 16;
-/// Bytes that a gather may have in flight, however little it wants.
+/// Bytes that a batched read may always have in flight, however little it requests.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
 
 #[derive(Debug)]
@@ -37,16 +37,16 @@ pub struct Gather {
     segment: ReadableSegment,
     receiver: Receiver,
     requester: Requester,
-    /// Sorted by partition, each partition once.
+    /// Sorted by partition, without duplicates.
     wants: Vec<Want>,
     limits: Limits,
     /// Bytes of the index pages that it had to load.
     page_bytes: u64,
     stage: Stage,
-    /// The blocks that this stage has yet to order, and its orders. Both are in the order of the file.
+    /// The blocks that this stage has yet to request, and the requests it has issued. Both are in file order.
     unordered: VecDeque<Range<u64>>,
     orders: VecDeque<Order>,
-    /// Number of the first of `orders`.
+    /// Number of the first request in `orders`.
     first_order: usize,
 }
 
@@ -54,12 +54,12 @@ pub struct Gather {
 pub enum Receiver {
     /// The reader of one partition gets [`LogEvent::ReadDone`].
     Reader,
-    /// The batches go to the shelf.
+    /// The batches go to the read-ahead cache.
     Load(LoadId),
     Canceled,
 }
 
-/// The result of a gather, for its load.
+/// The result of a batched read, for its load.
 pub struct Gathered {
     pub found: Vec<Batches>,
     pub output: Output,
@@ -70,13 +70,14 @@ pub struct Gathered {
 #[derive(Debug)]
 enum Stage {
     Loading {
-        /// The page of each want, with a reference to its slot. So the cache may drop it before the last one is loaded.
+        /// The index page for each requested range. Each holds a reference to its slot, so the cache is free to evict
+        /// it before the last page is loaded.
         pages: Vec<Option<Piece>>,
-        /// One for each disk order.
+        /// One per disk request.
         reads: VecDeque<PageRead>,
     },
     Sieving(Box<Sieve>, Stop),
-    /// The only stage of a read of an extent. It has one disk order.
+    /// The only stage of an extent read. It has one disk request.
     Extent {
         positions: Range<u32>,
         found: Option<Piece>,
@@ -86,7 +87,7 @@ enum Stage {
 #[derive(Debug)]
 struct PageRead {
     numbers: Range<usize>,
-    /// Indexes of the wants that these pages are for.
+    /// Indexes of the requested ranges that these pages are for.
     wants: Range<usize>,
 }
 
@@ -94,7 +95,7 @@ struct PageRead {
 struct Order {
     part: FilePart,
     state: OrderState,
-    /// False once the gather only waits for the slot.
+    /// False once the data is no longer needed and the batched read only waits to get the slot back.
     is_needed: bool,
 }
 
@@ -133,7 +134,7 @@ impl Gather {
         self.segment.sequence
     }
 
-    /// The memory that the gather may come to hold, unless a single batch is larger.
+    /// The most memory that the batched read can hold, unless a single batch is larger.
     pub fn reserved_bytes(&self) -> usize {
         (u64::from(self.limits.bytes_max) + self.window_bytes() + self.page_bytes) as usize
     }
@@ -164,7 +165,7 @@ impl Gather {
         }
     }
 
-    /// Takes the pages of these wants from the cache.
+    /// Takes the pages for these requested ranges from the cache.
     fn take_pages(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -184,7 +185,7 @@ impl Gather {
         }
     }
 
-    /// Lists the reads for the missing pages. Pages in neighboring blocks share a read.
+    /// Lists the reads for the missing pages. Pages in adjacent blocks share a read.
     fn list_page_reads(&mut self, sealed: &SealedSegment) {
         let Stage::Loading { pages, reads } = &mut self.stage else { return };
         for (at, want) in self.wants.iter().enumerate().filter(|(at, _)| pages[*at].is_none()) {
@@ -208,7 +209,8 @@ impl Gather {
         self.page_bytes = self.unordered.iter().map(|blocks| blocks.end - blocks.start).sum();
     }
 
-    /// Ends the loading of pages. A want whose page is damaged has no points, and so gets no batch.
+    /// Finishes the page loading stage. A requested range whose page is damaged has no index entries, and so gets no
+    /// batches.
     fn plan(&mut self, cx: &mut ReadContext<'_, '_>) {
         let Stage::Loading { pages, .. } = &self.stage else { return };
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
@@ -224,7 +226,7 @@ impl Gather {
         }
         self.unordered = plan.blocks();
 
-        // The plan only estimates. A load keeps the surplus, since its blocks would otherwise be read again.
+        // The plan is only an estimate. A load keeps any surplus, because those blocks would otherwise be read again.
         let mut bytes_max = self.limits.bytes_max;
         if self.is_of_load() {
             bytes_max += bytes_max / 2;
@@ -235,7 +237,7 @@ impl Gather {
         self.stage = Stage::Sieving(Box::new(sieve), stop);
     }
 
-    /// Uses the completed orders, as far as no earlier one is in flight.
+    /// Processes the completed disk requests, up to the first one still in flight.
     fn take_completed(&mut self, cx: &mut ReadContext<'_, '_>, cache: &mut PageCache) {
         while let Some(order) =
             self.orders.pop_front_if(|order| order.state != OrderState::InFlight)
@@ -251,8 +253,8 @@ impl Gather {
                     }
                 }
                 Stage::Sieving(sieve, _) => {
-                    // After a failed read, or once the sieve is full or at its end, no later block
-                    // is of use. The batches that were found so far are kept.
+                    // After a failed read, or once the batch filter is full or finished, no later block is useful. The
+                    // batches found so far are kept.
                     if !is_usable || sieve.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
                         self.stop_reading();
                     }
@@ -300,7 +302,7 @@ impl Gather {
 }
 
 impl Reads {
-    /// Starts a gather for wants that are sorted by partition.
+    /// Starts a batched read. The requested ranges must be sorted by partition.
     pub(super) fn start_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
         let (segment, count) = (gather.segment, gather.wants.len());
         let sealed = cx.segments.find_sealed(segment.sequence);
@@ -313,7 +315,7 @@ impl Reads {
         self.advance_gather(cx, gather);
     }
 
-    /// Starts a gather that needs neither index nor sieve.
+    /// Starts a batched read that needs neither the index nor the batch filter.
     pub(super) fn start_extent(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -338,7 +340,7 @@ impl Reads {
         self.advance_gather(cx, gather);
     }
 
-    /// The disk order with this number is complete.
+    /// Called when the disk request with this number completes.
     pub fn on_gather_done(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -410,7 +412,8 @@ impl Reads {
         output.release(cx.io.memory);
     }
 
-    /// Hands the batches to their reader. Without any, the cursor takes the read over, and finds them or the damage.
+    /// Delivers the batches to their reader. If there are none, the cursor takes over the read, and finds either the
+    /// batches or the damage.
     fn answer_reader(
         &mut self,
         cx: &mut ReadContext<'_, '_>,

@@ -1,9 +1,9 @@
-//! A *walk* reads every entry of a segment from an index point on. It serves followers, repairs and
-//! searches by time, and reports damage.
+//! Scans, which read every entry of a segment starting at an index entry. They serve followers, repairs and lookups by
+//! time, and report any damage.
 //!
-//! A walk finds its start in the index, orders the pieces of the file, and ends with its answer.
+//! A scan finds its start position in the index, requests the file piece by piece, and then delivers its result.
 //!
-//! A `Job` is one walk, and `at` is its index in `Reads::jobs`.
+//! A `Job` is one scan, and `at` is its index in `Reads::jobs`.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::limits::BLOCK_BYTES;
@@ -34,7 +34,7 @@ impl Target {
 }
 
 impl Reads {
-    /// Starts a read from the disk, with a first piece of `piece_bytes`. `None` if too many reads wait already.
+    /// Starts a disk read whose first piece has `piece_bytes`. Returns `None` if too many reads are already waiting.
     pub(super) fn start(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -51,7 +51,7 @@ impl Reads {
         Some(id)
     }
 
-    /// As [`Self::start`], for a read that is admitted already.
+    /// Like [`Self::start`], for a read that has already been admitted.
     pub(super) fn start_walk(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -80,7 +80,7 @@ impl Reads {
         self.begin(cx, self.jobs.len() - 1);
     }
 
-    /// Finds the position at which the cursor starts. Reads a page of the index first if that is not in memory.
+    /// Finds the cursor's start position. First reads the index page if it is not in memory.
     fn begin(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &self.jobs[at];
         let sequence = job.segment.sequence;
@@ -93,7 +93,7 @@ impl Reads {
                 return self.start_at(cx, at, None);
             }
 
-            // A read of the lane usually continues an earlier one, and then needs no index.
+            // A lane read usually continues an earlier one, and then needs no index.
             let mut ends = self.lane_read_ends.iter().rev();
             let from = selection.from();
             let is_before =
@@ -128,7 +128,7 @@ impl Reads {
         self.start_at(cx, at, point);
     }
 
-    /// Goes on through the pages of all partitions, and then starts at the best point in them.
+    /// Continues searching the pages of all partitions, then starts at the best index entry found.
     fn search_all_pages(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         let (IndexSearch::AllPages { next_page, best }, Some(sealed)) =
@@ -163,7 +163,7 @@ impl Reads {
         self.order_part(cx, at, blocks.start, blocks.end - blocks.start);
     }
 
-    /// Starts at a point of the index, or else with the segment's first commit.
+    /// Starts at an index entry if there is one, and otherwise at the segment's first write group.
     fn start_at(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, point: Option<IndexPoint>) {
         let job = &mut self.jobs[at];
         job.needs_index = false;
@@ -208,7 +208,7 @@ impl Reads {
         cx.common.order(cx.io, Purpose::Read(job.id), order);
     }
 
-    /// A disk order of a read is complete.
+    /// Called when one of a read's disk requests completes.
     pub fn on_done(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -269,8 +269,8 @@ impl Reads {
         }
     }
 
-    /// A read of the lane has found no entry. Consumers may still reach that entry through its partition's page, so
-    /// an upload or a repair must not give it up before it has tried the same.
+    /// Called when a lane read has not found an entry. Consumers may still reach the entry through its partition's
+    /// index page, so an upload or a repair must try that too before giving up on it.
     fn on_unreadable_entry(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -291,7 +291,7 @@ impl Reads {
         self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: false })
     }
 
-    /// The device has failed twice to read a part of the file.
+    /// Called when the device has failed twice to read part of the file.
     fn on_unreadable_part(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -304,8 +304,8 @@ impl Reads {
                 self.finish_lookup(cx, at, answer);
                 None
             }
-            // Only the index page is unreadable. The walk does without it, and starts at the
-            // segment's first commit.
+            // Only the index page is unreadable. The scan does without it, and starts at the segment's first write
+            // group.
             _ if job.needs_index => {
                 job.is_retried = false;
                 self.start_at(cx, at, None);
@@ -324,7 +324,7 @@ impl Reads {
         }
     }
 
-    /// A page of the index was read, and tells where to start.
+    /// Called when an index page has been read, which determines where to start.
     fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         let sequence = job.segment.sequence;
@@ -352,7 +352,7 @@ impl Reads {
         }
     }
 
-    /// Remembers where a read of the lane has ended.
+    /// Remembers where a lane read ended.
     fn remember_end(&mut self, at: usize, from: Lsn) {
         let Job { segment: ReadableSegment { sequence, .. }, ref cursor, .. } = self.jobs[at];
         let ends = &mut self.lane_read_ends;
@@ -365,7 +365,7 @@ impl Reads {
         }
     }
 
-    /// A read of one partition ends with the result of a search, or at offsets that cannot be read.
+    /// Called when a single-partition read ends with a search result or at unreadable offsets.
     fn on_finding(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -389,13 +389,13 @@ impl Reads {
                 let to = to.min(end_offset);
                 self.finish_partition(cx, at, Read::MarkedLost { from, to });
             }
-            // One read stays in one segment, so the search starts anew in the next segment that may have the answer.
+            // A read stays within one segment, so the search restarts in the next segment that may contain the answer.
             Finding::NotHere => {
                 let Question::Time { time, from: lsn } = selection.question() else {
                     unreachable!("only a search goes on")
                 };
                 let partition = cx.partitions.get(selection.partition());
-                // The next segment may be evicted by now. The caller asks again, and so searches the bucket.
+                // The next segment may have been evicted by now. The caller retries, and then searches the bucket.
                 if partition.is_some_and(|partition| partition.is_in_bucket(from)) {
                     self.finish_lookup(cx, at, Lookup::Busy);
                     return None;
@@ -489,10 +489,10 @@ impl Reads {
         Some(ReadOutcome::Lane { read, from, answer, pieces })
     }
 
-    /// Removes a read that is done. `None` if it was canceled.
+    /// Removes a finished read. Returns `None` if it was canceled.
     fn remove(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<Job> {
         let mut job = self.jobs.swap_remove(at);
-        // Sent even if this read was canceled: there may be no other event for the refused reads.
+        // Sent even if this read was canceled, because the rejected reads may get no other event.
         self.announce_room(cx.common);
         cx.io.memory.release(job.part.slot);
         job.cursor.release(cx.io.memory);

@@ -22,7 +22,7 @@ impl Large {
         self.capacity
     }
 
-    /// Copies the next bytes of the entry. Returns how many there were.
+    /// Copies the next bytes of the entry. Returns the number of bytes copied.
     pub fn feed(&mut self, memory: &mut dyn Memory, piece: Piece) -> u64 {
         let part = (self.header.entry_bytes() - self.have).min(piece.len as usize);
         let (source, target) = memory.pair(piece.slot, self.slot);

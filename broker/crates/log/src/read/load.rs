@@ -1,10 +1,10 @@
-//! A *load* brings the next batches of one consumer from the disk to the shelf. It makes one gather after another, in the
-//! order of the lane, and goes on after its fetch is answered. `loads.rs` decides on its size, and gives it turns.
+//! A load brings one consumer's next batches from disk into the read-ahead cache. It issues one batched read after
+//! another, in lane order, and keeps running after its fetch has been responded to. `loads.rs` decides its size and
+//! schedules it.
 //!
-//! A *gather* reads one segment, with a *want* (a range of offsets) for each partition. The *shelf*
-//! caches the batches, and a partition's *stock* is those from the consumer's next offset on. A
-//! partition is *full* when its stock is at its limit. A *miss* is an offset that the fetch must
-//! read by itself.
+//! Each batched read covers one segment, with a requested offset range per partition. A partition is full when its
+//! cached batches, counted from the consumer's next offset, reach its limit. A miss is an offset that the fetch has to
+//! read itself.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -16,24 +16,25 @@ use super::{ReadContext, is_only_on_disk};
 use crate::step::{LoadId, Requester};
 use crate::store::segments::Segments;
 
-/// A point that is read alone wastes about one block. From this average size on, that is less than a tenth.
+/// Reading the batches of a single index entry wastes about one block. From this average size on, that is less than a
+/// tenth.
 const LARGE_POINT_BYTES: u64 = 40 << 10;
-/// Disk orders after which a load wakes its readers, although it has not brought much.
+/// Number of disk requests after which a load wakes its readers, even if it has not loaded much.
 const ORDERS_PER_WAKE: usize = 32;
 
 #[derive(Debug)]
 pub struct Load {
     id: LoadId,
     requester: Requester,
-    /// The partitions that need further batches. Sorted, each partition once.
+    /// The partitions that need more batches, sorted and without duplicates.
     partitions: Vec<PartitionProgress>,
-    /// Includes the bytes of the gather in flight.
+    /// Includes the bytes of the batched read in flight.
     bytes_left: usize,
-    /// The load goes from this segment to the newest one, and then turns to the older ones.
+    /// The load proceeds from this segment to the newest one, and then wraps around to the older ones.
     first_sequence: u64,
     barrier: Option<Barrier>,
     running: Option<Running>,
-    /// Disk orders since the readers were last woken.
+    /// Disk requests since the readers were last woken.
     order_count: usize,
 }
 
@@ -43,23 +44,24 @@ pub struct PartitionProgress {
     partition: PartitionId,
     stock: Stock,
     stock_bytes_max: usize,
-    /// The segment with the batch behind the stock, when that was last looked up.
+    /// The segment containing the batch after the cached ones, as of the last lookup.
     sequence: u64,
 }
 
-/// The place in the lane in front of which partitions wait for a full one. It may lie beyond its segment.
+/// The position in the lane at which partitions stop to wait for a full partition. It may be past the end of its
+/// segment.
 #[derive(Clone, Copy, Debug)]
 struct Barrier {
     sequence: u64,
     position: u64,
 }
 
-/// The gather in flight.
+/// The batched read in flight.
 #[derive(Clone, Copy, Debug)]
 struct Running {
     sequence: u64,
     bytes_max: usize,
-    /// A later fetch has replaced the partitions for which it was planned.
+    /// Whether a later fetch has replaced the partitions that it was planned for.
     is_outdated: bool,
 }
 
@@ -74,7 +76,8 @@ impl PartitionProgress {
         Self { partition, stock, stock_bytes_max, sequence: 0 }
     }
 
-    /// Moves behind the batches that the shelf has got, and finds the next one. `None` if no load can bring that.
+    /// Advances past the batches in the read-ahead cache and locates the next one. Returns `None` if a load cannot
+    /// provide that batch.
     fn advance(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -92,7 +95,7 @@ impl PartitionProgress {
             return None;
         };
 
-        // No fetch would look on the shelf for the batches of the tail cache.
+        // No fetch would look in the read-ahead cache for batches that are in the tail cache.
         if let Some(oldest) =
             partition.cached.front().filter(|oldest| oldest.base > want.offsets.start)
         {
@@ -104,7 +107,7 @@ impl PartitionProgress {
 }
 
 impl Load {
-    /// `partitions`: in the order in which the consumer needs them.
+    /// `partitions` must be in the order in which the consumer needs them.
     pub fn new(
         cx: &ReadContext<'_, '_>,
         shelf: &mut Shelf,
@@ -158,7 +161,8 @@ impl Load {
         Some(self.partitions[at.ok()?].stock.end)
     }
 
-    /// Goes on with the partitions of the consumer's latest fetch. Two loads would read the same blocks.
+    /// Switches to the partitions of the consumer's latest fetch, because two separate loads would read the same
+    /// blocks.
     pub fn take_over(&mut self, later: Self) {
         self.requester = later.requester;
         self.partitions = later.partitions;
@@ -170,12 +174,12 @@ impl Load {
         }
     }
 
-    /// Starts no further gather.
+    /// Stops issuing batched reads.
     pub fn stop(&mut self) {
         self.bytes_left = 0;
     }
 
-    /// Returns a gather of at most `bytes_max`, which the caller must start. `None` if the load is complete.
+    /// Returns a batched read of at most `bytes_max`, which the caller must start, or `None` if the load is complete.
     pub fn next_gather(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -189,13 +193,12 @@ impl Load {
 
         let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
         let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
-        // An index *point* locates some neighboring batches of one partition. Small points share
-        // their disk blocks with other partitions. The partitions then advance together, so that
-        // those blocks are not read twice.
+        // If index entries cover few bytes, their batches share disk blocks with other partitions. The partitions then
+        // advance together, so that those blocks are not read twice.
         let keeps_together = stored_bytes < point_count * LARGE_POINT_BYTES;
 
-        // The first partition that reaches its limit stops its neighbors too. Doubling the limits
-        // lets most of them load a whole fetch before that.
+        // The first partition that reaches its limit stops the others too. Doubling the limits lets most of them load a
+        // whole fetch before that.
         let slack = if keeps_together { 2 } else { 1 };
         let partitions =
             self.partitions.iter().filter(|progress| progress.sequence == segment.sequence);
@@ -204,7 +207,7 @@ impl Load {
             want.bytes_max = u32::try_from(room).unwrap_or(u32::MAX);
         }
 
-        // Two gathers read the blocks between them twice. Equal sizes avoid a tiny last one.
+        // Blocks on the boundary between two batched reads are read twice. Equal sizes avoid a tiny last read.
         let bytes_max = self.bytes_left.div_ceil(self.bytes_left.div_ceil(bytes_max));
         self.running = Some(Running { sequence: segment.sequence, bytes_max, is_outdated: false });
 
@@ -214,7 +217,7 @@ impl Load {
         Some(NextGather { segment, wants, limits })
     }
 
-    /// Returns the next segment, and a want for each partition in it.
+    /// Returns the next segment, and the requested range for each partition in it.
     fn next_wants(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -247,7 +250,8 @@ impl Load {
         }
     }
 
-    /// Puts the batches of the gather on the shelf. Returns whether the load's readers should look there now.
+    /// Stores the batched read's results in the read-ahead cache. Returns whether the load's readers should check the
+    /// cache now.
     pub fn on_gathered(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -260,13 +264,13 @@ impl Load {
         let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
         shelf.put(cx.io.now.monotonic, sequence, found, output);
 
-        // A full gather counts with its limit. That also bounds the work of a load for sparse partitions.
+        // A full batched read counts as at least its limit, which also bounds a load's work on sparse partitions.
         let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
         self.bytes_left = self.bytes_left.saturating_sub(counted_bytes);
 
-        // `Exhausted` means that the gather had room left. So the partitions that remain in its
-        // segment are full, or wait for a full one, and leave the load. That does not hold if a
-        // later fetch has replaced the partitions meanwhile (`is_outdated`).
+        // `Exhausted` means that the batched read had capacity left. So the partitions remaining in its segment are
+        // full or waiting for a full one, and are removed from the load. This does not hold if a later fetch has
+        // replaced the partitions in the meantime (`is_outdated`).
         let mut is_segment_done = false;
         if let Stop::Exhausted { barrier } = stop
             && !is_outdated
@@ -292,7 +296,7 @@ impl Load {
 }
 
 impl Barrier {
-    /// The same place, counted from the start of another segment. 0 if it does not reach into that segment.
+    /// The same position relative to the start of another segment, or 0 if the barrier is before that segment.
     fn position_in(self, segments: &Segments, sequence: u64) -> u64 {
         if sequence < self.sequence {
             return 0;
@@ -301,8 +305,8 @@ impl Barrier {
     }
 }
 
-/// The first partition chooses the segment, so none starves. But the partitions that are a little further behind catch up
-/// first. Otherwise they would need the same blocks again, a little later.
+/// The first partition determines the segment, so that none starves. But partitions that are slightly further behind
+/// catch up first, because they would otherwise need the same blocks again shortly afterward.
 fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 {
     let Some(chosen) = partitions.first().map(|progress| progress.sequence) else { return 0 };
     let mut first = chosen;

@@ -1,11 +1,8 @@
-//! Decides how much is loaded from the disk for a fetch, and lets the loads of a log take turns.
+//! Decides how much to load from disk for a fetch, and schedules a log's loads round-robin.
 //!
-//! A fetch that has found nothing gets a small load, which ends soon. If its consumer reads on, the next fetches are *read
-//! ahead*. So the disk works while the consumer receives its records, or works on them.
-//!
-//! A *load* reads a consumer's next batches into a cache, the *shelf*. It does so in *gathers*:
-//! reads of many partitions in one segment. A partition's *stock* is its batches on the shelf, from
-//! the consumer's next offset on.
+//! A fetch that found nothing gets a small load that finishes quickly. If its consumer keeps reading, data for the next
+//! fetches is loaded into the read-ahead cache, so the disk stays busy while the consumer receives or processes its
+//! records.
 
 use corelog_base::io::time::Monotonic;
 
@@ -15,21 +12,22 @@ use super::shelf::{Shelf, Stock};
 use super::{ColdFetch, ColdPartition, ReadContext, Reads};
 use crate::step::{ColdSource, LoadId, LogEvent};
 
-/// Size of one gather. Its plan is made in one step, which takes about a slice for batches of 1 KB.
+/// Size of one batched read. It is planned in one step, which takes about a time slice for 1 KB batches.
 const GATHER_BYTES_MAX: usize = 2 << 20;
-/// Two loads may both need the 64 KiB between them, so smaller refills would waste reads.
+/// Two consecutive loads may both need the 64 KiB at their boundary, so smaller refills would waste reads.
 const REFILL_BYTES_MIN: usize = 512 << 10;
 /// Small fetches are read ahead eight at a time, within these bounds. A single one would not keep the disk busy.
 const AHEAD_FETCHES: usize = 8;
 const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
 const AHEAD_BYTES_MAX: usize = 2 * GATHER_BYTES_MAX;
-/// Limits of a log's loads, and of its running loads. A new load is compared with each known load.
+/// Limits on a log's total and running loads. Each new load is compared with every existing one.
 const LOADS_MAX: usize = 128;
 const RUNNING_MAX: usize = 16;
-/// Fetched batches beyond so many bytes give their buffers to the next gather. New buffers would cost page faults.
+/// Already fetched batches beyond this size give up their buffers to the next batched read, because new buffers would
+/// cost page faults.
 const FETCHED_BYTES_MAX: usize = 8 << 20;
 
-/// The partitions of a fetch, each with the batches that the shelf has for the next fetch.
+/// The partitions of a fetch, each with its cached batches for the next fetch.
 struct Supply {
     partitions: Vec<(ColdPartition, Stock)>,
     stock_bytes: usize,
@@ -51,21 +49,21 @@ impl Supply {
 
     /// Bytes to load for the fetch itself.
     fn needed_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
-        // A fetch that has got any batch, or has some on the shelf, makes progress without a load.
-        // Otherwise the load is bounded by the reply, one gather, the partitions' limits, and the
-        // memory that the fetch may use.
+        // A fetch that has found any batch, or has some in the read-ahead cache, makes progress without a load.
+        // Otherwise the load is bounded by the reply size, one batched read, the partitions' limits, and the memory
+        // that the fetch may use.
         if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
             return 0;
         }
         fetch.bytes_max.min(GATHER_BYTES_MAX).min(self.limit_bytes).min(fetch.room)
     }
 
-    /// Size of one fetch of this consumer.
+    /// Size of one fetch by this consumer.
     fn fetch_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
         fetch.bytes_max.min(self.limit_bytes)
     }
 
-    /// The stock up to which the log reads ahead.
+    /// The number of cached bytes up to which the log reads ahead.
     fn target_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
         let fetch_bytes = self.fetch_bytes(fetch);
         (AHEAD_FETCHES * fetch_bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX).max(fetch_bytes)
@@ -76,10 +74,10 @@ impl Supply {
         let target_bytes = self.target_bytes(fetch);
         let bytes = target_bytes.saturating_sub(self.stock_bytes).min(fetch.ahead_room);
 
-        // The stock is refilled in large steps, but before it runs out.
+        // Refill the cache in large steps, but before it runs out.
         let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
-        // Read ahead only for a consumer that reads on: it is known to (`is_sequential`), or the
-        // shelf has or had the batch just before one of its offsets.
+        // Read ahead only for a sequential consumer: either it is known to be one (`is_sequential`), or the read-ahead
+        // cache has or had the batch just before one of its offsets.
         let continues = |cold: &ColdPartition| shelf.leads_to(cold.partition, cold.offset);
         let is_due = is_low
             && bytes >= REFILL_BYTES_MIN
@@ -87,8 +85,8 @@ impl Supply {
         if is_due { bytes } else { 0 }
     }
 
-    /// Each partition may have one fetch in stock, or its share of `target_bytes`.
-    /// So a lagging partition cannot fill the whole load.
+    /// Each partition may cache one fetch's worth of batches, or its share of `target_bytes`, so that a lagging
+    /// partition cannot fill the whole load.
     fn into_progress(mut self, target_bytes: usize) -> Vec<PartitionProgress> {
         let share = target_bytes / self.partitions.len().max(1);
 
@@ -116,7 +114,7 @@ impl Reads {
         let target_bytes = if ahead_bytes > 0 { supply.target_bytes(fetch) } else { 0 };
         let load = Load::new(cx, &mut self.shelf, id, supply.into_progress(target_bytes), bytes);
 
-        // A consumer may have joined several fetches into this one. Then one of their loads goes on for all.
+        // A consumer may have merged several fetches into this one. One of their loads then continues on behalf of all.
         let mut earlier: Vec<_> =
             self.loads.iter_mut().filter(|known| known.overlaps(&load)).collect();
         if let Some(last) = earlier.pop() {
@@ -128,16 +126,17 @@ impl Reads {
         }
 
         self.run_loads(cx);
-        // `None` if the load has ended already, or was not admitted: no event would wake the fetch.
+        // Return `None` if the load has already finished or was not admitted, because no event would wake the fetch.
         self.loads.iter().any(|load| load.id() == id).then_some(id)
     }
 
-    /// Bytes that the loads have yet to put on the shelf, at most.
+    /// Upper bound on the bytes that the loads have yet to add to the read-ahead cache.
     pub fn loading_bytes(&self) -> usize {
         self.loads.iter().map(Load::bytes_left).sum()
     }
 
-    /// Starts the gathers of the loads that have waited longest. A load waits only while other loads have gathers in flight.
+    /// Starts batched reads for the loads that have waited longest. A load waits only while other loads have batched
+    /// reads in flight.
     pub(super) fn run_loads(&mut self, cx: &mut ReadContext<'_, '_>) {
         let read_bytes_max = cx.common.config.read_bytes_max;
         let bytes_max = (read_bytes_max / 4).clamp(1, GATHER_BYTES_MAX);
@@ -149,7 +148,8 @@ impl Reads {
                 return;
             }
 
-            // A load also ends at a segment that is being replaced. Its fetch then waits for that with a read of its own.
+            // A load also stops at a segment that is being replaced. Its fetch then waits for the replacement with its
+            // own read.
             let id = self.loads[at].id();
             let next = self.loads[at].next_gather(cx, &mut self.shelf, bytes_max);
             let next = next.filter(|next| !cx.is_closing && !self.is_held_back(cx, next.segment));
@@ -169,7 +169,7 @@ impl Reads {
         }
     }
 
-    /// A load's gather has ended. The load queues for its next turn.
+    /// Called when a load's batched read has finished. The load is queued to run again.
     pub(super) fn on_gathered(
         &mut self,
         cx: &mut ReadContext<'_, '_>,

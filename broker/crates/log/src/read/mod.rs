@@ -1,25 +1,19 @@
-//! Reads. Recent entries come from the tail cache at once ([`cached`]), older ones from the disk in bounded pieces. An
-//! entry from the disk is served only if its header is intact and of this lane, its LSN follows the previous one, and
-//! its body is intact.
+//! The read path. Recent entries are served immediately from the tail cache ([`cached`]), and older ones from disk in
+//! bounded pieces. An entry from disk is served only if its header is intact and belongs to this lane, its LSN follows
+//! the previous one, and its body is intact.
 //!
-//! A read from the disk stays in one segment, and takes one of two ways:
+//! A disk read stays within one segment, and takes one of two paths:
 //!
-//! - A [`gather`] reads batches of partitions, and only the blocks that the index names. It gets the points from the
-//!   [`page_cache`], makes a [`plan`], and passes the blocks through a [`sieve`]. For fetches, a [`load`] makes gathers of
-//!   many partitions, whose batches wait on the [`shelf`].
-//! - A *walk* ([`job`]) moves a [`cursor`] over all entries from some point on. It serves followers, repairs, the scrub
-//!   and searches by time. It also takes over wherever a gather finds no batch, and only a walk reports damage.
+//! - A batched read ([`gather`]) reads partitions' batches, touching only the blocks that the index points to. It gets
+//!   the index entries from the [`page_cache`], makes a [`plan`], and passes the blocks through the batch filter
+//!   ([`sieve`]). For fetches, a [`load`] issues batched reads over many partitions, and stores the batches in the
+//!   read-ahead cache ([`shelf`]).
+//! - A scan ([`job`]) moves a [`cursor`] over all entries from a given position on. It serves followers, repairs, the
+//!   scrub and lookups by time. It also takes over whenever a batched read finds no batch, and only a scan reports
+//!   damage.
 //!
-//! A queue also reads single records, each as an [`extent`].
-//!
-//! | word | meaning |
-//! | --- | --- |
-//! | want | The offsets that a gather reads of one partition. |
-//! | stock | A partition's batches on the shelf, from the consumer's next offset on. |
-//! | full partition | A partition whose stock has reached its limit. |
-//! | barrier | A file position 32 MiB after a full partition's next batch. A plan takes no further point below it. |
-//! | miss | An offset that no load has brought, so the fetch reads it by itself. |
-//! | extent | A range of bytes in a segment. In `bucket`: a partition's batches in a pack. |
+//! A queue also reads single records, each as an [`extent`]: a byte range in a segment. This is unrelated to the
+//! extents of a pack in `bucket`.
 
 mod bucket;
 mod cached;
@@ -75,11 +69,11 @@ use crate::store::segment::POINT_EVERY_BYTES;
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// Reads of one log that may wait for the disk at the same time.
+/// Maximum number of reads per log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;
 /// Bytes that are read and checked in one step, unless a single entry is larger: 25 µs of CRC.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Ends of reads that are remembered: one for each follower that is far behind.
+/// Number of read end positions to remember, one for each follower that is far behind.
 const READ_ENDS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -90,7 +84,7 @@ enum Target {
     Index(TimestampFilter),
 }
 
-/// A walk that waits for the disk.
+/// A scan that is waiting for the disk.
 #[derive(Debug)]
 struct Job {
     id: ReadId,
@@ -104,20 +98,21 @@ struct Job {
     /// The part of the file that is being read.
     part: FilePart,
     slot_bytes: u64,
-    /// Bytes of the next piece, unless an entry needs more.
+    /// Size of the next piece, unless an entry needs more.
     piece_bytes: u64,
     pieces: Vec<Piece>,
     is_retried: bool,
     is_canceled: bool,
 }
 
-/// The pages of a footer in which a read of the lane looks for its start.
+/// Which footer pages a lane read searches for its start position.
 #[derive(Clone, Copy, Debug)]
 enum IndexSearch {
-    /// Only the page for searches by LSN, which has one point in each 32 KiB.
+    /// Only the page for lookups by LSN, which has one index entry per 32 KiB.
     LanePage,
-    /// A damaged header lies between that point and the wanted entry, and a partition's page may have a point behind it.
-    /// `best`: the latest point up to the entry in the pages before `next_page`.
+    /// There is a damaged header between that index entry and the wanted entry, and a partition's page may have an
+    /// index entry past the damage. `best` is the latest index entry at or before the wanted entry in the pages before
+    /// `next_page`.
     AllPages {
         next_page: usize,
         best: Option<IndexPoint>,
@@ -125,19 +120,19 @@ enum IndexSearch {
     Exhausted,
 }
 
-/// The end of a read of the lane. The next read of the same follower continues there.
+/// Where a lane read ended. The same follower's next read continues there.
 #[derive(Clone, Copy, Debug)]
 struct ReadEnd {
     sequence: u64,
     bookmark: Bookmark,
 }
 
-/// Follow-up of a read that is done.
+/// What has to happen after a read finishes.
 #[derive(Debug)]
 pub enum ReadOutcome {
-    /// A reader of one partition has met damage in this segment. The corrupt entry is not known yet.
+    /// A single-partition read hit damage in this segment. The corrupt entry has not been identified yet.
     Damage { sequence: u64 },
-    /// A read of the lane has an answer.
+    /// A lane read has a result.
     Lane { read: ReadId, from: Lsn, answer: LaneRead, pieces: Vec<Piece> },
 }
 
@@ -149,27 +144,28 @@ pub struct ReadContext<'a, 'i> {
     pub writer: &'a Writer,
     pub segments: &'a Segments,
     pub partitions: &'a Partitions,
-    /// The log closes its files.
+    /// Whether the log is closing its files.
     pub is_closing: bool,
 }
 
-/// The reads that wait for the disk.
+/// The reads that are waiting for the disk.
 #[derive(Debug, Default)]
 pub struct Reads {
     jobs: Vec<Job>,
     gathers: Vec<Gather>,
     issued: u64,
-    /// A read was refused because too many waited. [`LogEvent::ReadRoom`] is sent when one of them is done.
+    /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of them
+    /// finishes.
     has_refused: bool,
-    /// Latest last.
+    /// Oldest first.
     lane_read_ends: Vec<ReadEnd>,
-    /// Sequences of segments that are replaced as soon as their last read is done.
+    /// Sequence numbers of the segments that will be replaced as soon as their last read finishes.
     held_back: Option<RangeInclusive<u64>>,
     pages: PageCache,
-    /// In the order of their turns.
+    /// In scheduling order.
     loads: Vec<Load>,
     shelf: Shelf,
-    /// The batches that the latest gather has handed to a reader, by offset.
+    /// The batches that the latest batched read delivered to a reader, sorted by offset.
     latest_positions: Vec<BatchPosition>,
 }
 
@@ -179,7 +175,8 @@ impl Reads {
             || self.gathers.iter().any(|gather| gather.sequence() == sequence)
     }
 
-    /// Number of reads in flight. Loads have limits of their own, so consumers never keep a follower or the cleaner waiting.
+    /// Number of reads in flight. Loads have their own limits, so consumers never keep a follower or the cleaner
+    /// waiting.
     fn count(&self) -> usize {
         self.jobs.len() + self.gathers.iter().filter(|gather| !gather.is_of_load()).count()
     }
@@ -192,7 +189,7 @@ impl Reads {
         &mut self.shelf
     }
 
-    /// Returns the id for a new read of this segment. `None` if that read must wait until other reads end.
+    /// Returns the id for a new read of this segment, or `None` if the read must wait for other reads to finish.
     fn admit(&mut self, cx: &mut ReadContext<'_, '_>, segment: ReadableSegment) -> Option<ReadId> {
         self.has_room(cx, segment).then(|| self.issue_id(cx))
     }
@@ -203,7 +200,8 @@ impl Reads {
             self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
         let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
-        // A segment is *held back* while it waits to be replaced, which needs all its reads to end.
+        // New reads are held back while a segment is waiting to be replaced, because that requires all its reads to
+        // finish.
         let is_refused = is_full || self.is_held_back(cx, segment);
         self.has_refused |= is_refused;
         !is_refused
@@ -224,14 +222,14 @@ impl Reads {
         ReadId(self.issued)
     }
 
-    /// Tells the refused readers to try again.
+    /// Tells the rejected readers to retry.
     fn announce_room(&mut self, common: &mut Common) {
         if std::mem::take(&mut self.has_refused) {
             common.events.push_back(LogEvent::ReadRoom);
         }
     }
 
-    /// Drops the fetched batches and the index pages whose lifetime is over at `now`.
+    /// Drops the fetched batches and the index pages that have expired at `now`.
     #[inline]
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
         self.shelf.expire(memory, now);
@@ -239,13 +237,13 @@ impl Reads {
         self.pages.expire(memory, now, |sequence| self.shelf.has_unread_of(sequence));
     }
 
-    /// Drops all batches and index pages, since the log stops.
+    /// Drops all batches and index pages when the log stops.
     pub fn clear(&mut self, memory: &mut dyn Memory) {
         self.shelf.forget_segments(memory, 0..=u64::MAX);
         self.expire(memory, Monotonic::NEVER);
     }
 
-    /// Refuses new reads of these segments as busy, or of none any more.
+    /// Sets the segments for which new reads are rejected as busy, or clears them.
     pub fn hold_back(&mut self, common: &mut Common, sequences: Option<RangeInclusive<u64>>) {
         self.held_back = sequences;
         if self.held_back.is_none() {
@@ -253,7 +251,8 @@ impl Reads {
         }
     }
 
-    /// Forgets all that was read from this segment: it has left the log, or a repair may have moved its entries.
+    /// Forgets everything cached from this segment, because it was removed from the log or a repair may have moved its
+    /// entries.
     pub fn forget_places(&mut self, memory: &mut dyn Memory, sequence: u64) {
         self.shelf.forget_segments(memory, sequence..=sequence);
         self.pages.remove_pages(memory, sequence, 0..usize::MAX);
@@ -278,7 +277,7 @@ impl Reads {
         }
     }
 
-    /// Reads whole batches of a partition, from the one that contains `offset`. `at`: index of the partition.
+    /// Reads whole batches of a partition, starting with the one that contains `offset`. `at` is the partition's index.
     pub fn read_partition(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -296,7 +295,7 @@ impl Reads {
             return Read::OutOfRange { log_start, committed_end };
         }
         // The offset may even be above the high watermark: a follower may have served records that are committed, but
-        // not yet flushed here.
+        // not yet fsynced here.
         if offset >= served_end {
             return Read::AtEnd;
         }
@@ -339,7 +338,7 @@ impl Reads {
         }
     }
 
-    /// Finds the first offset from `start` on whose append time is not earlier than `time`. `at`: index of the partition.
+    /// Finds the first offset at or after `start` whose append time is at least `time`. `at` is the partition's index.
     pub fn find_time(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -377,8 +376,8 @@ impl Reads {
             .map_or(Lookup::Busy, Lookup::Waiting)
     }
 
-    /// Reads all entries from LSN `from` on, for a follower: from the tail cache, or from the disk. Includes commits that
-    /// are not durable yet.
+    /// Reads all entries starting at LSN `from` for a follower, from either the tail cache or the disk. Includes write
+    /// groups that are not durable yet.
     pub fn read_lane(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -406,7 +405,7 @@ impl Reads {
         self.read_lane_from_disk(cx, from, bytes_max, Scope::Entries)
     }
 
-    /// As [`Self::read_lane`], but from the disk even if the entries are cached.
+    /// Like [`Self::read_lane`], but reads from disk even if the entries are cached.
     pub fn read_lane_from_disk(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -423,12 +422,13 @@ impl Reads {
             .map_or(LaneRead::Busy, LaneRead::Waiting)
     }
 
-    /// Reads the checkpoint at the beginning of the log, which is a snapshot for followers that are further behind.
+    /// Reads the checkpoint at the beginning of the log, which serves as the snapshot for followers that are further
+    /// behind.
     pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
         let active = cx.segments.active().map(ReadableSegment::from);
         let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
-        // The segment has no durable commit yet, so its checkpoint cannot be read.
+        // The segment has no durable write group yet, so its checkpoint cannot be read.
         if segment.end_position == COMMITS_START {
             return LaneRead::Busy;
         }
@@ -438,7 +438,7 @@ impl Reads {
     }
 }
 
-/// Bytes of the first piece of a read for `bytes_max`. It covers at least the distance between two points of the index.
+/// Size of the first piece of a read for `bytes_max`. It covers at least the distance between two index entries.
 fn first_piece(bytes_max: u32) -> u64 {
     blocks(bytes_max.into()).clamp(POINT_EVERY_BYTES, PIECE_BYTES)
 }

@@ -1,8 +1,5 @@
-//! The index pages that reads have loaded from footers. They lie in slots of the pool, so they count against the shard's
-//! budget.
-//!
-//! A sealed segment ends with a *footer*, which has its index in pages with a checksum each. A
-//! *slot* is a buffer of the shard's memory pool.
+//! Caches the index pages that reads have loaded from segment footers. The pages are stored in buffer pool slots, so
+//! they count against the shard's memory budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,12 +11,12 @@ use super::{ReadContext, block_start};
 use crate::format::{blocks, pages};
 use crate::store::segment::SealedSegment;
 
-/// Pages that no read has used for this long give their memory back.
+/// Pages that no read has used for this long are evicted.
 const LIFETIME: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
 pub struct PageCache {
-    /// No two extents have the same page.
+    /// No page is in more than one extent.
     extents: BTreeMap<Key, Extent>,
     by_expiry: BTreeSet<(Monotonic, Key)>,
     slot_bytes: usize,
@@ -31,17 +28,17 @@ struct Key {
     first_page: usize,
 }
 
-/// Neighboring pages that were read together, and verified.
+/// Adjacent pages that were read and verified together.
 #[derive(Debug)]
 struct Extent {
     end_page: usize,
-    /// Numbers of the pages that have failed their checksums, sorted. They count as not cached.
+    /// Sorted numbers of the pages that failed their checksums. They count as not cached.
     damaged: Vec<usize>,
     piece: Piece,
     expires: Monotonic,
 }
 
-/// The pages that a read has brought.
+/// The pages returned by a read.
 struct Verified {
     numbers: Range<usize>,
     damaged: Vec<usize>,
@@ -69,8 +66,8 @@ impl PageCache {
         Some(page_in(extent.piece, sealed, key.first_page, number))
     }
 
-    /// Takes the pages that were read into `slot` from their [`blocks_of`]. False if all are damaged. The intact ones
-    /// stay at least until the next call, whatever their size.
+    /// Caches the pages that were read into `slot` from their [`blocks_of`]. Returns false if all of them are damaged.
+    /// The intact ones stay cached at least until the next call, regardless of their size.
     pub fn insert(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -86,8 +83,8 @@ impl PageCache {
         };
         cx.common.counters.index_pages_read += numbers.len() as u64;
 
-        // Drop older copies of these pages, then the least recently used extents until the budget
-        // holds. The new extent is counted but not listed yet, so it cannot be dropped here.
+        // Drop older copies of these pages, then the least recently used extents until the cache is within budget. The
+        // new extent is counted but not listed yet, so it cannot be dropped here.
         self.remove_pages(cx.io.memory, sequence, numbers.clone());
         self.slot_bytes += cx.io.memory.capacity(piece.slot);
         while self.slot_bytes > cx.common.config.read_bytes_max
@@ -103,7 +100,7 @@ impl PageCache {
         true
     }
 
-    /// `is_needed` says by a segment's sequence whether its pages stay for another lifetime.
+    /// `is_needed` decides, given a segment's sequence number, whether its pages are kept for another lifetime.
     #[inline]
     pub fn expire(
         &mut self,
@@ -125,7 +122,7 @@ impl PageCache {
         }
     }
 
-    /// Removes the extents that have any of these pages.
+    /// Removes the extents that contain any of these pages.
     pub fn remove_pages(&mut self, memory: &mut dyn Memory, sequence: u64, numbers: Range<usize>) {
         while let Some((&key, extent)) =
             self.extents.range(keys_below(sequence, numbers.end)).next_back()
@@ -147,7 +144,7 @@ fn keys_below(sequence: u64, end_page: usize) -> Range<Key> {
     Key { sequence, first_page: 0 }..Key { sequence, first_page: end_page }
 }
 
-/// The blocks of the file that must be read for these pages. `None` if the segment has no footer.
+/// The file blocks that must be read for these pages, or `None` if the segment has no footer.
 pub fn blocks_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<u64>> {
     let bytes = bytes_of(sealed, numbers)?;
     Some(block_start(bytes.start)..blocks(bytes.end))
@@ -162,7 +159,7 @@ fn bytes_of(sealed: &SealedSegment, numbers: Range<usize>) -> Option<Range<u64>>
     Some(image_end + start as u64..image_end + end as u64)
 }
 
-/// Returns the pages that a read has brought, with a new reference to their slot.
+/// Verifies and returns the pages from a read, with a new reference to their slot.
 fn verify(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,

@@ -1,8 +1,8 @@
-//! Selects the batches of one partition, for consumers and for searches by time.
+//! Selects one partition's batches, for consumers and for lookups by time.
 //!
-//! The cursor (`cursor.rs`) walks over the entries of all partitions in a segment, and shows each header to a
-//! [`PartitionSelection`]. A read for a consumer takes batches until it has enough. A search takes none: it ends with a
-//! [`Finding`], as does a read that meets damage.
+//! The cursor (`cursor.rs`) scans the entries of all partitions in a segment, and passes each header to a
+//! [`PartitionSelection`]. A consumer read takes batches until it has enough. A lookup takes none and ends with a
+//! [`Finding`], as does a read that hits damage.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -10,21 +10,22 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use super::cursor::{Choice, Selection};
 use crate::format::footer::IndexPoint;
 
-/// The question that a read of a partition answers.
+/// What a partition read is looking for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Question {
     /// About this many bytes of records.
     /// Offsets below `compacted_end` may have been removed.
     Records { bytes_max: u32, compacted_end: Offset },
-    /// The first offset with this append time or a later one, in ms since the Unix epoch.
-    /// Entries below `from` are older, whatever their append times say.
+    /// The first offset with this append time or a later one, in ms since the Unix epoch. Entries below `from` count as
+    /// older, regardless of their append times.
     Time { time: i64, from: Lsn },
 }
 
-/// The result of a read that hands out no batches: damage at the requested offset, or the outcome of a search.
+/// The result of a read that returns no batches: either damage at the requested offset or the outcome of a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// The offsets from the requested one up to `to` are unreadable. `None`: up to the partition's end in this segment.
+    /// The offsets from the requested one up to `to` are unreadable. `None` means up to the partition's end in this
+    /// segment.
     Corrupt { to: Option<Offset> },
     /// The offsets from the requested one up to `to` are lost on all replicas.
     MarkedLost { to: Offset },
@@ -42,7 +43,7 @@ pub struct PartitionSelection {
     partition: PartitionId,
     /// Next requested offset.
     wanted: Offset,
-    /// First offset that must not be served. A sealed segment may still have commits in flight.
+    /// First offset that must not be served. A sealed segment may still have write groups in flight.
     end: Offset,
     question: Question,
 }
@@ -69,19 +70,19 @@ impl PartitionSelection {
         self.question
     }
 
-    /// The point of the partition's index at which the read starts.
+    /// The partition's index entry at which the read starts.
     pub fn start_point(&self, points: &[IndexPoint]) -> Option<IndexPoint> {
         let from = match self.question {
             Question::Records { .. } => Lsn(0),
             Question::Time { from, .. } => from,
         };
 
-        // The last point in front of the wanted entry is the earliest useful start.
+        // The last index entry before the wanted entry is the earliest useful start.
         let after =
             points.partition_point(|point| point.offset <= self.wanted.0 || point.lsn <= from.0);
         let points = &points[after.saturating_sub(1)..];
 
-        // A point has the latest time of its stretch, so a search skips the stretches that are too old.
+        // An index entry has the latest time of the batches it covers, so a lookup can skip those that are too old.
         match self.question {
             Question::Records { .. } => points.first(),
             Question::Time { time, .. } => {
@@ -127,7 +128,8 @@ impl Selection for PartitionSelection {
                 Choice::End(Finding::Corrupt { to: Some(header.base_offset) })
             }
             Question::Records { bytes_max, .. } => {
-                // The first batch is taken whatever its size. Otherwise a consumer would never get past a large one.
+                // Always take the first batch, regardless of its size. Otherwise a consumer would never get past a
+                // large one.
                 let bytes = u64::from(found_bytes) + header.entry_bytes() as u64;
                 let is_enough = found_bytes > 0 && bytes > u64::from(bytes_max);
                 if is_enough { Choice::Enough } else { Choice::Take }
@@ -147,7 +149,8 @@ impl Selection for PartitionSelection {
         Some(Finding::MarkedLost { to: header.next_offset() })
     }
 
-    /// Missing entries may belong to other partitions. A jump in the offsets shows later, and is not compaction then.
+    /// The missing entries may belong to other partitions, so the read continues. But a later gap in the offsets can no
+    /// longer be attributed to compaction.
     fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<Finding> {
         if let Question::Records { compacted_end, .. } = &mut self.question {
             *compacted_end = Offset(0);

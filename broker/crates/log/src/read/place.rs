@@ -1,7 +1,4 @@
-//! Finds the place on disk at which a read starts: the segment, and a point in its index.
-//!
-//! A *point* of the index locates some batches of one partition that lie close together. A *part*
-//! sums up a partition's batches in one segment. A *want* names the offsets to read there.
+//! Finds where on disk a read starts: the segment, and an entry in its index.
 
 use std::ops::Range;
 
@@ -51,7 +48,7 @@ struct Stored {
     point_count: u32,
 }
 
-/// Finds the segment with the batch that a reader at the offset `asked` gets next.
+/// Finds the segment containing the next batch for a reader at offset `asked`.
 ///
 /// # Errors
 /// No segment has the batch. The returned offsets are lost.
@@ -61,7 +58,7 @@ pub fn locate_want(
     asked: Offset,
     bytes_max: u32,
 ) -> Result<(ReadableSegment, Want), Range<Offset>> {
-    // Compaction leaves jumps in the offsets below its point. Any other missing offset is corruption.
+    // Compaction leaves gaps in the offsets below the compaction offset. Any other missing offset means corruption.
     let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
@@ -81,7 +78,7 @@ pub fn locate_want(
     Ok((segment, want))
 }
 
-/// The points of a want's partition, if the segment's index is in memory and lists every batch.
+/// The index entries for the requested partition, if the segment's index is in memory and lists every batch.
 pub fn points_in_memory<'a>(
     cx: &'a ReadContext<'_, '_>,
     sequence: u64,
@@ -92,7 +89,7 @@ pub fn points_in_memory<'a>(
         return Some(active.points().points_of(&part));
     }
 
-    // With an incomplete index, only the LSNs that a walk sees can tell compaction from loss.
+    // With an incomplete index, only the LSNs seen by a scan can distinguish compaction from data loss.
     let sealed = cx.segments.find_sealed(sequence)?;
     let index = sealed
         .index
@@ -101,7 +98,7 @@ pub fn points_in_memory<'a>(
     Some(Points::Decoded(index.points_of(index.find(want.partition.0)?)))
 }
 
-/// Finds the segment that has an offset which is not cached.
+/// Finds the segment that contains an uncached offset.
 ///
 /// # Errors
 /// No segment has the offset. Offsets up to the returned one are lost.
@@ -122,7 +119,8 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
         lost_to = lost_to.min(Offset(part.first_offset));
     }
 
-    // A binary search for the last part that begins at or below the offset. Segments without the partition are skipped.
+    // Binary search for the last segment in which the partition starts at or below the offset. Segments without the
+    // partition are skipped.
     let mut range = 0..segments.sealed().len();
     let mut last = None;
     while !range.is_empty() {
@@ -147,8 +145,8 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
     })
 }
 
-/// The first offset from `offset` on that compaction has not removed together with all others of its segment. Never
-/// skips a segment that has lost entries.
+/// Advances `offset` past the segments from which compaction has removed all of the partition's batches. Never skips a
+/// segment that has lost entries.
 fn skip_compacted(
     segments: &Segments,
     partition: &Partition,
@@ -161,8 +159,8 @@ fn skip_compacted(
     // `Ok` means that a segment has the offset, so there is nothing to skip. `Err` has the next
     // offset that a segment does have.
     let Err(next) = locate(segments, partition, offset) else { return offset };
-    // The skipped offsets lie between the partition's previous part and the part at `next`. They
-    // count as compacted only if that range has no missing segment and no incomplete index.
+    // The skipped offsets are between the partition's previous segment and the segment containing `next`. They count as
+    // compacted only if that range has no missing segment and no incomplete index.
     let (mut is_intact, mut lsn) = (true, segments.first_lsn());
     for sealed in segments.sealed_with_entries() {
         let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);
@@ -170,7 +168,7 @@ fn skip_compacted(
         lsn = sealed.end_lsn;
         match sealed.find(partition.id) {
             Some(part) if part.first >= next.0 => break,
-            // The range begins at this earlier part, so damage in older segments does not count.
+            // The range starts at this earlier segment, so damage in older segments does not count.
             Some(_) => is_intact = is_whole,
             None => {}
         }
@@ -178,7 +176,7 @@ fn skip_compacted(
     if is_intact && next < compacted_end { next } else { offset }
 }
 
-/// Finds the oldest segment that may answer a search by time, from the offset `start` on.
+/// Finds the oldest segment that may contain the result of a lookup by time, starting at offset `start`.
 pub fn locate_time(
     segments: &Segments,
     partition: &Partition,
@@ -202,10 +200,10 @@ pub fn locate_time(
     })
 }
 
-/// Finds the segment on disk that has an entry, and the end of the entries that may be served from it.
+/// Finds the on-disk segment that contains an entry, and the end of the entries that may be served from it.
 ///
 /// # Errors
-/// The answer to the read if there is no such segment.
+/// The read's result, if there is no such segment.
 pub fn segment_with(
     segments: &Segments,
     tail: &Tail,
@@ -231,7 +229,7 @@ pub fn segment_with(
     }
 }
 
-/// The point of the active segment's index at which a read starts.
+/// The active segment's index entry at which a read starts.
 pub fn point_in_active(
     active: &ActiveSegment,
     target: &Target,
@@ -245,7 +243,7 @@ pub fn point_in_active(
             let reached =
                 points.last_reached(|point| is_read && point.offset <= selection.wanted().0);
             reached.and_then(|at| points.get(at)).or_else(|| {
-                // A search by time may be for a batch that is not on the disk yet.
+                // A lookup by time may be for a batch that is not on disk yet.
                 let mut points: Vec<_> = points.iter().collect();
                 points.retain(|point| u64::from(point.position) < active.durable_position);
                 selection.start_point(&points)
@@ -256,13 +254,13 @@ pub fn point_in_active(
     }
 }
 
-/// The point of a sealed segment's index at which a read starts.
+/// The sealed segment's index entry at which a read starts.
 pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoint> {
     match target {
         Target::Partition(selection) => {
             selection.start_point(index.points_of(index.find(selection.partition().0)?))
         }
-        // Points are sorted by partition first.
+        // Index entries are sorted by partition first.
         Target::Lane(selection) => {
             let points = index.points.iter().filter(|point| point.lsn <= selection.from().0);
             points.max_by_key(|point| point.lsn).copied()
@@ -271,7 +269,7 @@ pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoin
     }
 }
 
-/// Number of the index page that a walk needs.
+/// Number of the index page that a scan needs.
 pub fn page_for(sealed: &SealedSegment, target: &Target) -> Option<usize> {
     match target {
         Target::Partition(selection) => sealed.page_of(selection.partition()),
@@ -280,7 +278,7 @@ pub fn page_for(sealed: &SealedSegment, target: &Target) -> Option<usize> {
     }
 }
 
-/// The point of that page at which the walk starts.
+/// The index entry in that page at which the scan starts.
 pub fn point_in_page(points: Points<'_>, target: &Target) -> Option<IndexPoint> {
     match target {
         Target::Partition(selection) => selection.start_point(&points.decoded()),

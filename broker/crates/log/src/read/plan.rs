@@ -1,17 +1,16 @@
-//! The planner: turns the index points of some partitions into the parts of one segment that a read needs (I23).
-//! Pure arithmetic.
+//! The planner: turns the index entries of some partitions into the parts of one segment that a read needs (I23). This
+//! is pure computation.
 //!
 //! ```text
 //! file      │ a . . │ . . . │ . b a │ b . . │ . . . │ . a . │       a and b are wanted
 //! runs        ─                 ───────                 ─
 //! blocks    ─────────       ─────────────────       ─────────
 //! ```
-//! Points are taken in the order of the file. So the partitions of a reader advance together, and its next read does not
-//! need the same blocks again. If their batches are small, a partition that is full therefore raises a *barrier*: the other
-//! partitions near it wait too.
+//! Index entries are taken in file order, so that a reader's partitions advance together and its next read does not
+//! need the same blocks again. For the same reason, if the batches are small, a full partition raises a barrier that
+//! makes the nearby partitions wait too.
 //!
-//! An index *point* locates some batches of one partition that lie close together. A partition is
-//! *full* when its next point would exceed the `bytes_max` of its want.
+//! A partition is full when its next index entry would exceed the `bytes_max` of its requested range.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -23,17 +22,17 @@ use super::block_start;
 use crate::format::blocks;
 use crate::format::pages::Points;
 
-/// A plan takes no further point once it has this many bytes of the file. That bounds the time of one read.
+/// A plan takes no more index entries once it covers this many bytes of the file. This bounds the duration of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// A full partition stops only the partitions within this distance. So a lagging partition does not
-/// stop a whole fetch.
+/// A full partition stops only the partitions within this distance, so that a lagging partition does not stall a whole
+/// fetch.
 pub const TOGETHER_BYTES: u64 = 32 << 20;
 
-/// The batches that a read wants of one partition, in one segment.
+/// A requested range: the batches that a read wants from one partition in one segment.
 #[derive(Clone, Debug)]
 pub struct Want {
     pub partition: PartitionId,
-    /// The offset that the reader has named. Compaction has removed those from here up to `offsets`.
+    /// The offset that the reader asked for. Compaction has removed the offsets from here up to `offsets`.
     pub asked: Offset,
     pub offsets: Range<Offset>,
     /// Offsets below this one may have been removed.
@@ -42,14 +41,14 @@ pub struct Want {
     /// Stored bytes of the partition in the segment, and their average per offset.
     pub part_bytes: u64,
     pub offset_bytes: u64,
-    /// Index points of the partition in the segment.
+    /// Number of the partition's index entries in the segment.
     pub point_count: u32,
 }
 
 /// The limits of a whole plan.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Wanted bytes, by the plan's estimate.
+    /// Limit on the wanted bytes, as estimated by the plan.
     pub bytes_max: u32,
     /// Whether a full partition raises a barrier.
     pub keeps_together: bool,
@@ -57,17 +56,18 @@ pub struct Limits {
     pub barrier: u64,
 }
 
-/// Why a plan takes no further point.
+/// Why a plan stopped taking index entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Stop {
-    /// The plan has reached its limit of wanted bytes, or of file bytes.
+    /// The plan has reached its limit on wanted bytes or on file bytes.
     #[default]
     Full,
-    /// Each partition has ended, is full, or waits at a barrier. `barrier` is the position of the last one, or 0.
+    /// Each partition has ended, is full, or is waiting at a barrier. `barrier` is the position of the last barrier, or
+    /// 0.
     Exhausted { barrier: u64 },
 }
 
-/// Consecutive entries of the file, among which are wanted ones.
+/// Consecutive entries in the file, some of which are wanted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Run {
     pub bytes: Range<u64>,
@@ -78,17 +78,18 @@ pub struct Run {
 
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// In the order of the file, without overlaps.
+    /// In file order, without overlaps.
     pub runs: VecDeque<Run>,
-    /// For each want: the runs have all its batches below this offset. `None`: its turn has not come.
+    /// For each requested range, the offset below which the runs contain all its batches. `None` if the plan did not
+    /// reach that range.
     pub ends: Vec<Option<Offset>>,
-    /// Estimate of the wanted bytes in the runs: of each want, and of all.
+    /// Estimated wanted bytes in the runs, per requested range and in total.
     pub bytes_by_want: Vec<u64>,
     pub wanted_bytes: u64,
     pub stop: Stop,
 }
 
-/// The next point of a want.
+/// The next index entry of a requested range.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Next {
     position: u32,
@@ -112,7 +113,7 @@ impl Want {
 }
 
 impl Plan {
-    /// `points` has a page for each want. The file is readable below `file_end`.
+    /// `points` has one page per requested range. The file is readable below `file_end`.
     pub fn new(wants: &[Want], points: &[Points<'_>], limits: Limits, file_end: u64) -> Self {
         let Limits { bytes_max, keeps_together, mut barrier } = limits;
         let mut plan = Self { bytes_by_want: vec![0; wants.len()], ..Self::default() };
@@ -122,15 +123,15 @@ impl Plan {
             let next = first.and_then(|point| {
                 Some(Next { position: points.get(point)?.position, want: at, point })
             });
-            // A want without a point has had its turn, and gets nothing.
+            // A requested range without an index entry counts as reached, and gets nothing.
             plan.ends.push(next.is_none().then_some(want.offsets.start));
             queue.extend(next.map(Reverse));
         }
 
         let mut file_bytes = 0;
         while let Some(Reverse(next)) = queue.pop() {
-            // The partition waits at the barrier. Its next point is not queued, so it gets nothing
-            // more in this plan.
+            // The partition waits at the barrier. Its next index entry is not queued, so it gets nothing more in this
+            // plan.
             if u64::from(next.position) < barrier {
                 continue;
             }
@@ -143,15 +144,15 @@ impl Plan {
 
             let start = u64::from(point.position);
             let end = point.end();
-            // The sieve checks that a run ends with an entry of this partition. That is unknown if
-            // the point reaches beyond the readable part of the file.
+            // The batch filter checks that a run ends with an entry of this partition. That is unknown if the index
+            // entry extends beyond the readable part of the file.
             let last = (end <= file_end).then_some(want.partition);
 
             let offsets = want.offsets.start.max(Offset(point.offset))..end_offset;
-            // Estimate the wanted bytes of this point. The length of a point with a single offset
-            // is exact, and other points count with the partition's average per offset.
+            // Estimate the wanted bytes for this index entry. If it covers a single offset, its length is exact.
+            // Otherwise use the partition's average size per offset.
             let bytes = if point.offset < offsets.start.0 && offsets.start < want.compacted_end {
-                // Compaction may have removed the rest of this point, so the next one is needed too.
+                // Compaction may have removed the rest of this index entry's batches, so the next one is needed too.
                 0
             } else if end_offset.0.saturating_sub(point.offset) == 1 {
                 point.length.into()
@@ -159,7 +160,7 @@ impl Plan {
                 want.bytes_of(&offsets).min(end.saturating_sub(start))
             };
 
-            // A point that does not fit is left to the next read, so that no block is read in vain.
+            // An index entry that does not fit is left for the next read, so that no block is read needlessly.
             if plan.wanted_bytes > 0 && plan.wanted_bytes + bytes > bytes_max.into()
                 || file_bytes >= FILE_BYTES_MAX
             {
@@ -191,7 +192,7 @@ impl Plan {
         Self { stop: Stop::Exhausted { barrier }, ..plan }
     }
 
-    /// Adds a run, or joins it to the previous one. Returns the bytes of the further blocks that it needs.
+    /// Adds a run, or merges it with the previous one. Returns the size of the additional blocks that it needs.
     fn add(&mut self, run: Run) -> u64 {
         let end = self.runs.back().map_or(0, |previous| previous.bytes.end);
         if run.bytes.is_empty() || run.bytes.end <= end {
@@ -209,7 +210,7 @@ impl Plan {
         further_bytes
     }
 
-    /// The blocks of the runs. Neighbors are merged, and no block is listed twice.
+    /// The blocks covered by the runs. Adjacent blocks are merged, and no block is listed twice.
     pub fn blocks(&self) -> VecDeque<Range<u64>> {
         let mut merged = VecDeque::<Range<u64>>::new();
         for run in &self.runs {

@@ -1,4 +1,4 @@
-//! Recognizes the commits and entries of a segment for the cursor.
+//! Recognizes the write groups and entries of a segment for the cursor.
 
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{LaneId, Lsn};
@@ -9,7 +9,7 @@ use crate::format::header_repair;
 /// Content at the beginning of a block.
 pub enum BlockStart {
     Commit(CommitHeader),
-    /// A commit whose header is damaged.
+    /// A write group whose header is damaged.
     DamagedCommit,
     Nothing,
 }
@@ -29,8 +29,8 @@ pub fn block_start(bytes: &[u8], nonce: u64, position: u64) -> BlockStart {
     }
 }
 
-/// Reads the header of the entry with this LSN. True: a single wrong bit was corrected, and the reader must serve the
-/// corrected header.
+/// Reads the header of the entry with this LSN. The flag is true if a single flipped bit was corrected, in which case
+/// the reader must serve the corrected header.
 pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<(EntryHeader, bool)> {
     let (header, is_corrected) = match EntryHeader::decode(bytes) {
         Ok(header) => (header, false),

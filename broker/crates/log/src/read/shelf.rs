@@ -1,10 +1,8 @@
-//! The *shelf* keeps the batches that loads have read from the disk, until their consumers fetch them. It has only
-//! committed entries with verified checksums.
+//! The read-ahead cache holds the batches that loads have read from disk until their consumers fetch them. It contains
+//! only committed entries with verified checksums.
 //!
-//! The batches of one gather are a *lot*, and share their memory. A lot has an *item* for each of its partitions.
-//! A lot is *unread* until all its items are fetched. The shard decides when to drop an unread lot.
-//!
-//! A *load* reads a consumer's next batches in *gathers*: reads of many partitions in one segment.
+//! The batches from one batched read form a lot and share their memory. A lot has one item per partition, and counts as
+//! unread until all its items have been fetched. The shard decides when to drop an unread lot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -17,11 +15,11 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use super::sieve::{Batches, Output};
 use super::{ColdPartition, hand_out};
 
-/// A fetched lot stays for this long, since other consumers may be close behind.
+/// A fetched lot is kept for this long, since other consumers may be close behind.
 const FETCHED_LIFETIME: Nanos = Nanos::from_secs(1);
-/// Heap bytes of an item, with its keys and a few pieces.
+/// Heap bytes of an item, including its keys and a few pieces.
 const ITEM_BYTES: usize = 256;
-/// Fetches of one offset in a row after which the consumer counts as stuck in that partition.
+/// Number of consecutive fetches of the same offset after which the consumer counts as stuck in that partition.
 const STUCK_AFTER_FETCHES: u32 = 16;
 /// A forgotten miss only costs its fetch another load.
 const MISSES_MAX: usize = 4_096;
@@ -30,19 +28,20 @@ const FETCHED_ENDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct Shelf {
-    /// No item has all offsets of another one. So a partition's items are sorted by their starts too.
+    /// No item contains all the offsets of another, so a partition's items are also sorted by start offset.
     items: BTreeMap<Key, Item>,
     lots: Lots,
-    /// The offsets that a fetch must read by itself: a load has not found their batch, or it was dropped unread.
+    /// The offsets that a fetch must read itself, because a load did not find their batch or it was dropped unread.
     misses: BTreeSet<(PartitionId, Offset)>,
-    /// One key of each fetched lot that has left. By these the shelf knows a slow consumer that comes back.
+    /// One key from each fetched lot that has been evicted. The cache uses these to recognize a slow consumer that
+    /// comes back.
     fetched_ends: BTreeSet<Key>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Key {
     partition: PartitionId,
-    /// Offset behind the item's last batch.
+    /// The offset after the item's last batch.
     end: Offset,
 }
 
@@ -54,16 +53,16 @@ struct Item {
     pieces: Vec<Piece>,
     bytes: u32,
     is_fetched: bool,
-    /// Where the latest read of a part of the item has ended. The next one need not decode the headers before it.
+    /// Where the latest partial read of the item ended, so that the next read can skip decoding the earlier headers.
     bookmark: Bookmark,
-    /// The latest read that has begun in this item.
+    /// The latest read that started in this item.
     served: Option<Served>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Bookmark {
     offset: Offset,
-    /// Bytes of the item in front of the batch with that offset.
+    /// Bytes in the item before the batch with that offset.
     position: u32,
 }
 
@@ -71,11 +70,11 @@ struct Bookmark {
 struct Served {
     from: Offset,
     end: Offset,
-    /// Number of reads in a row from that offset.
+    /// Number of consecutive reads from that offset.
     count: u32,
 }
 
-/// Grows with each gather.
+/// Increases with each batched read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct LotNumber(u64);
 
@@ -91,7 +90,7 @@ struct Lots {
 #[derive(Debug)]
 struct Lot {
     sequence: u64,
-    /// The items that it has brought. A later lot may have replaced some.
+    /// The lot's items. A later lot may have replaced some of them.
     keys: Vec<Key>,
     output: Output,
     unread_count: usize,
@@ -99,11 +98,11 @@ struct Lot {
     since: Monotonic,
 }
 
-/// The batches that the shelf has of a partition, from some offset on and without a hole.
+/// A partition's contiguous cached batches, starting at some offset.
 #[derive(Clone, Copy, Debug)]
 pub struct Stock {
     pub end: Offset,
-    /// An estimate, if the offset lies within an item.
+    /// Only an estimate if the offset is in the middle of an item.
     pub bytes: usize,
 }
 
@@ -125,7 +124,7 @@ impl Shelf {
         self.lots.unread_bytes
     }
 
-    /// The time since which the oldest unread lot waits.
+    /// The time since which the oldest unread lot has been waiting.
     pub fn unread_since(&self) -> Option<Monotonic> {
         self.lots.unread.first_key_value().map(|(_, lot)| lot.since)
     }
@@ -134,7 +133,7 @@ impl Shelf {
         self.lots.unread.values().any(|lot| lot.sequence == sequence)
     }
 
-    /// Takes the result of a gather.
+    /// Stores the result of a batched read.
     pub fn put(&mut self, now: Monotonic, sequence: u64, found: Vec<Batches>, output: Output) {
         self.lots.latest.0 += 1;
         let lot = self.lots.latest;
@@ -157,7 +156,7 @@ impl Shelf {
         self.lots.insert(lot, Lot { sequence, unread_count: keys.len(), keys, output, since: now });
     }
 
-    /// Removes the items that a new one covers. Returns false if an item covers the new one.
+    /// Removes the items that a new one covers. Returns false if an existing item covers the new one.
     fn make_place(&mut self, now: Monotonic, key: Key, start: Offset) -> bool {
         let later = self.items.range(ending_from(key.partition, key.end)).next();
         if later.is_some_and(|(_, later)| later.start <= start) {
@@ -171,8 +170,9 @@ impl Shelf {
         true
     }
 
-    /// Hands out the entries from the one with this offset on: up to `bytes_max`, or one entry. Returns their bytes.
-    /// They count as fetched only with [`Self::on_fetched`], since the fetch may have no room for them.
+    /// Outputs entries starting with the one that contains this offset: up to `bytes_max`, but at least one entry.
+    /// Returns their size. They count as fetched only after [`Self::on_fetched`], because the fetch may not have space
+    /// for them.
     pub fn serve(
         &mut self,
         memory: &mut dyn Memory,
@@ -202,12 +202,13 @@ impl Shelf {
         serving.bytes
     }
 
-    /// Notes how far a fetch has come in a partition. Returns the stock for its consumer's next fetch.
+    /// Records how far a fetch got in a partition. Returns the batches cached for its consumer's next fetch.
     ///
-    /// `None`: the partition needs no load. The fetch has read it by itself, or asks for the same batches again and again.
+    /// Returns `None` if the partition needs no load, because the fetch read it directly or keeps asking for the same
+    /// batches.
     pub fn on_fetched(&mut self, now: Monotonic, cold: &ColdPartition) -> Option<Stock> {
-        // Find the offset of the consumer's next fetch. If this fetch has got batches, `serve` has
-        // noted their end in the first item. Without that note they did not come from the shelf.
+        // Find the offset of the consumer's next fetch. If this fetch got batches, `serve` has recorded their end in
+        // the first item. If it has not, they did not come from this cache.
         let mut next = cold.offset;
         if cold.found_bytes > 0 {
             let (_, first) = self.items.range(ending_after(cold.partition, next)).next()?;
@@ -245,7 +246,8 @@ impl Shelf {
         stock
     }
 
-    /// True if the shelf has or had the batch in front of this offset. A fetch at that offset then continues an earlier one.
+    /// Whether the cache has or had the batch just before this offset. If so, a fetch at this offset continues an
+    /// earlier one.
     pub fn leads_to(&self, partition: PartitionId, offset: Offset) -> bool {
         let first = self.items.range(ending_from(partition, offset)).next();
         first.is_some_and(|(_, item)| item.start < offset)
@@ -276,7 +278,7 @@ impl Shelf {
         }
     }
 
-    /// Drops the oldest fetched lots, until they have at most `kept_bytes`.
+    /// Drops the oldest fetched lots until they total at most `kept_bytes`.
     pub fn drop_fetched(&mut self, memory: &mut dyn Memory, kept_bytes: usize) {
         while self.lots.fetched_bytes > kept_bytes
             && let Some((&number, _)) = self.lots.fetched.first_key_value()
@@ -290,8 +292,9 @@ impl Shelf {
         let Some((&number, lot)) = self.lots.unread.first_key_value() else { return 0 };
         let bytes = lot.memory_bytes();
 
-        // A fetch with live records waits for no load. If each load were dropped before its successor comes, a slow
-        // consumer would never get a cold batch. After a miss it reads one partition by itself.
+        // A fetch that has live records does not wait for loads. If every load were dropped before the next fetch
+        // arrived, a slow consumer would never get a cold batch. Recording a miss makes the next fetch read one
+        // partition directly.
         let mut items = lot.keys.iter().filter_map(|key| self.items.get_key_value(key));
         if let Some((key, unread)) = items.find(|(_, item)| !item.is_fetched) {
             self.add_miss(key.partition, unread.bookmark.offset);
@@ -300,7 +303,7 @@ impl Shelf {
         bytes
     }
 
-    /// Drops the batches of these segments. They must not bring back a record that the cleaner has removed.
+    /// Drops the batches from these segments, so that they cannot bring back a record that the cleaner has removed.
     pub fn forget_segments(&mut self, memory: &mut dyn Memory, sequences: RangeInclusive<u64>) {
         let lots = self.lots.unread.iter().chain(&self.lots.fetched);
         let affected = lots.filter(|(_, lot)| sequences.contains(&lot.sequence));
@@ -321,8 +324,8 @@ impl Shelf {
         if self.fetched_ends.len() >= FETCHED_ENDS_MAX {
             self.fetched_ends.clear();
         }
-        // Remember one end of a lot that was fetched completely. `leads_to` then still recognizes
-        // its consumer as one that reads on.
+        // Remember one end offset of a fully fetched lot, so that `leads_to` still recognizes its consumer as
+        // sequential.
         self.fetched_ends.extend(lot.keys.first().filter(|_| lot.unread_count == 0));
     }
 }
@@ -372,7 +375,7 @@ impl Lot {
     }
 }
 
-/// A read from the shelf, on its way through the items of a partition.
+/// The state of a read from the cache as it moves through a partition's items.
 struct Serving<'a> {
     next: Offset,
     bytes: u32,
@@ -381,9 +384,10 @@ struct Serving<'a> {
 }
 
 impl Serving<'_> {
-    /// Takes those batches of an item that fit. `end`: the offset behind the item.
+    /// Takes those of an item's batches that fit. `end` is the offset after the item.
     fn take(&mut self, memory: &mut dyn Memory, item: &mut Item, end: Offset) {
-        // Mostly a fetch takes all batches. Then their headers, which have left the processor's cache, are not read.
+        // A fetch usually takes all batches. In that case, avoid reading their headers, which are no longer in the CPU
+        // cache.
         if self.next == item.start && self.bytes + item.bytes <= self.bytes_max {
             item.pieces.iter().for_each(|piece| hand_out(memory, *piece, self.pieces));
             self.bytes += item.bytes;
@@ -408,7 +412,7 @@ impl Serving<'_> {
         item.bookmark = Bookmark { offset: self.next, position };
     }
 
-    /// Takes the wanted entries of a piece. Returns the bytes in front of the first entry that does not fit.
+    /// Takes the wanted entries from a piece. Returns the number of bytes before the first entry that does not fit.
     fn take_entries(&mut self, memory: &mut dyn Memory, piece: Piece) -> u32 {
         // `run` moves past the earlier entries, and then grows over the wanted ones.
         let mut run = Piece { len: 0, ..piece };

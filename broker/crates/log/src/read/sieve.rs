@@ -1,11 +1,8 @@
-//! Takes the wanted batches out of the blocks of a [`Plan`], which arrive in the order of the file. The batches are
-//! copied, so that a reply does not pin the bytes of other partitions.
+//! The batch filter extracts the wanted batches from the blocks of a [`Plan`], which arrive in file order. The batches
+//! are copied, so that a reply does not pin other partitions' bytes.
 //!
-//! The sieve never judges damage. It stops at the first byte that is not as the index says, and keeps the batches that
-//! it has verified. A partition without any is then read by the cursor, which needs no index.
-//!
-//! A *want* names the offsets to read of one partition. A *run* is a range of consecutive entries
-//! in the file, among which are wanted ones.
+//! The filter never diagnoses damage. It stops at the first byte that disagrees with the index, and keeps the batches
+//! it has verified. A partition left without batches is then read by the cursor, which needs no index.
 
 use std::collections::VecDeque;
 
@@ -20,7 +17,7 @@ use super::plan::{Plan, Run, Want};
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::format::{blocks, is_possible};
 
-/// Room that a partition gets at once by its estimate.
+/// How much buffer space is reserved for a partition at a time, based on its estimate.
 const ROOM_STEP_BYTES: usize = 64 << 10;
 
 const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
@@ -30,35 +27,36 @@ const _: () = assert!(COMMIT_HEADER_BYTES == ENTRY_HEADER_BYTES);
 pub struct Sieve {
     lane: LaneId,
     nonce: u64,
-    /// The rest of the plan. The start of the first run moves with the sieve, and so does its LSN.
+    /// File ranges left to scan. The start of the first run, and its LSN, advance as we go.
     runs: VecDeque<Run>,
-    /// Partition of the entry in front of that start.
+    /// Partition of the entry just before that start.
     previous: Option<PartitionId>,
-    /// The last bytes of the previous part of the file, since a header may lie in two parts.
+    /// The last bytes of the previous part of the file, since a header may span two parts.
     carry: [u8; ENTRY_HEADER_BYTES],
     copy: Option<BatchCopy>,
     /// Sorted by partition.
     found: Vec<Batches>,
-    /// Number of partitions that take more batches.
+    /// Number of partitions that still accept batches.
     open_count: usize,
     bytes: u32,
     bytes_max: u32,
     output: Output,
 }
 
-/// The batches that were found for one want.
+/// The batches found for one requested range.
 #[derive(Debug)]
 pub struct Batches {
-    /// The want's offsets are those that are planned, and not found yet.
+    /// The requested range, narrowed to the offsets that are planned but not yet found.
     pub want: Want,
     /// Whole entries, in slots of the [`Output`].
     pub pieces: Vec<Piece>,
     pub bytes: u32,
-    /// Where the entries lie in the segment. Empty if the sieve has several wants.
+    /// The entries' positions in the segment. Empty if the filter has several requested ranges.
     pub positions: Vec<BatchPosition>,
-    /// Room behind the last piece. Small batches of one partition lie together, since many pieces would slow the socket.
+    /// Free space after the last piece. A partition's small batches are stored contiguously, because many pieces would
+    /// slow down the socket.
     spare: Option<Piece>,
-    /// The part of the plan's estimate for which no room is set aside yet.
+    /// The part of the plan's estimate for which no space has been reserved yet.
     unplaced_bytes: usize,
 }
 
@@ -69,7 +67,7 @@ pub struct Output {
     slot_bytes: usize,
     /// Unused end of the last slot.
     free: Option<Piece>,
-    /// Bytes that are still expected, which decide the size of the next slot.
+    /// Bytes still expected, which determine the size of the next slot.
     expected_bytes: usize,
 }
 
@@ -83,18 +81,18 @@ struct BatchCopy {
     copied_bytes: usize,
 }
 
-/// Why the sieve does not go on in a part of the file.
+/// Why the filter stopped processing a part of the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Halt {
     NeedsNextPart,
-    /// The read has as many bytes as it may have.
+    /// The read has reached its byte limit.
     Full,
-    /// The plan is carried out, or the file does not match it.
+    /// The plan is complete, or the file does not match it.
     Ended,
 }
 
 impl Sieve {
-    /// `wants`: those of the plan, sorted by partition.
+    /// `wants` holds the plan's requested ranges, sorted by partition.
     pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
         let mut found = Vec::new();
         for ((want, end), planned_bytes) in wants.iter().zip(plan.ends).zip(plan.bytes_by_want) {
@@ -127,7 +125,7 @@ impl Sieve {
         }
     }
 
-    /// Goes through the next blocks of the plan.
+    /// Processes the next blocks of the plan.
     pub fn feed(&mut self, memory: &mut dyn Memory, part: FilePart) -> Halt {
         let halt = loop {
             if let Err(halt) =
@@ -141,8 +139,8 @@ impl Sieve {
             self.carry = *last;
         }
         if halt == Halt::Full {
-            // A partition that is listed without batches counts as a failure of the index, and goes
-            // to the cursor. Here the read was merely full before its turn, so unlist it.
+            // A partition listed without batches counts as an index failure and is handed to the cursor. Here the read
+            // merely filled up before reaching the partition, so remove it from the list.
             self.found.retain(|batches| batches.bytes > 0);
         }
         halt
@@ -153,9 +151,8 @@ impl Sieve {
         let run = self.runs.front_mut().filter(|_| self.open_count > 0).ok_or(Halt::Ended)?;
         let position = run.bytes.start;
         if position + HEADER > run.bytes.end {
-            // The run must end exactly here, with an entry of the partition that the index names
-            // (`last`). Otherwise a wanted batch may lie behind the run, and its missing offsets
-            // could pass for compacted ones.
+            // The run must end exactly here, with an entry of the partition that the index names (`last`). Otherwise a
+            // wanted batch may come after the run, and its missing offsets could be mistaken for compacted ones.
             if position != run.bytes.end || run.last.is_none() || run.last != self.previous {
                 return Err(Halt::Ended);
             }
@@ -206,14 +203,14 @@ impl Sieve {
             return Ok(None);
         }
 
-        // The first batch is taken whatever its size. Otherwise a reader would never get past a large one.
+        // Always take the first batch, regardless of its size. Otherwise a reader would never get past a large one.
         let overflows = |taken: u32, max: u32| {
             taken > 0 && taken as usize + header.entry_bytes() > max as usize
         };
         let is_unexplained_jump = header.base_offset > want.offsets.start.max(want.compacted_end);
-        // This partition takes no more batches if offsets are missing that compaction cannot have
-        // removed, the batch lies beyond the plan, or the partition is at its limit. Emptying its
-        // range closes it, and the other partitions go on.
+        // This partition takes no more batches if offsets are missing that compaction cannot have removed, the batch is
+        // beyond the plan, or the partition is at its limit. Emptying its range closes it, and the other partitions
+        // continue.
         if is_unexplained_jump
             || header.next_offset() > want.offsets.end
             || overflows(*bytes, want.bytes_max)
@@ -225,7 +222,7 @@ impl Sieve {
         if overflows(self.bytes, self.bytes_max) { Err(Halt::Full) } else { Ok(Some(at)) }
     }
 
-    /// Copies the bytes that this part has of the current batch. Verifies the batch once it is whole.
+    /// Copies the current batch's bytes from this part, and verifies the batch once it is complete.
     fn continue_copy(&mut self, memory: &mut dyn Memory, part: FilePart) -> Result<(), Halt> {
         let (Some(copy), Some(run)) = (&mut self.copy, self.runs.front()) else { return Ok(()) };
         let missing_bytes = copy.target.len as usize - copy.copied_bytes;
@@ -258,7 +255,8 @@ impl Sieve {
         Ok(())
     }
 
-    /// Returns the batches by partition, and their slots. A partition that is listed without any needs the cursor.
+    /// Returns the batches by partition, and their slots. A partition listed without batches must be read by the
+    /// cursor.
     pub fn finish(self) -> (Vec<Batches>, Output) {
         (self.found, self.output)
     }
@@ -269,7 +267,7 @@ impl Output {
         self.slot_bytes
     }
 
-    /// Returns room for `bytes` in one piece, and for up to `wished_bytes` if the slot has them.
+    /// Allocates a contiguous piece of at least `bytes`, and up to `wished_bytes` if the slot has space.
     fn take(&mut self, memory: &mut dyn Memory, bytes: usize, wished_bytes: usize) -> Piece {
         let free = self.free.filter(|free| free.len as usize >= bytes).unwrap_or_else(|| {
             let slot = memory.allocate(self.expected_bytes.min(READ_BYTES_MAX as usize).max(bytes));
@@ -291,7 +289,7 @@ impl Output {
     }
 }
 
-/// The bytes of a header at `position`, which may lie shortly before the part.
+/// The bytes of a header at `position`, which may be shortly before the part.
 fn header_at(
     carry: &[u8],
     part: &[u8],
@@ -309,8 +307,8 @@ fn header_at(
     Some(bytes)
 }
 
-/// Returns the position behind the padding of a commit, or behind the header of the next one. A damaged entry passes for
-/// padding at first. But then the next commit does not begin with the expected LSN.
+/// Returns the position after a write group's padding, or after the next write group's header. A damaged entry is
+/// mistaken for padding at first, but then the next write group does not start with the expected LSN.
 fn skip_between_commits(
     bytes: &[u8],
     nonce: u64,
@@ -337,10 +335,10 @@ fn push_joined(pieces: &mut Vec<Piece>, next: Piece) {
 }
 
 impl Batches {
-    /// Returns the room for this partition's next batch.
+    /// Allocates space for this partition's next batch.
     fn place(&mut self, memory: &mut dyn Memory, output: &mut Output, bytes: usize) -> Piece {
         let room = self.spare.filter(|spare| spare.len as usize >= bytes).unwrap_or_else(|| {
-            // The room comes in steps, since the estimate may be too high or too low.
+            // Reserve space incrementally, since the estimate may be too high or too low.
             let further_bytes = match self.unplaced_bytes {
                 0 => self.bytes as usize / 16,
                 estimate => estimate.min(ROOM_STEP_BYTES),
@@ -356,7 +354,7 @@ impl Batches {
         Piece { len, ..room }
     }
 
-    /// Offset behind the last batch.
+    /// The offset after the last batch.
     #[expect(clippy::misnamed_getters, reason = "the offsets that are still wanted start there")]
     pub fn end(&self) -> Offset {
         self.want.offsets.start

@@ -1,9 +1,9 @@
-//! Skips the records that cannot answer a search by timestamp, using only the index.
+//! Uses only the index to skip the records that cannot match a lookup by timestamp.
 //!
-//! Producers choose timestamps in any order. So the index keeps the highest one of each *stretch* of a partition: its
-//! batches in one segment, and those between two points. The log opens no batch here. It names the first stretch that may
-//! have the answer, and the caller reads it. The caller asks again if the matching records turn out to be deleted or
-//! uncommitted.
+//! Producers can set timestamps in any order, so the index keeps the highest timestamp for each stretch of a partition:
+//! its batches in one segment, and those between two index entries. The log does not decode any batch here. It returns
+//! the first stretch that may contain the answer, and the caller reads it. The caller asks again if the matching
+//! records turn out to be deleted or uncommitted.
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ use crate::store::segment::SealedSegment;
 #[derive(Clone, Debug)]
 pub struct TimestampFilter {
     pub partition: PartitionId,
-    /// Must lie between the log start and the high watermark.
+    /// Must be between the log start offset and the high watermark.
     pub offsets: Range<Offset>,
     /// In ms since the Unix epoch.
     pub timestamp_min: i64,
@@ -35,8 +35,8 @@ struct Stretch {
 }
 
 impl TimestampFilter {
-    /// For the highest timestamp: raises the bound to what the stretches have for certain. The maximum of a stretch
-    /// that reaches beyond `offsets` may belong to a record outside.
+    /// When looking for the highest timestamp, raises the bound to a value that the stretches are known to contain. The
+    /// maximum of a stretch that extends beyond `offsets` may belong to a record outside that range.
     fn raise_bound(&mut self, stretches: impl Iterator<Item = Stretch>) {
         if !self.wants_highest {
             return;
@@ -54,7 +54,7 @@ impl TimestampFilter {
             && stretch.offsets.start < self.offsets.end.0
     }
 
-    /// Returns the offset at which to read, given the partition's points in one segment and the offset behind them.
+    /// Returns the offset to read from, given the partition's index entries in one segment and the offset after them.
     fn skip_points(&mut self, points: &[IndexPoint], end: u64) -> Offset {
         let ends = points.iter().skip(1).map(|point| point.offset).chain([end]);
         let mut stretches = points.iter().zip(ends).map(|(point, end)| Stretch {
@@ -66,7 +66,7 @@ impl TimestampFilter {
         Offset(first.map_or(end, |stretch| stretch.offsets.start)).max(self.offsets.start)
     }
 
-    /// Answers from the index of a sealed segment. `None` if the partition's points are not in memory.
+    /// Answers from a sealed segment's index. Returns `None` if the partition's index entries are not in memory.
     pub(super) fn skip_in_index(
         &mut self,
         io: &Io<'_>,
@@ -90,7 +90,7 @@ impl TimestampFilter {
 }
 
 impl Reads {
-    /// See [`crate::Log::skip_by_timestamp`]. `at`: index of the partition.
+    /// See [`crate::Log::skip_by_timestamp`]. `at` is the partition's index.
     pub fn skip_by_timestamp(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -112,8 +112,8 @@ impl Reads {
         });
 
         filter.raise_bound(sealed().map(|(_, stretch)| stretch));
-        // Take the oldest sealed segment that may match. Only without one does the active segment
-        // count, whose index is always in memory.
+        // Take the oldest sealed segment that may match. If there is none, fall back to the active segment, whose index
+        // is always in memory.
         let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
         else {
             return match active.filter(|(_, _, stretch)| filter.may_match(stretch)) {
@@ -125,7 +125,8 @@ impl Reads {
             };
         };
 
-        // The index narrows the segment down to the batches between two points. It may have to be read from the footer.
+        // The index narrows the segment down to the batches between two index entries. It may have to be read from the
+        // footer.
         filter.offsets.start = filter.offsets.start.max(Offset(stretch.offsets.start));
         if let Some(answer) = filter.skip_in_index(cx.io, &mut self.pages, segment) {
             return answer;

@@ -1,8 +1,9 @@
-//! Decides which entries survive in a lane with one copy. Pure arithmetic over the commits that the walk has found.
+//! Decides which entries survive in a single-replica lane. This is pure computation over the write groups found by the
+//! scan.
 //!
 //! `D` is the highest durable end in any intact header or footer. Entries below D were durable, so damage there is
-//! corruption: it stays as a gap, and is never truncated. Damage from D on is the torn tail of a crash: the log ends in
-//! front of it, and the next segment declares the rest void ("supersedes").
+//! corruption: it remains as a missing range and is never truncated. Damage from D on is the torn tail of a crash: the
+//! log ends before it, and the next segment's header marks the rest as truncated ("supersedes").
 //!
 //! ```text
 //! LSN   0 1 ~ 3 4 │ 5 ~ 7      ~ unreadable
@@ -21,14 +22,14 @@ pub struct HeaderBounds {
     pub durable_end: Lsn,
 }
 
-/// A commit that the walk has found, or a whole segment with a footer. `segment`: its index.
+/// A write group found by the scan, or a whole segment with a footer. `segment` is the segment's index.
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     pub segment: usize,
     pub commit: WalkedCommit,
 }
 
-/// A surviving commit, with the entries up to `end_lsn` (exclusive).
+/// A surviving write group, with its entries up to `end_lsn` (exclusive).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Accepted {
     pub segment: usize,
@@ -46,7 +47,7 @@ pub struct MissingEntries {
     pub end: Lsn,
 }
 
-/// The decision which entries survive.
+/// The decision about which entries survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryDecision {
     /// In LSN order.
@@ -59,17 +60,17 @@ pub struct RecoveryDecision {
     pub durable_end: Lsn,
     /// Unreadable entries below D.
     pub entries_corrupt: u64,
-    /// Commits from D on that were dropped.
+    /// Write groups from D on that were dropped.
     pub commits_truncated: u64,
     /// Segments with damaged or missing entries below D.
     pub damaged_segments: Vec<usize>,
-    /// Replicated lanes only: LSN behind the last entry that may be unreadable. `None`: all are readable.
+    /// Replicated lanes only: the LSN after the last entry that may be unreadable, or `None` if all are readable.
     pub unreadable_end: Option<Lsn>,
-    /// Replicated lanes only: entries that a repair may restore. `None` if there are none, or their place is unknown.
+    /// Replicated lanes only: entries that a repair may restore. `None` if there are none or their location is unknown.
     pub missing: Option<MissingEntries>,
 }
 
-/// Per segment, the LSN from which on its entries are void, because of a later segment, or because the log is to
+/// For each segment, the LSN from which its entries are truncated, either by a later segment or because the log is to
 /// continue at `at`.
 pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
     let mut limits = vec![Lsn(u64::MAX); headers.len()];
@@ -77,7 +78,7 @@ pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
         return limits;
     }
     let mut limit = at.unwrap_or(Lsn(u64::MAX));
-    // A header truncates all segments before its own, so the limit travels backwards.
+    // A header truncates all segments before its own, so the limit propagates backward.
     for (at, header) in headers.iter().enumerate().rev() {
         limits[at] = limit;
         limit = limit.min(header.supersedes.unwrap_or(limit));
@@ -85,7 +86,7 @@ pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
     limits
 }
 
-/// Decides for a lane with one copy. `found` is in the order of segments and positions.
+/// Decides for a single-replica lane. `found` is ordered by segment and position.
 pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let limits = void_from(headers, None);
     let durable_end = durable_end(headers, &limits, found);
@@ -96,7 +97,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let mut next = first.or(found.first().map(|found| found.commit.first_lsn));
     let mut epoch = 0;
     let mut has_ended = false;
-    // Segment and number of the next commit, if none is lost.
+    // The segment and number of the next write group, if none is lost.
     let mut expected_segment = 0;
     let mut expected_number = 0;
     for Found { segment, commit } in found {
@@ -112,29 +113,29 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // None of its entries can be trusted, so the commit counts as missing.
+        // None of its entries can be trusted, so the write group counts as missing.
         if commit.has_foreign_entries() {
             decision.commits_truncated += u64::from(commit.first_lsn >= durable_end);
             continue;
         }
 
-        // LSNs and epochs never fall, so such a commit is no part of this log.
+        // LSNs and epochs never decrease, so such a write group is not part of this log.
         let is_stale = commit.first_lsn < next_lsn;
         let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
             if commit.first_lsn >= durable_end {
                 decision.commits_truncated += 1;
             }
-            // From D on, a falling epoch ends the log, as missing entries would. Below D the commit
-            // is only skipped, since durable entries are never truncated.
+            // From D on, a decreasing epoch ends the log, as missing entries would. Below D the write group is only
+            // skipped, because durable entries are never truncated.
             has_ended |= epoch_decreases && !is_stale && commit.first_lsn >= durable_end;
             continue;
         }
 
         let mut end_lsn = commit.end_lsn.min(limit);
         if end_lsn == commit.first_lsn && !commit.is_whole() {
-            // The commit had only local entries, which take no LSN. If its checkpoint is needed, an older one replaces
-            // it.
+            // The write group had only local entries, which take no LSN. If its checkpoint is needed, an older one is
+            // used instead.
             if end_lsn < flushed_ends[*segment] {
                 decision.entries_corrupt += commit.lost + commit.damaged;
                 decision.damaged_segments.push(*segment);
@@ -142,7 +143,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // Entries are missing in front of this commit. Above the durable end that is a torn tail, and below it
+        // Entries are missing before this write group. Above the durable end that is a torn tail, and below it,
         // corruption.
         if commit.first_lsn > next_lsn && commit.first_lsn > durable_end {
             has_ended = true;
@@ -154,7 +155,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.damaged_segments.push(*segment);
         }
 
-        // The same rule holds for damage inside the commit.
+        // The same rule applies to damage inside the write group.
         let keeps_torn = is_planted(Bug::TornTailKept);
         if !commit.is_whole() && end_lsn > durable_end && !keeps_torn {
             // The log ends where the durable entries do.
@@ -172,12 +173,12 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.damaged_segments.push(*segment);
         }
 
-        // A lost commit of local entries leaves no gap in the LSNs, only in the commit numbers. And without a
-        // checkpoint, the beginning of the log is unknown.
+        // A lost write group of local entries leaves no gap in the LSNs, only in the write group numbers. And without a
+        // checkpoint, the start of the log is unknown.
         let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
             decision.accepted.is_empty() && commit.is_whole() && !is_checkpoint_valid;
-        // A commit behind missing LSNs was counted as corruption above, and is not counted again.
+        // A write group that follows missing LSNs was already counted as corruption above.
         if commit.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
             decision.entries_corrupt += 1;
             decision.damaged_segments.push(*segment);
@@ -197,7 +198,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
         next = Some(end_lsn);
     }
 
-    // Durable entries may be missing at the very end. Their LSNs are not used again.
+    // Durable entries may be missing at the very end. Their LSNs are not reused.
     let next_lsn = next.unwrap_or(durable_end);
     if next_lsn < durable_end {
         decision.entries_corrupt += durable_end.0 - next_lsn.0;
@@ -207,7 +208,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     decision
 }
 
-/// Computes D. A durable end counts only up to the limit from which on its segment is void.
+/// Computes D. A durable end counts only up to the LSN at which its segment is truncated.
 pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Lsn {
     if is_planted(Bug::CorruptionTruncated) {
         return Lsn(0);
@@ -218,15 +219,17 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
     in_headers.chain(in_commits).max().unwrap_or_default()
 }
 
-/// Computes D for each segment from the headers before the next start. Only these prove that a commit of local entries was
-/// flushed: a recovery keeps the entries behind such a commit even if a crash has torn it.
+/// Computes D for each segment, using only the headers written before the next startup. Only these prove that a write
+/// group of local entries was fsynced, because recovery keeps the entries after such a write group even if a crash tore
+/// it.
 pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
     let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
     for Found { segment, commit } in found {
         ends[*segment] = ends[*segment].max(commit.durable_end);
     }
 
-    // A later segment attests earlier ones, but not across a start, whose first segment supersedes.
+    // A later segment proves that earlier ones were durable, but not across a startup, whose first segment supersedes
+    // them.
     let mut later = Lsn(0);
     for (at, header) in headers.iter().enumerate().rev() {
         ends[at] = ends[at].max(later).min(limits[at]);
@@ -326,7 +329,7 @@ mod tests {
         assert_eq!(decision.next_lsn, Lsn(4));
     }
 
-    /// A commit with only local entries.
+    /// A write group with only local entries.
     fn local(segment: usize, lsn: u64, durable_end: u64, number: u64) -> Found {
         let mut found = commit(segment, lsn..lsn, durable_end);
         found.commit.number = number;
@@ -341,7 +344,7 @@ mod tests {
     #[test]
     fn damaged_commit_of_local_entries_does_not_end_the_log() {
         let padding = damaged(local(0, 2, 2, 1));
-        // The damaged commit may be torn. Its successor may have been acknowledged, and has the next LSN.
+        // The damaged write group may be torn. Its successor may have been acknowledged, and has the next LSN.
         let found = [commit(0, 0..2, 0), padding, commit(0, 2..3, 2)];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);
@@ -364,7 +367,7 @@ mod tests {
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 0));
         let decision = decide(&[PLAIN], &[whole[0], whole[2], later]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 1));
-        // No header attests that the missing commit was durable.
+        // No header proves that the missing write group was durable.
         let decision = decide(&[PLAIN], &[whole[0], whole[2]]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 0));
     }
@@ -392,7 +395,7 @@ mod tests {
         let decision = decide(&[PLAIN, PLAIN, later], &[commit(0, 0..3, 0), shared]);
         assert_eq!(accepted(&decision), [(0, 3), (3, 3)]);
         assert_eq!((decision.next_lsn, decision.checkpoint), (Lsn(3), Some(1)));
-        // A damaged checkpoint is ignored. It was superseded, so this is no corruption.
+        // A damaged checkpoint is ignored. It was superseded, so this is not corruption.
         let found = [commit(0, 0..3, 0), damaged(shared), commit(2, 3..9, 3), commit(2, 9..10, 9)];
         let decision = decide(&[PLAIN, PLAIN, later], &found);
         assert_eq!(accepted(&decision), [(0, 3), (3, 9), (9, 10)]);

@@ -1,14 +1,10 @@
-//! Decides which entries survive on a replica: all entries below the first gap. A torn entry and a corrupt one look the
-//! same, and another replica may have the missing entry. So nothing above the gap is served, nothing of it is dropped,
-//! and the decision says how far it reached.
+//! Decides which entries survive on a replica: all entries below the first missing range. A torn entry and a corrupt
+//! one look the same, and another replica may have the missing entry. So the entries above the missing range are
+//! neither served nor dropped, and the decision reports how far they reached.
 //!
 //! ```text
 //! LSN   0 1 ~ 3 4      The log ends behind 1, and the replica may have acknowledged up to 4.
 //! ```
-//!
-//! Here a *gap* is a range of unreadable entries, not the cleaner's gap entry. An entry is *void*
-//! if it is truncated, but still in its file. A header *attests* the entries below the durable end
-//! that it records. A commit is *whole* if its header and all its entries are intact.
 
 use corelog_protocol::ids::Lsn;
 
@@ -21,8 +17,9 @@ use crate::format::COMMITS_START;
 /// The end of the unreadable entries is unknown.
 pub const UNBOUNDED: Lsn = Lsn(u64::MAX);
 
-/// Decides for a replica. `found` is in the order of segments and positions, and `limits` says from which LSN on each
-/// segment is void. `has_unreadable_tail`: behind the last readable commit is another one, of which nothing is readable.
+/// Decides for a replica. `found` is ordered by segment and position, and `limits` gives the LSN at which each segment
+/// is truncated. `has_unreadable_tail` means that the last readable write group is followed by a completely unreadable
+/// one.
 pub fn decide_replica(
     headers: &[HeaderBounds],
     limits: &[Lsn],
@@ -36,20 +33,20 @@ pub fn decide_replica(
     scan.finish(found, has_unreadable_tail)
 }
 
-/// The state of the one pass over the commits.
+/// The state of the single pass over the write groups.
 struct Scan<'a> {
     limits: &'a [Lsn],
     flushed_ends: Vec<Lsn>,
     decision: RecoveryDecision,
-    /// LSN behind the last accepted entry.
+    /// The LSN after the last accepted entry.
     next: Lsn,
     /// Highest epoch of the accepted entries.
     epoch: u64,
-    /// LSN behind the last commit above the first gap.
+    /// The LSN after the last write group above the first missing range.
     end_of_unreadable: Option<Lsn>,
-    /// Segment of the gap, if the missing entries were durable.
+    /// The segment with the missing range, if the missing entries were durable.
     gap_segment: Option<usize>,
-    /// Segment of the previous commit, and the number that the next commit in this segment should have.
+    /// The previous write group's segment, and the number expected for the next write group in that segment.
     expected_segment: usize,
     expected_number: u64,
 }
@@ -73,21 +70,21 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Skips, truncates or accepts the next commit.
+    /// Skips, truncates or accepts the next write group.
     fn on_commit(&mut self, segment: usize, commit: &WalkedCommit) {
         let limit = self.limits[segment];
         let is_at_limit = commit.first_lsn == limit;
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
         self.expected_segment = segment;
         self.expected_number = number.max(commit.number) + 1;
-        // Skip a void commit. A commit right at the limit is kept if it has an intact checkpoint,
+        // Skip a truncated write group. One that starts exactly at the limit is kept if it has an intact checkpoint,
         // since that describes only entries below the limit.
         if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
             return;
         }
 
-        // Behind the first gap nothing is accepted. A commit there only shows how far this replica may have
-        // acknowledged.
+        // Nothing is accepted after the first missing range. A write group there only shows how far this replica may
+        // have acknowledged.
         let end_lsn = commit.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
@@ -95,8 +92,7 @@ impl<'a> Scan<'a> {
             return;
         }
 
-        // A damaged commit of local entries leaves no gap in the LSNs, so the log goes on behind
-        // it.
+        // A damaged write group of local entries leaves no gap in the LSNs, so the log continues after it.
         let is_local = end_lsn == commit.first_lsn;
         if is_local && !commit.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
@@ -106,7 +102,7 @@ impl<'a> Scan<'a> {
             return;
         }
         if commit.first_lsn < self.next {
-            // A stale commit: its LSNs were found before.
+            // A stale write group, whose LSNs have already been seen.
             return;
         }
         if self.truncate_if_behind_gap(segment, commit, end_lsn) {
@@ -117,27 +113,26 @@ impl<'a> Scan<'a> {
         if !commit.is_whole() {
             kept_end = self.truncate_at_damage(segment, commit, end_lsn);
         } else if commit.number > number && commit.first_lsn < self.flushed_ends[segment] {
-            // A commit with only local entries is missing.
+            // A write group with only local entries is missing.
             self.decision.entries_corrupt += 1;
             self.decision.damaged_segments.push(segment);
         }
-        // The damage has left none of the commit's entries.
+        // None of the write group's entries survived the damage.
         if kept_end == commit.first_lsn && !is_local {
             return;
         }
         self.accept(segment, commit, kept_end);
     }
 
-    /// Truncates the commit, and returns true, if it does not continue the accepted entries.
+    /// If the write group does not continue the accepted entries, truncates it and returns true.
     fn truncate_if_behind_gap(
         &mut self,
         segment: usize,
         commit: &WalkedCommit,
         end_lsn: Lsn,
     ) -> bool {
-        // A commit does not continue the log if LSNs are missing in front of it, or if its epoch
-        // falls (0 means that no entry was readable). Nor can the log begin above LSN 0 without a
-        // checkpoint.
+        // A write group does not continue the log if LSNs are missing before it, or if its epoch decreases (0 means
+        // that no entry was readable). Nor can the log start above LSN 0 without a checkpoint.
         let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < self.epoch;
         let lacks_checkpoint = self.decision.accepted.is_empty()
             && !has_valid_checkpoint(commit)
@@ -160,10 +155,11 @@ impl<'a> Scan<'a> {
         true
     }
 
-    /// Truncates a commit that is not whole. Returns the end of the entries that are kept.
+    /// Truncates a damaged write group. Returns the end of the entries that are kept.
     fn truncate_at_damage(&mut self, segment: usize, commit: &WalkedCommit, end_lsn: Lsn) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
-        // The commit is torn if no header attests it. Then not even its intact entries count.
+        // The write group is torn unless a header proves that it was durable. If it is torn, even its intact entries do
+        // not count.
         let whole_end = if was_durable { commit.whole_end } else { commit.first_lsn };
         let kept_end = whole_end.min(self.limits[segment]);
         if kept_end < end_lsn {
@@ -174,7 +170,7 @@ impl<'a> Scan<'a> {
         kept_end
     }
 
-    /// Accepts the entries of the commit below `kept_end`.
+    /// Accepts the write group's entries below `kept_end`.
     fn accept(&mut self, segment: usize, commit: &WalkedCommit, kept_end: Lsn) {
         if has_valid_checkpoint(commit) {
             self.decision.checkpoint = Some(segment);
@@ -186,7 +182,7 @@ impl<'a> Scan<'a> {
             first_lsn: commit.first_lsn,
             end_lsn: kept_end,
         });
-        // If the commit is cut, its last epoch may be void.
+        // If the write group is cut short, its last epoch may have been truncated away.
         let epoch_kept =
             if kept_end < commit.end_lsn { commit.epoch_first } else { commit.epoch_last };
         self.epoch = epoch_kept.max(self.epoch);
@@ -204,8 +200,8 @@ impl<'a> Scan<'a> {
             next = Lsn(0);
         }
 
-        // No commit follows the gap, but a header attests more entries: the end of the last segment
-        // is missing.
+        // No write group follows the missing range, but a header proves that more entries were durable, so the end of
+        // the last segment is missing.
         if end_of_unreadable.is_none() && durable_end > next {
             gap_segment = decision.accepted.last().map(|accepted| accepted.segment);
         }
@@ -240,8 +236,8 @@ fn missing_in(
     if first.position != COMMITS_START {
         return None;
     }
-    // The first commit of the next segment says where this one ends. If that commit is lost, only entries with a
-    // successor in this segment count.
+    // The next segment's first write group says where this segment ends. If that write group is lost, only entries with
+    // a successor in this segment count.
     let end = match found.iter().find(|found| found.segment > segment) {
         Some(after) if after.commit.position == COMMITS_START => after.commit.first_lsn,
         Some(_) => found.iter().rfind(|found| found.segment == segment)?.commit.end_lsn,

@@ -1,10 +1,10 @@
-//! Folds the surviving entries into the state of the log: bounds of partitions, producers, epochs, the index of each
-//! walked segment, and the entries that are replayed to the shard.
+//! Folds the surviving entries into the log's state: partition offset bounds, producers, epochs, the index of each
+//! scanned segment, and the entries that are replayed to the shard.
 //!
-//! Offsets only grow, and several sources carry them: entries, checkpoints, footers and log starts. So each bound is
-//! the maximum of all intact sources. An entry that is lost together with its header may have taken offsets that no
-//! source knows. Then every partition without a later source skips more offsets than the lost entries can have taken.
-//! So no offset is ever used twice.
+//! Offsets only grow, and several sources carry them: entries, checkpoints, footers and log start entries. So each
+//! bound is the maximum of all intact sources. An entry that is lost together with its header may have used offsets
+//! that no source knows about. In that case, every partition without a later source skips more offsets than the lost
+//! entries could have used, so that no offset is ever used twice.
 //!
 //! ```text
 //! for each segment   begin ─ [on_index, for a footer] ─ [begin_walk ─ on_item … ─ end_walk] ─ [seal]
@@ -30,7 +30,7 @@ use crate::state::transactions::Transactions;
 use crate::step::{LogConfig, ProducerInfo};
 use crate::store::segment::{ActiveSegment, Indexed, SealedSegment};
 
-/// Limit of the skipped offsets. No partition reaches it, unless the bytes are forged.
+/// Upper limit on skipped offsets. No partition reaches it unless the bytes are forged.
 const SKIP_MAX: u64 = POSITION_MAX / 4;
 
 #[derive(Debug)]
@@ -40,14 +40,14 @@ pub struct LogReplay {
     /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets it.
     lost: LostEntries,
     segment: SegmentReplay,
-    /// A walk has met unreadable entries, which may be batches of a producer or the outcome of its atomic write.
-    /// It is never reset, and makes recovery forget all producers.
+    /// Whether a scan hit unreadable entries, which may have been a producer's batches or the outcome of its atomic
+    /// write. This is never reset, and makes recovery forget all producers.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
     time_last: i64,
     pub upkeep: UpkeepImage,
-    /// Corruption does not reset these: a forgotten abort would show its records.
+    /// Corruption does not reset these, because forgetting an abort would expose its records.
     pub transactions: Transactions,
     corrupt_ranges: u64,
     offset_floor: u64,
@@ -58,18 +58,18 @@ pub struct LogReplay {
 struct LostEntries {
     /// First folded LSN.
     first: Option<Lsn>,
-    /// LSN behind the last folded entry.
+    /// The LSN after the last folded entry.
     next: Option<Lsn>,
-    /// A checkpoint or footer was folded: these know all partitions.
+    /// Whether a checkpoint or footer has been folded. Both cover all partitions.
     is_witnessed: bool,
     /// Lost entries since the last checkpoint or footer.
     count: u64,
-    /// LSN behind the last of them.
+    /// The LSN after the last of them.
     end: Lsn,
 }
 
 impl LostEntries {
-    /// Counts the entries that are missing in front of this LSN.
+    /// Counts the entries that are missing before this LSN.
     fn reach(&mut self, lsn: Lsn) {
         self.first.get_or_insert(lsn);
         if let Some(next) = self.next
@@ -103,17 +103,17 @@ impl LostEntries {
 /// The segment that is being folded.
 #[derive(Debug, Default)]
 struct SegmentReplay {
-    /// Surviving commits of the segment.
+    /// The segment's surviving write groups.
     accepted: Vec<Accepted>,
-    /// The commit that is being walked, if it survives.
+    /// The write group being scanned, if it survives.
     current: Option<Accepted>,
     /// Collects the index of the segment.
     index: Option<ActiveSegment>,
     /// The segment has a footer, so its entries are only replayed.
     has_footer: bool,
-    /// Next LSN that the walk should find.
+    /// The next LSN that the scan should find.
     next: Lsn,
-    /// The walk has found an intact checkpoint of the log.
+    /// Whether the scan has found an intact log checkpoint.
     has_checkpoint: bool,
 }
 
@@ -160,7 +160,7 @@ impl LogReplay {
         self.producers.on_lost(lost_at);
     }
 
-    /// Begins with the next segment. `index`: its index in the list, `empty`: the segment without entries.
+    /// Starts the next segment. `index` is its position in the list, and `empty` is the segment without any entries.
     pub fn begin(&mut self, decision: &RecoveryDecision, index: usize, empty: ActiveSegment) {
         let mut accepted = std::mem::take(&mut self.segment.accepted);
         accepted.clear();
@@ -173,27 +173,27 @@ impl LogReplay {
         self.segment = SegmentReplay { accepted, index: Some(segment), ..SegmentReplay::default() };
     }
 
-    /// True if any commit of the segment survives.
+    /// Whether any of the segment's write groups survive.
     pub fn has_commits(&self) -> bool {
         !self.segment.accepted.is_empty()
     }
 
-    /// Begins the walk of the segment, which delivers all intact entries.
+    /// Starts scanning the segment, which delivers all intact entries.
     pub fn begin_walk(&mut self) {
         self.segment.next = self.segment.first_lsn();
         self.segment.has_checkpoint = false;
     }
 
-    /// Ends the walk of the segment. `is_base`: the log relies on this segment's checkpoint. A checkpoint takes no LSN,
-    /// so its loss leaves no gap.
+    /// Finishes scanning the segment. `is_base` means that the log relies on this segment's checkpoint. A checkpoint
+    /// takes no LSN, so its loss leaves no gap in the LSNs.
     pub fn end_walk(&mut self, is_base: bool) {
-        // Entries were missed if the needed checkpoint was unreadable, or if the walk has stopped
-        // short of the segment's end.
+        // Entries were missed if the needed checkpoint was unreadable, or if the scan stopped short of the segment's
+        // end.
         self.has_missed |= is_base && !self.segment.has_checkpoint;
         self.has_missed |= self.segment.next != self.segment.end_lsn();
     }
 
-    /// True if batches may be missing, so that the state of the producers is incomplete.
+    /// Whether batches may be missing, which would make the producer state incomplete.
     pub fn has_missed(&self) -> bool {
         self.has_missed
     }
@@ -225,7 +225,7 @@ impl LogReplay {
                     .find(|accepted| accepted.position == *position)
                     .copied();
             }
-            // A segment with a footer has a single `Accepted`, which spans all its commits.
+            // A segment with a footer has a single `Accepted`, which spans all its write groups.
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
                 // A gap entry stands for many LSNs that the cleaner has removed. If the log was
@@ -239,7 +239,7 @@ impl LogReplay {
                     EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
                 });
 
-                // A local entry has the LSN of the entry behind it.
+                // A local entry has the LSN of the entry after it.
                 let counts = |commit: Accepted| {
                     let is_within = header.next_lsn() <= commit.end_lsn;
                     header.lsn >= commit.first_lsn && is_within
@@ -260,8 +260,8 @@ impl LogReplay {
         body: Option<&[u8]>,
     ) {
         self.transactions.on_entry(header, body.unwrap_or_default());
-        // No reader sees a recovered entry before all are committed. So the table of transactions
-        // can treat each entry as committed at once.
+        // No reader sees a recovered entry until all of them are committed, so the transaction table can treat each
+        // entry as committed immediately.
         self.transactions.on_committed(Lsn(u64::MAX));
 
         self.producers.on_entry(header, body.unwrap_or_default());
@@ -272,7 +272,7 @@ impl LogReplay {
             self.producers.set_count_max(epoch_start::producers_max(body));
         }
 
-        // A checkpoint stands for all entries before it, including those whose segments are gone.
+        // A checkpoint covers all entries before it, including those whose segments are gone.
         let is_own_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
         let has_image = is_own_checkpoint || header.kind == EntryKind::LaneCheckpoint;
         let image = body.filter(|_| has_image).and_then(checkpoint::decode);
@@ -292,7 +292,7 @@ impl LogReplay {
             }
         }
 
-        // After a missed entry, the table of producers may be incomplete.
+        // After a missed entry, the producer table may be incomplete.
         let is_lost = match header.kind {
             EntryKind::Batch | EntryKind::Transaction => body.is_none(),
             _ => is_own_checkpoint && image.is_none(),
@@ -330,7 +330,7 @@ impl LogReplay {
         }
     }
 
-    /// `head`: the beginning of the body. Empty if the body is corrupt.
+    /// `head` is the start of the body, or empty if the body is corrupt.
     fn on_batch(
         &mut self,
         partitions: &mut Partitions,
@@ -340,8 +340,8 @@ impl LogReplay {
     ) {
         let at = partitions.ensure_at(header.partition);
         let partition = &mut partitions.list[at as usize];
-        // The offsets jump, and entries were lost since the partition's last batch: some were its
-        // own.
+        // The offsets have a gap and entries were lost since the partition's last batch, so some of the lost entries
+        // were this partition's.
         if header.base_offset > partition.next_offset.max(partition.log_start)
             && partition.seen_lsn > Lsn(0)
             && partition.seen_lsn < self.lost.end
@@ -409,8 +409,8 @@ impl LogReplay {
             }
         }
 
-        // With one copy, all that has survived is committed. A replica lowers the high watermarks
-        // again.
+        // With a single replica, everything that survived is committed. In a replicated lane, the high watermarks are
+        // lowered again later.
         for partition in &mut partitions.list {
             if is_planted(Bug::OffsetReusedAfterCrash) {
                 partition.next_offset = Offset(partition.next_offset.0.saturating_sub(1));
@@ -425,7 +425,7 @@ impl LogReplay {
         self.time_last
     }
 
-    /// First offset of partitions that no source knows: the lost entries may have been theirs.
+    /// The first offset for partitions that no source knows about, since the lost entries may have been theirs.
     pub fn offset_floor(&self) -> Offset {
         Offset(self.offset_floor)
     }

@@ -1,12 +1,10 @@
-//! Compares the segments with the manifest, and finds files that are missing, unusable, or old copies.
+//! Compares the segments with the manifest, and finds files that are missing, unusable or stale copies.
 //!
 //! | Log | After a loss |
 //! | --- | --- |
-//! | a replica | ends in front of the lost file, and may have acknowledged any entry above. So it counts in no election |
-//! | the only copy | refuses to start |
-//! | the only copy, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | goes on. The lost entries count as corrupt |
-//!
-//! An entry is *void* if it is truncated, but still in its file.
+//! | one of several replicas | ends before the lost file, and may have acknowledged any entry above it, so it does not count in any election |
+//! | the only replica | refuses to start |
+//! | the only replica, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | continues. The lost entries count as corrupt |
 
 use corelog_protocol::ids::Lsn;
 
@@ -22,7 +20,7 @@ impl Recovery {
         self.lost_file
     }
 
-    /// The segment has no header of this log. Takes it out, and goes on with the next one.
+    /// Called when a segment has no header of this log. Sets it aside and continues with the next one.
     pub(super) fn on_unusable(
         &mut self,
         cx: &mut RecoveryContext<'_, '_>,
@@ -35,7 +33,7 @@ impl Recovery {
         self.order_step(cx, Step::Open(at));
     }
 
-    /// Looks for listed segments without a file. Called while void and replaced segments are still in the list.
+    /// Looks for listed segments without a file. Called while truncated and replaced segments are still in the list.
     pub(super) fn find_missing_files(&mut self) {
         let sequences = |segment: &FoundSegment| {
             let replaces_through = segment.header.and_then(|header| header.replaces_through);
@@ -49,21 +47,21 @@ impl Recovery {
         }
     }
 
-    /// True if a replica must not use this segment. The header of a lost segment in front of it may have truncated the
-    /// log, so its entries could continue entries that are void.
+    /// Whether a replica must not use this segment. The header of an earlier, lost segment may have truncated the log,
+    /// so this segment's entries could be the continuation of truncated ones.
     pub(super) fn is_behind_lost_file(&self, cx: &RecoveryContext<'_, '_>, at: usize) -> bool {
         cx.common.config.replicated
             && self.lost_file.is_some_and(|lost| lost.sequence < self.segments[at].sequence)
     }
 
-    /// Index of the segment that was active when the manifest was written. The manifest's durable end counts as if it
-    /// stood in this segment's header.
+    /// Index of the segment that was active when the manifest was written. The manifest's durable end is treated as if
+    /// it were in this segment's header.
     pub(super) fn attested_segment(&self) -> Option<usize> {
         let newest = self.manifest.newest_sequence()?;
         self.segments.iter().position(|segment| segment.sequence == newest)
     }
 
-    /// Looks for old copies, and corrects the decision for a loss.
+    /// Looks for stale copies, and adjusts the decision if anything was lost.
     pub(super) fn decide_loss(&mut self, is_replicated: bool) {
         if self.lost_file.is_none() {
             self.lost_file = self.loss_from_the_start();
@@ -102,7 +100,8 @@ impl Recovery {
             return;
         }
 
-        // Entries may have followed the manifest's last write. One more lost LSN makes all partitions skip offsets.
+        // Entries may have been written after the manifest's last write. Counting one more lost LSN makes all
+        // partitions skip offsets.
         let is_end_lost =
             self.attested_segment().is_none() || self.is_short(self.decision.durable_end);
         let next_lsn = self.decision.next_lsn.max(self.manifest.durable_end);
@@ -110,17 +109,17 @@ impl Recovery {
         self.decision.entries_corrupt = self.decision.entries_corrupt.max(1);
     }
 
-    /// Finds the old copies that leave no gap in the LSNs: the oldest segment as it was before its first commit, and any
-    /// segment as it was before a rewrite. A replica can keep no part of such a log.
+    /// Finds the stale copies that leave no gap in the LSNs: the oldest segment as it was before its first write group,
+    /// or any segment as it was before a rewrite. A replica cannot keep any part of such a log.
     fn loss_from_the_start(&self) -> Option<LostFile> {
         let sequence = self.manifest.oldest_sequence()?;
-        // The segment is not found if a snapshot or a truncation has made it void.
+        // The segment is not found if a snapshot or a truncation has invalidated it.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
         let first = self.survey.commits.iter().find(|found| found.segment >= oldest);
 
-        // The oldest segment is an old copy if all three hold: the log begins in a later segment,
-        // the manifest proves durable entries that are not void from its first LSN on, and no
-        // damaged commit in the oldest segment explains their absence.
+        // The oldest segment is a stale copy if all three conditions hold: the log starts in a later segment, the
+        // manifest proves that there are durable, untruncated entries from its first LSN on, and no damaged write group
+        // in the oldest segment explains their absence.
         let begins_later = |found: &Found| {
             found.segment > oldest && found.commit.first_lsn > self.manifest.first_lsn
         };
@@ -132,29 +131,29 @@ impl Recovery {
             return Some(LostFile { sequence, kind: LossKind::Outdated });
         }
 
-        // The sum of the rewrites never falls while the manifest lists the same segments.
+        // The sum of the rewrite counts never decreases while the manifest lists the same segments.
         let headers = self.segments[oldest..].iter().filter_map(|segment| segment.header);
         let rewrites: u64 = headers.map(|header| u64::from(header.rewrites)).sum();
         (rewrites < self.manifest.rewrites)
             .then_some(LostFile { sequence, kind: LossKind::Uncleaned })
     }
 
-    /// A replica repairs or truncates a gap in its log by itself. Only a lost end would go unnoticed.
+    /// A replica repairs or truncates a missing range in its log on its own. Only a lost tail would go unnoticed.
     fn outdated_segment_of_replica(&self) -> Option<usize> {
         let at = self.attested_segment()?;
         self.is_short(self.manifest.durable_end.min(self.survey.void_from[at])).then_some(at)
     }
 
-    /// Finds a segment whose last durable commits are gone without a trace. Damaged commits leave one: they are
-    /// corruption, which costs only their own entries.
+    /// Finds a segment whose last durable write groups are gone without a trace. Damaged write groups do leave a trace,
+    /// and count as corruption, which loses only their own entries.
     fn outdated_segment_of_only_copy(&self) -> Option<usize> {
         let durable_end = self.decision.durable_end;
         let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;
         for (segment, position, lsns) in self.valid_commits() {
-            // This commit begins a segment, and durable LSNs are missing in front of it. They lie
-            // above `lost_end`, up to which an operator has accepted a loss, and no damaged commit
-            // explains them. So the previous segment is an old copy.
+            // This write group starts a segment, and durable LSNs are missing before it. They are above `lost_end`, up
+            // to which an operator has accepted the loss, and no damaged write group explains them. So the previous
+            // segment is a stale copy.
             if let Some((before, end)) = last
                 && position == COMMITS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)
@@ -165,12 +164,12 @@ impl Recovery {
             last = Some((segment, last.map_or(lsns.end, |(_, end)| end.max(lsns.end))));
         }
 
-        // Or they are missing behind the last commit.
+        // Or they are missing after the last write group.
         let is_outdated = durable_end > lost_end && self.is_short(durable_end);
         is_outdated.then(|| self.attested_segment().or(last.map(|(at, _)| at)))?
     }
 
-    /// True if no commit reaches `durable_end`, and no unreadable one follows the last.
+    /// Whether no write group reaches `durable_end` and no unreadable one follows the last.
     fn is_short(&self, durable_end: Lsn) -> bool {
         let first = self.segments.first().and_then(|first| first.header_bounds().supersedes);
         let ends = self.valid_commits().map(|(segment, _, lsns)| (lsns.end, segment));
@@ -178,7 +177,7 @@ impl Recovery {
         end < durable_end && !self.segments[at..].iter().any(|found| found.has_unreadable_tail)
     }
 
-    /// Segment, position and LSNs of the commits that no later segment has superseded.
+    /// Segment, position and LSNs of the write groups that no later segment has superseded.
     fn valid_commits(&self) -> impl Iterator<Item = (usize, u64, std::ops::Range<Lsn>)> {
         self.survey.commits.iter().filter_map(|Found { segment, commit }| {
             let limit = self.survey.void_from[*segment];

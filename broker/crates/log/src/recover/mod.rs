@@ -1,27 +1,23 @@
 //! Recovery: restores the log from the segment files after a restart or a crash.
 //!
 //! ```text
-//! list ─ open and read each header ─ read footers ─ walk segments without one ─ decide ─ fold ─ flush
+//! list ─ open and read each header ─ read footers ─ scan segments without one ─ decide ─ fold ─ fsync
 //! ```
-//! Afterwards the log begins a new segment, whose header says which older entries are void. Recovery never writes to an
-//! old segment and never continues one, so it may crash at any point and run again. The files may have been read from
-//! the device's cache only, so the walked ones are flushed before the log serves anything.
+//! Afterwards the log begins a new segment, whose header says which older entries are truncated. Recovery never writes
+//! to an old segment and never continues one, so it may crash at any point and run again. The files may have been read
+//! from the device's cache only, so the scanned ones are fsynced before the log serves anything.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | walk | A read of a segment from its first commit on, which checks every checksum. |
-//! | void | An entry that is still in its file, but that a later segment's header has truncated (*superseded*). |
-//! | attested | Known to have been durable, since a later header or the manifest records a durable end above it. |
-//! | torn tail | Incomplete commits at the end that are not attested. A crash may have interrupted their writes. |
-//! | leftover | A file that was in preparation, or spare. |
-//! | `at` | The index of a segment among those that were found. |
+//! An entry is known to have been durable if a later header or the manifest records a durable end above it. Incomplete
+//! write groups at the end of the log without such proof are a torn tail, since a crash may have interrupted their
+//! writes.
 //!
-//! This file gives the disk orders. Each reads a bounded `piece`. There are three parts:
+//! This file issues the disk requests, each of which reads a bounded `piece`. Throughout, `at` is a segment's index
+//! among those found. Recovery has three phases:
 //!
 //! 1. `open` reads the headers and footers.
-//! 2. `survey` walks the segments without a footer. Then `decide` says which entries survive in a
-//!    lane with one copy, and `decide_replica` does so for a replica. `loss` finds missing files.
-//! 3. `replay` reads the survivors again, and `fold` derives the state of the lane from them.
+//! 2. `survey` scans the segments without a footer, verifying every checksum. Then `decide` says which entries survive
+//!    in a single-replica lane, and `decide_replica` does so for a replica. `loss` finds missing files.
+//! 3. `replay` reads the surviving entries again, and `fold` derives the lane's state from them.
 
 mod decide;
 mod decide_replica;
@@ -58,10 +54,10 @@ use crate::step::{Common, Io, LogConfig, LogFailure, LossKind, LostFile, Purpose
 use crate::store::part_reader::PartReader;
 use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 
-/// Bytes that one step of a walk reads and checks: 25 µs of CRC.
+/// Bytes that one step of a scan reads and checks: 25 µs of CRC.
 const PIECE_BYTES: u64 = 256 << 10;
 
-/// The disk order in flight. Numbers are indexes of segments, or of leftover files.
+/// The disk request in flight. Numbers are indexes of segments, or of leftover files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     MakeFolder,
@@ -80,7 +76,7 @@ enum Step {
     Done,
 }
 
-/// A segment file that recovery has found.
+/// A segment file found by recovery.
 #[derive(Debug)]
 struct FoundSegment {
     sequence: u64,
@@ -89,11 +85,11 @@ struct FoundSegment {
     header: Option<SegmentHeader>,
     trailer: Option<Trailer>,
     index: Option<SegmentIndex>,
-    /// LSN of the first entry that the walk expects in this segment.
+    /// LSN of the first entry that the scan expects in this segment.
     expected: Option<Lsn>,
     /// The device could not read a copy of the header.
     has_bad_header_block: bool,
-    /// Behind the last readable commit of this segment is another one, of which nothing is readable.
+    /// Whether this segment's last readable write group is followed by a completely unreadable one.
     has_unreadable_tail: bool,
 }
 
@@ -109,12 +105,12 @@ impl FoundSegment {
         })
     }
 
-    /// `collect`: the walk delivers the bodies of entries.
+    /// If `collect` is set, the scan delivers the entry bodies.
     fn walker(&self, config: &LogConfig, collect: bool) -> Walker {
         Walker::new(config.lane, self.nonce(), self.file_bytes, self.expected, collect)
     }
 
-    /// The segment without entries, to collect the index of those that survive.
+    /// The segment without any entries, used to build the index of the surviving ones.
     fn empty(&self) -> ActiveSegment {
         ActiveSegment::new(self.sequence, self.file, self.file_bytes, self.nonce(), Lsn(0))
     }
@@ -133,16 +129,17 @@ pub struct RecoveryContext<'a, 'i> {
     pub partitions: &'a mut Partitions,
 }
 
-/// Result of the walks: all commits that are still readable, and which of them count.
+/// The result of the scans: all write groups that are still readable, and which of them count.
 #[derive(Default)]
 struct Survey {
-    /// In the order of segments and positions.
+    /// Ordered by segment and position.
     commits: Vec<Found>,
-    /// Per segment, the LSN from which on its entries are void, because of a later segment or the requested start.
+    /// For each segment, the LSN from which its entries are truncated, by a later segment or by the requested start
+    /// position.
     void_from: Vec<Lsn>,
     /// Same as `void_from`, but only because of later segments.
     superseded_from: Vec<Lsn>,
-    /// Behind the last readable commit is another one, of which nothing is readable.
+    /// Whether the last readable write group is followed by a completely unreadable one.
     has_unreadable_tail: bool,
 }
 
@@ -155,9 +152,9 @@ pub struct Recovery {
     snapshot: Option<Box<LaneSnapshot>>,
     /// Files in preparation or spare files, which are removed.
     leftovers: Vec<Box<str>>,
-    /// In the order of sequences.
+    /// Ordered by sequence number.
     segments: Vec<FoundSegment>,
-    /// Segments in front of the one with which the log begins, and those that the cleaner has replaced.
+    /// Segments before the one that the log starts with, and those that the cleaner has replaced.
     voided: Vec<FoundSegment>,
     /// Files with the name of a segment, but without a header of this log.
     unusable: Vec<FoundSegment>,
@@ -165,7 +162,7 @@ pub struct Recovery {
     manifest: Manifest,
     lost_file: Option<LostFile>,
     reader: PartReader,
-    /// Blocks that the device cannot read, and which count as zeros: segment and position.
+    /// The segment and position of each block that the device cannot read. These blocks are treated as zeros.
     bad_blocks: Vec<(usize, u64)>,
     walker: Option<Walker>,
     survey: Survey,
@@ -192,7 +189,7 @@ pub struct Recovered {
     pub is_from_snapshot: bool,
     pub accepted: Epoch,
     pub unreplaced: Option<Position>,
-    /// The gap in the durable entries, if a repair can fill it.
+    /// The missing range in the durable entries, if a repair can fill it.
     pub gap: Option<Gap>,
     pub resume: Option<Resume>,
     pub report: RecoveryReport,
@@ -208,7 +205,7 @@ pub struct Gap {
 }
 
 impl Recovery {
-    /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
+    /// `resume` is where the log has to continue, and `snapshot` replaces everything on disk.
     pub fn new(
         config: &LogConfig,
         resume: Option<Resume>,
@@ -247,7 +244,7 @@ impl Recovery {
         self.resume.is_some()
     }
 
-    /// All segments are recovered: [`Self::finish`] gives the result.
+    /// Whether all segments are recovered, so that [`Self::finish`] can return the result.
     pub fn is_done(&self) -> bool {
         self.step == Step::Done
     }
@@ -257,7 +254,7 @@ impl Recovery {
         self.reader.release(memory);
     }
 
-    /// Gives the disk order of a step, or skips to the next step that needs one.
+    /// Issues a step's disk request, or skips to the next step that needs one.
     fn order_step(&mut self, cx: &mut RecoveryContext<'_, '_>, step: Step) {
         self.step = step;
         let directory = cx.common.config.directory;
@@ -318,7 +315,7 @@ impl Recovery {
                 }
             }
             Step::RenameUnusable => match self.unusable.last() {
-                // A log that refuses to start leaves the file's name as it is, for the operator.
+                // A log that refuses to start leaves the file name unchanged for the operator.
                 Some(FoundSegment { file, sequence, .. })
                     if !cx.common.config.refuses_lost_files() =>
                 {
@@ -337,7 +334,7 @@ impl Recovery {
         cx.common.order(cx.io, Purpose::Recover, order);
     }
 
-    /// The disk order in flight is complete.
+    /// Called when the in-flight disk request completes.
     ///
     /// # Errors
     /// The log cannot be recovered.
@@ -347,8 +344,8 @@ impl Recovery {
         done: DiskDone,
     ) -> Result<(), LogFailure> {
         let has_failed = matches!(done, DiskDone::Failed(_));
-        // For these three steps, `has_part` retries a failed read, at last block by block. The step
-        // goes on only when all its bytes are in memory.
+        // For these three steps, `has_part` retries a failed read, eventually block by block. The step continues only
+        // once all its bytes are in memory.
         if let Step::Header(at) | Step::Walk(at) | Step::Replay(at) = self.step
             && !self.has_part(cx, at, has_failed)?
         {
@@ -361,7 +358,7 @@ impl Recovery {
                 let DiskDone::Listed { files } = done else { return Err(LogFailure::Recovery) };
                 self.on_listed(cx, files);
             }
-            // If a leftover file cannot be removed, the next start tries again.
+            // If a leftover file cannot be removed, the next startup tries again.
             Step::RemoveLeftover(at) => self.order_step(cx, Step::RemoveLeftover(at + 1)),
             Step::Open(at) => {
                 let DiskDone::Opened { bytes } = done else { return Err(LogFailure::Recovery) };
@@ -389,7 +386,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// A part of a segment is in memory.
+    /// Called when a part of a segment has been read into memory.
     fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let position = self.reader.position();
         let part = self.reader.part(cx.io.memory);

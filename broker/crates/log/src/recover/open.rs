@@ -1,7 +1,6 @@
-//! First part of recovery: finds the segments, and reads their headers and footers.
+//! First phase of recovery: finds the segments, and reads their headers and footers.
 //!
-//! A footer has two parts. The *trailer*, in the file's last block, says where the *image* is: the
-//! encoded index of the segment.
+//! A footer is read in two steps, because the trailer in the file's last block says where the serialized index is.
 
 use corelog_base::io::disk::ListedFile;
 
@@ -73,11 +72,11 @@ impl Recovery {
                 segment.header = Some(header);
             }
             Err(SegmentHeaderError::Version(_)) => return Err(LogFailure::NewerFormat),
-            // The device may give the header at the next start.
+            // The device may be able to read the header at the next startup.
             Err(SegmentHeaderError::Garbage) if segment.has_bad_header_block => {
                 return Err(LogFailure::Recovery);
             }
-            // A file gets its name only after its header is durable. So both copies of the header are damaged.
+            // A file gets its name only after its header is durable, so both copies of the header must be damaged.
             Err(SegmentHeaderError::Garbage) => {
                 self.on_unusable(cx, at, LossKind::Headless);
                 return Ok(());
@@ -88,7 +87,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Reads a footer again after an error. After a second error the segment is walked, which gives the same result.
+    /// Retries reading a footer after an error. After a second error the segment is scanned instead, which gives the
+    /// same result.
     pub(super) fn retry_footer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         if self.reader.may_retry() {
             return self.order_step(cx, self.step);
@@ -103,7 +103,7 @@ impl Recovery {
         self.reader.on_success();
         let segment = &mut self.segments[at];
         let trailer = Trailer::decode(self.reader.part(cx.io.memory), segment.file_bytes);
-        // A reused file may still end with the trailer of its former segment.
+        // A reused file may still end with the trailer of its previous segment.
         segment.trailer = trailer.filter(|trailer| {
             trailer.sequence == segment.sequence && trailer.nonce == segment.nonce()
         });
@@ -117,14 +117,13 @@ impl Recovery {
             let image = &self.reader.part(cx.io.memory)[..trailer.image_bytes as usize];
             segment.index = footer::decode(&trailer, image, segment.file_bytes);
             match &mut segment.index {
-                // Recovery holds all footers at once, and for a terabyte of data their points would take half a
-                // gigabyte. A reader loads the points of its segment again.
+                // Recovery holds all footers in memory at the same time, and for a terabyte of data their index entries
+                // would take half a gigabyte. Readers reload the index entries of their segment.
                 Some(index) => {
                     index.points = Vec::new();
-                    // `states` has the offsets of all partitions when the footer was written. The
-                    // cleaner may have rewritten the segment while the lane had one copy, with the
-                    // offsets of later entries. A replica may have to truncate those entries, so it
-                    // ignores `states`.
+                    // `states` has the offsets of all partitions when the footer was written. The cleaner may have
+                    // rewritten the segment while the lane had a single replica, and recorded the offsets of later
+                    // entries. A replica may have to truncate those entries, so it ignores `states`.
                     let is_rewritten =
                         segment.header.is_some_and(|header| header.replaces_through.is_some());
                     if is_rewritten && cx.common.config.replicated {

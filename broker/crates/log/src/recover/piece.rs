@@ -1,12 +1,12 @@
-//! Reads segments during recovery: piece by piece, and block by block if the device cannot read a piece.
+//! Reads segments during recovery: piece by piece, or block by block if the device cannot read a piece.
 //!
-//! An unreadable block counts as missing, like a corrupt one. After a power cut it is often the block that was just
-//! being written, and it will never be written again. So it must not keep the log from starting.
+//! An unreadable block counts as missing, like a corrupt one. After a power failure, it is often the block that was
+//! being written, and it will never be written again, so it must not keep the log from starting.
 //!
-//! Could it have contained acknowledged entries? Commits are contiguous, and are acknowledged in order. If the block
-//! where the next commit would begin is readable and has no commit, no later entry was acknowledged. Else there may be
-//! some. A replica then reports that the end of its log is unknown, and the other replicas decide. A lane with one copy
-//! refuses to start.
+//! Could it have contained acknowledged entries? Write groups are contiguous and are acknowledged in order. If the
+//! block where the next write group would start is readable and has no write group, no later entry was acknowledged.
+//! Otherwise some may have been. A replica then reports that the end of its log is unknown, and the other replicas
+//! decide. A single-replica lane refuses to start.
 
 use corelog_protocol::ids::Lsn;
 
@@ -72,9 +72,9 @@ impl Recovery {
             );
         }
 
-        // The replay is the second read of a segment, after the decision which entries survive.
-        // That decision took this block for readable, so recovery fails. The exception is a segment
-        // with a footer (`index`) and no entries that the shard must replay.
+        // The replay is the second read of a segment, after deciding which entries survive. That decision assumed that
+        // this block was readable, so recovery fails. The exception is a segment with a footer (`index`) and no entries
+        // that the shard must replay.
         let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
         match self.step {
             Step::Replay(_) if is_needed => return Err(LogFailure::Recovery),
@@ -85,8 +85,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// True if a lane with one copy may have lost acknowledged entries. A later segment that attests the end of the log
-    /// would rule that out.
+    /// Whether a single-replica lane may have lost acknowledged entries. A later segment that proves where the log
+    /// ended would rule that out.
     pub(super) fn may_have_lost_acked(&self, config: &LogConfig) -> bool {
         let Some((at, position)) = self.doubtful_block() else { return false };
         let sequence = self.segments[at].sequence;
@@ -99,15 +99,15 @@ impl Recovery {
         true
     }
 
-    /// True if the block where the next commit of this segment would begin is unreadable. It may have contained one,
-    /// and more behind it.
+    /// Whether the block where this segment's next write group would start is unreadable. It may have contained a write
+    /// group, with more after it.
     pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
         let last = self.survey.commits.last().filter(|found| found.segment == at);
         let next = last.map_or(COMMITS_START, |found| found.commit.end_position);
         self.bad_blocks.contains(&(at, next))
     }
 
-    /// An unreadable block among the latest commits, or where the next one would begin.
+    /// An unreadable block among the latest write groups, or where the next one would start.
     fn doubtful_block(&self) -> Option<(usize, u64)> {
         let is_doubtful = |(at, position): &(usize, u64)| {
             let (before, behind) = self
@@ -125,7 +125,7 @@ impl Recovery {
             let is_among_commits = (COMMITS_START..next).contains(position);
             is_among_commits || *position == next && !is_followed
         };
-        // Only segments that no later start has truncated count: `u64::MAX` means no truncation.
+        // Only segments that no later startup has truncated count. `u64::MAX` means no truncation.
         let latest = self
             .bad_blocks
             .iter()

@@ -1,7 +1,5 @@
-//! Last part of recovery: passes the surviving entries through the `fold`, segment by segment, and
-//! assembles the result. A footer stands for the entries of its segment wherever that is enough.
-//!
-//! A *gap* here is a range of missing durable entries, not the cleaner's gap entry.
+//! Last phase of recovery: passes the surviving entries through the `fold`, segment by segment, and assembles the
+//! result. Wherever possible, a segment's footer is used instead of its entries.
 
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::{Epoch, Position};
@@ -13,7 +11,8 @@ use crate::step::{LogEvent, Replayed};
 use crate::store::segment::IndexLocation;
 
 impl Recovery {
-    /// Replays the next segment: from its footer, or by another walk. Behind the last one, flushes the walked files.
+    /// Replays the next segment, either from its footer or by scanning it again. After the last segment, fsyncs the
+    /// scanned files.
     pub(super) fn replay_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             let segment = &self.segments[at];
@@ -21,9 +20,9 @@ impl Recovery {
             let needs_walk = match &segment.index {
                 Some(index) => {
                     self.replay.on_index(cx.partitions, index);
-                    // A segment with a footer is still walked in two cases. It has entries that the
-                    // shard replays (`replay_end > 0`). Or no later segment has a checkpoint, so
-                    // that the state of the producers must come from this segment's entries.
+                    // A segment with a footer is still scanned in two cases: if it has entries that the shard replays
+                    // (`replay_end > 0`), or if no later segment has a checkpoint, so that the producer state must come
+                    // from this segment's entries.
                     let checkpoint = self.decision.checkpoint;
                     index.replay_end > 0 || checkpoint.is_none_or(|segment| segment <= at)
                 }
@@ -53,7 +52,7 @@ impl Recovery {
         self.order_step(cx, Step::Flush(0));
     }
 
-    /// The second walk of a segment has reached its end.
+    /// Called when the second scan of a segment has reached the end.
     pub(super) fn on_replayed(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         self.walker = None;
         self.replay.end_walk(self.decision.checkpoint == Some(at));
@@ -82,9 +81,8 @@ impl Recovery {
                     } else {
                         IndexLocation::MemoryForGood
                     };
-                    // The cleaner removes an unused segment at once. After corruption, a lane with
-                    // one copy keeps all its empty segments. A replica keeps only those whose
-                    // header records a truncation.
+                    // The cleaner removes an unused segment immediately. After corruption, a single-replica lane keeps
+                    // all its empty segments, and a replica keeps only those whose header records a truncation.
                     sealed.is_unused &=
                         cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
                 }
@@ -97,7 +95,7 @@ impl Recovery {
         self.sealed.push(sealed);
     }
 
-    /// Hands the entries to the shard that only the shard understands.
+    /// Passes to the shard the entries that only it understands.
     pub(super) fn deliver_replays(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         for (header, body) in self.replay.take_replays() {
             let slot = cx.io.memory.allocate(body.len());
@@ -118,7 +116,7 @@ impl Recovery {
         self.reader.release(cx.io.memory);
         let config = &cx.common.config;
 
-        // A rewritten segment also stands for the sequences of the segments that it has replaced.
+        // A rewritten segment also covers the sequence numbers of the segments it replaced.
         let last = self.segments.last().or(self.voided.last());
         let next_sequence = last.map_or(0, |last| {
             last.header.and_then(|header| header.replaces_through).unwrap_or(last.sequence) + 1
@@ -138,7 +136,7 @@ impl Recovery {
             self.report.next_lsn = snapshot.first();
         }
 
-        // Void segments stay in front of the list, so that the cleaner removes their files.
+        // Invalid segments stay at the front of the list, so that the cleaner removes their files.
         let voided = self.voided.iter().map(|segment| {
             let index = SegmentIndex { commits_end: COMMITS_START, ..SegmentIndex::default() };
             segment.seal(index, IndexLocation::MemoryForGood)
@@ -146,8 +144,8 @@ impl Recovery {
 
         let next_lsn = self.decision.next_lsn;
         let accepted = self.report.accepted;
-        // A lane with one copy begins a new epoch at each start. A replica gets its epochs from
-        // elections, and so keeps that of its last entry.
+        // A single-replica lane starts a new epoch at each startup. A replica gets its epochs from elections, so it
+        // keeps the epoch of its last entry.
         self.report.epoch =
             if config.replicated { epochs.last() } else { Epoch(self.epoch_seen + 1) };
         self.report.writable = true;
@@ -171,7 +169,7 @@ impl Recovery {
                 .clone(),
             transactions: std::mem::take(&mut self.replay.transactions),
             sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),
-            // No new segment gets the sequence of a lost one.
+            // Never reuse the sequence number of a lost segment.
             next_sequence: next_sequence
                 .max(self.manifest.newest_sequence().map_or(0, |newest| newest + 1)),
             is_from_snapshot: self.snapshot.is_some(),
@@ -183,8 +181,8 @@ impl Recovery {
         }
     }
 
-    /// The gap in the durable entries, if a repair can fill it. A segment with a footer is no candidate: it was intact
-    /// when the footer was written, and was not walked.
+    /// The missing range in the durable entries, if a repair can fill it. A segment with a footer is not a candidate,
+    /// because it was intact when the footer was written and has not been scanned.
     fn gap(&self) -> Option<Gap> {
         let missing = self.decision.missing?;
         let segment = self.segments.get(missing.segment).filter(|found| found.index.is_none())?;

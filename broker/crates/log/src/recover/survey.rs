@@ -1,8 +1,5 @@
-//! Second part of recovery: finds all readable commits, and decides where the log ends. This
-//! changes no state of the lane, since only later commits tell whether an earlier one counts.
-//!
-//! A *walk* reads a segment's commits in order, and checks every checksum. An entry is *void* if it
-//! is truncated, but still in its file: a later segment's header *supersedes* it.
+//! Second phase of recovery: finds all readable write groups and decides where the log ends. This phase changes no lane
+//! state, because only later write groups show whether an earlier one counts.
 
 use corelog_protocol::ids::Lsn;
 
@@ -15,11 +12,13 @@ use crate::format::footer::SegmentIndex;
 use crate::step::LogFailure;
 
 impl Recovery {
-    /// All headers and footers are read. Finds out which segments are void, and walks those without a footer.
+    /// Called once all headers and footers are read. Determines which segments are invalid, and scans those without a
+    /// footer.
     pub(super) fn begin_walks(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         self.find_missing_files();
 
-        // The log begins with the last segment that begins from a snapshot. All segments are void if this start does.
+        // The log starts with the last segment that starts from a snapshot. If this recovery itself starts from a
+        // snapshot, all segments are invalid.
         let is_first =
             |segment: &FoundSegment| segment.header.is_some_and(|header| header.is_from_snapshot);
         let voided = match self.snapshot {
@@ -28,11 +27,11 @@ impl Recovery {
         };
         self.voided = self.segments.drain(..voided).collect();
 
-        // A crash may have come between a rewrite and the removal of the files that it replaces.
+        // A crash may have happened between a rewrite and the removal of the files it replaces.
         let mut replaced = None;
         self.voided.extend(self.segments.extract_if(.., |segment| {
-            // `replaced` is the highest sequence that an earlier, rewritten segment stands for.
-            // `None` is below every `Some`, so without a rewrite no segment is replaced.
+            // `replaced` is the highest sequence number that an earlier, rewritten segment covers. `None` is below
+            // every `Some`, so without a rewrite no segment is replaced.
             let is_replaced = Some(segment.sequence) <= replaced;
             replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
             is_replaced
@@ -60,7 +59,7 @@ impl Recovery {
         bounds
     }
 
-    /// Walks the next segment without a footer. Behind the last one, decides which entries survive.
+    /// Scans the next segment without a footer. After the last one, decides which entries survive.
     fn walk_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             if self.is_behind_lost_file(cx, at) {
@@ -70,9 +69,9 @@ impl Recovery {
             let expected = self.survey.commits.last().map(|found| found.commit.end_lsn);
             let void_from = self.survey.void_from[at];
             let segment = &mut self.segments[at];
-            // The first LSN that a segment declares void is its own first LSN.
+            // The LSN at which a segment truncates the older ones is its own first LSN.
             segment.expected = segment.header_bounds().supersedes.or(expected);
-            // A footer is ignored if a later segment declares some of its entries void.
+            // A footer is ignored if a later segment truncates some of its entries.
             segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
             if let Some(index) = &segment.index {
                 self.survey.commits.push(Found { segment: at, commit: whole(index) });
@@ -88,7 +87,7 @@ impl Recovery {
         self.decide(cx);
     }
 
-    /// The first walk of a segment has reached its end.
+    /// Called when the first scan of a segment has reached the end.
     pub(super) fn on_surveyed(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let walker = self.walker.take();
         let has_unreadable_tail =
@@ -107,7 +106,7 @@ impl Recovery {
         self.walk_next(cx, at + 1);
     }
 
-    /// Decides which entries survive, and begins to replay them.
+    /// Decides which entries survive, and starts replaying them.
     fn decide(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         let is_replicated = cx.common.config.replicated;
         if !is_replicated && self.may_have_lost_acked(&cx.common.config) {
@@ -121,7 +120,7 @@ impl Recovery {
         };
         self.decide_loss(is_replicated);
 
-        // Truncated commits count too: a lane with one copy must not use their epoch again.
+        // Truncated write groups count too, because a single-replica lane must not reuse their epoch.
         let epochs = self.survey.commits.iter().map(|found| found.commit.epoch_last);
         self.epoch_seen = self.epoch_seen.max(epochs.max().unwrap_or(0));
 
@@ -136,8 +135,8 @@ impl Recovery {
         self.replay_next(cx, 0);
     }
 
-    /// Decides where a replica's log ends. If the log is not readable up to where it should continue, it will not
-    /// continue there, and must report all unreadable entries.
+    /// Decides where a replica's log ends. If the log is not readable up to the requested resume position, it will not
+    /// resume there, and must report all unreadable entries.
     fn decide_replica(&self, bounds: &[HeaderBounds]) -> RecoveryDecision {
         let Survey { commits, void_from, superseded_from, has_unreadable_tail } = &self.survey;
         let mut decision = decide_replica(bounds, void_from, commits, *has_unreadable_tail);
@@ -151,7 +150,7 @@ impl Recovery {
     }
 }
 
-/// Describes a segment with a footer as a single intact commit.
+/// Describes a segment with a footer as a single intact write group.
 fn whole(index: &SegmentIndex) -> WalkedCommit {
     WalkedCommit {
         position: COMMITS_START,

@@ -1,13 +1,13 @@
-//! Walks a segment from the first block to the last, in pieces of any size, and reports all commits and entries. The
-//! bytes may be arbitrary: each step advances by at least a block or an entry.
+//! Scans a segment from the first block to the last, in pieces of any size, and reports all write groups and entries.
+//! The bytes may be arbitrary: each step advances by at least one block or entry.
 //!
-//! At a block boundary the walker looks for a commit header with this segment's nonce and its own position. Without
-//! one it tries the next block, since intact commits may follow a torn one after a power cut. Such a block may hold
-//! any bytes that a client has ever produced, so only the nonce, which no client knows, marks a commit (I34).
+//! At a block boundary, the scanner looks for a write group header with this segment's nonce and the header's own
+//! position. If there is none, it tries the next block, because intact write groups may follow a torn one after a power
+//! failure. Such a block may contain any bytes that a client has ever produced, so only the nonce, which no client
+//! knows, identifies a write group (I34).
 //!
-//! The walker is in one of three places: between commits (`seek`), in front of an entry's header
-//! (`in_commit`), or inside its body (`in_body`). Each of these functions returns false if it needs
-//! the next piece.
+//! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_commit`), or
+//! inside its body (`in_body`). Each of these functions returns false if it needs the next piece.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
@@ -22,19 +22,19 @@ use crate::format::{COMMITS_START, blocks, header_repair, is_possible};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// An item that the walker reports.
+/// An item reported by the scanner.
 #[derive(Debug)]
 pub enum Item<'a> {
-    /// A commit begins.
+    /// A write group starts.
     Commit { position: u64 },
-    /// An entry with an intact header in its place. `body` is `None` if it is damaged or lost. For a batch it is only
-    /// the beginning, with the batch header.
+    /// An entry with an intact header at the expected position. `body` is `None` if it is damaged or lost. For a batch,
+    /// it is only the start of the body, including the batch header.
     Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
-    /// The commit has ended.
+    /// The write group has ended.
     End(WalkedCommit),
 }
 
-/// A commit after the walk.
+/// The result of scanning a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalkedCommit {
     pub position: u64,
@@ -44,18 +44,18 @@ pub struct WalkedCommit {
     pub end_position: u64,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
-    /// LSN behind the intact entries at its beginning.
+    /// The LSN after its leading intact entries.
     pub whole_end: Lsn,
     /// Durable end in its header. 0 without a header.
     pub durable_end: Lsn,
     pub epoch_first: u64,
-    /// Equals `epoch_first` unless the commit is `bound`.
+    /// Equals `epoch_first` unless the write group is `bound`.
     pub epoch_last: u64,
-    /// Entries without a readable header: all from the first damaged header to the end of the commit.
+    /// Entries without a readable header: all from the first damaged header to the end of the write group.
     pub lost: u64,
     /// Entries with a damaged body.
     pub damaged: u64,
-    /// The commit contains an intact checkpoint of the log.
+    /// Whether the write group contains an intact log checkpoint.
     pub has_checkpoint: bool,
     /// The header is intact, and its digest matches the entries.
     pub bound: bool,
@@ -67,14 +67,14 @@ impl WalkedCommit {
         self.bound && self.lost == 0 && self.damaged == 0
     }
 
-    /// True if all entry headers are well-formed, but are not those that the commit header describes. Some of them are
-    /// old record values then, and nothing says which.
+    /// Whether all entry headers are well-formed but do not match the write group header. In that case some of them are
+    /// old record values, and there is no way to tell which.
     pub fn has_foreign_entries(&self) -> bool {
         self.header.is_some() && self.lost == 0 && !self.bound
     }
 }
 
-/// The commit that is being walked.
+/// The write group being scanned.
 #[derive(Debug)]
 struct Current {
     found: WalkedCommit,
@@ -86,7 +86,7 @@ struct Current {
     next_lsn: Lsn,
 }
 
-/// The entry whose body is being walked.
+/// The entry whose body is being scanned.
 #[derive(Debug)]
 struct InBody {
     header: EntryHeader,
@@ -98,7 +98,7 @@ struct InBody {
     /// The stored CRC of the body.
     stored: [u8; 4],
     crc: Crc,
-    /// The body begins like that of an entry that is marked as lost.
+    /// Whether the body starts with the lost-entry marker.
     is_marked: bool,
     /// Bytes of the body that are still to be delivered.
     wanted: usize,
@@ -115,13 +115,13 @@ pub struct Walker {
     current: Option<Current>,
     body: Option<InBody>,
     collected: Vec<u8>,
-    /// The last commit so far has no readable header, or is entirely unreadable.
+    /// The last write group so far has no readable header, or is entirely unreadable.
     has_unreadable_tail: bool,
 }
 
 impl Walker {
-    /// `expected`: LSN behind the last entry of the previous segments, if known. `collect`: the bodies of entries are
-    /// delivered, for the fold.
+    /// `expected` is the LSN after the last entry of the previous segments, if known. If `collect` is set, entry bodies
+    /// are delivered for the fold.
     pub fn new(
         lane: LaneId,
         nonce: u64,
@@ -143,7 +143,7 @@ impl Walker {
         }
     }
 
-    /// True if an unreadable commit follows the last one with a header. Its end is unknown.
+    /// Whether an unreadable write group follows the last one with a header. Its end is unknown.
     pub fn has_unreadable_tail(&self) -> bool {
         self.has_unreadable_tail
     }
@@ -162,7 +162,7 @@ impl Walker {
         (self.position < self.file_end).then_some(self.position - self.position % BLOCK)
     }
 
-    /// Walks through a piece of the file, which starts at or before the position from [`Self::wants`].
+    /// Scans a piece of the file, which starts at or before the position from [`Self::wants`].
     pub fn feed(&mut self, piece_position: u64, piece: &[u8], sink: &mut dyn FnMut(Item<'_>)) {
         let piece_end = piece_position + piece.len() as u64;
         assert!(piece_position <= self.position);
@@ -203,7 +203,8 @@ impl Walker {
             return false;
         }
 
-        // A reused file still has the commits of its earlier life. Only the nonce tells them from this segment's.
+        // A reused file still has the write groups from its previous use. Only the nonce distinguishes them from this
+        // segment's.
         let header = CommitHeader::decode(bytes)
             .or_else(|| header_repair::commit_header(bytes, self.nonce, self.position))
             .filter(|header| {
@@ -216,7 +217,8 @@ impl Walker {
             return true;
         }
 
-        // If enough of the header is left to prove that a commit begins here, its entries are walked without it.
+        // If enough of the header is left to prove that a write group starts here, its entries are scanned without the
+        // header.
         let is_commit = header_repair::begins_damaged_commit(bytes, self.nonce, self.position)
             || is_planted(Bug::ValueTakenForCommit);
         let entries = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
@@ -281,7 +283,7 @@ impl Walker {
 
         let is_over = match current.header {
             Some(header) => current.entries == u64::from(header.entry_count),
-            // The commit may end at this block boundary, and old record values may follow it.
+            // The write group may end at this block boundary, and old record values may follow it.
             None => self.position.is_multiple_of(BLOCK),
         };
         if is_over {
@@ -292,8 +294,7 @@ impl Walker {
             return false;
         }
 
-        // Without a usable header, the place of the next entry is unknown. The rest of the commit
-        // is lost then.
+        // Without a usable header, the next entry's position is unknown, so the rest of the write group is lost.
         let fits = |header: &EntryHeader| {
             self.position + header.entry_bytes() as u64 <= current.limit
                 && header.epoch.0 >= current.found.epoch_last
@@ -310,8 +311,8 @@ impl Walker {
         current.entries += 1;
         current.next_lsn = header.next_lsn();
 
-        // The commit's digest covers the headers as they were written. So a repaired header counts with its corrected
-        // CRC.
+        // The write group's digest covers the headers as they were written, so a repaired header contributes its
+        // corrected CRC.
         let is_repaired = EntryHeader::decode(bytes).is_err();
         let stored: &[u8] = if is_repaired { &header.encode() } else { bytes };
         current.digest.update(&stored[4..8]);
@@ -319,7 +320,7 @@ impl Walker {
         let wanted = match header.kind {
             _ if !self.collect => 0,
             EntryKind::Padding => 0,
-            // A header is enough, except for the outcome in a marker.
+            // The batch header is enough, except that a transaction marker's outcome is needed too.
             EntryKind::Batch => MARKER_BYTES,
             _ => usize::MAX,
         };
@@ -349,8 +350,8 @@ impl Walker {
         }
 
         if body.is_start {
-            // A body is 8-byte aligned and has at least 4 bytes. So the end of a piece never splits the CRC, nor the
-            // mark of a lost body.
+            // A body is 8-byte aligned and at least 4 bytes long, so the end of a piece never splits the CRC or the
+            // lost-entry marker.
             let Some((stored, rest)) = part.split_first_chunk::<4>() else { return false };
             body.stored = *stored;
             body.is_marked = rest.starts_with(&LOST_MARK);
@@ -376,7 +377,7 @@ impl Walker {
         true
     }
 
-    /// `is_lost`: the entry is marked as lost on all replicas, which is not damage.
+    /// `is_lost` means that the entry is marked as lost on all replicas, which does not count as damage.
     fn finish_body(
         &mut self,
         body: &InBody,
@@ -389,7 +390,7 @@ impl Walker {
             let is_checkpoint = body.header.is_local() && body.header.kind == EntryKind::Checkpoint;
             current.found.damaged += u64::from(!intact && !is_lost);
             current.found.has_checkpoint |= intact && is_checkpoint;
-            // Extend the commit's intact prefix, unless an earlier entry has ended it.
+            // Extend the write group's intact prefix, unless an earlier entry has ended it.
             if (intact || is_lost) && current.found.whole_end == body.header.lsn {
                 current.found.whole_end = body.header.next_lsn();
             }
@@ -411,14 +412,14 @@ impl Walker {
                 found.end_position = blocks(end);
             }
             None => {
-                // Without a header, the commit ends with its last readable entry.
+                // Without a header, the write group ends with its last readable entry.
                 found.end_lsn = current.next_lsn;
                 found.end_position = blocks(self.position).max(found.position + BLOCK);
             }
         }
 
-        // A torn commit can have old record values in place of its later entries, and only the digest detects them.
-        // The first entry header is safe, because it shares a sector with the commit header.
+        // A torn write group can have old record values in place of its later entries, and only the digest detects
+        // them. The first entry header is safe, because it shares a sector with the write group header.
         if !found.bound {
             found.epoch_last = found.epoch_first;
         }

@@ -1,9 +1,6 @@
-//! Damage below the durable end: which entries are corrupt or missing, and what the log does about it. The scrub and
-//! readers find corrupt entries, recovery finds a gap, and a repair fetches the entries from another replica.
-//!
-//! Here a *gap* is a range of missing durable entries, not the cleaner's gap entry. The *scrub*
-//! reads sealed segments in the background to check them. A *dormant* log is recovered, but takes
-//! no appends yet.
+//! Tracks damage below the durable end: which entries are corrupt or missing, and what the log does about it. The scrub
+//! and readers find corrupt entries, recovery finds missing ranges, and a repair fetches the entries from another
+//! replica.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +20,15 @@ use crate::store::segments::Segments;
 
 #[derive(Debug, Default)]
 pub struct Damage {
-    /// Durable entries that were found to be unreadable since the start.
+    /// Durable entries found to be unreadable since startup.
     corrupt: BTreeMap<Lsn, Corruption>,
     gap: GapState,
-    /// The repair in progress, of one segment.
+    /// The repair in progress, which covers one segment.
     repair: Option<Box<Repair>>,
     scrub: Scrub,
-    /// A corrupt entry that only a rewrite of its segment can repair, and since when it waits for the cleaner.
+    /// A corrupt entry that can only be repaired by rewriting its segment, and when it started waiting for the cleaner.
     needs_rewrite: Option<(Lsn, Monotonic)>,
-    /// The log is running, so that its cleaner can take a repair over.
+    /// Whether the log is running, so that its cleaner can take over a repair.
     has_cleaner: bool,
 }
 
@@ -39,7 +36,7 @@ pub struct Damage {
 enum Corruption {
     /// Another replica may have the entry.
     Repairable,
-    /// The lane has one copy, or a repair was given up.
+    /// The lane has a single replica, or a repair was abandoned.
     Permanent,
 }
 
@@ -49,28 +46,28 @@ enum GapState {
     #[default]
     None,
     Missing(Gap),
-    /// The gap is repaired on disk. The log must be opened again to read those entries.
+    /// The missing range has been repaired on disk. The log must be reopened to read those entries.
     Repaired,
 }
 
 impl Damage {
-    /// `scrub_position`: how far the scrub's pass had come, according to the manifest.
+    /// `scrub_position` is how far the scrub pass had progressed, according to the manifest.
     pub fn on_recovered(&mut self, gap: Option<Gap>, scrub_position: Option<Lsn>) {
         self.scrub.resume_at(scrub_position);
         self.gap = gap.map_or(GapState::None, GapState::Missing);
     }
 
-    /// Whether the log lacks entries that a repair may bring, or has brought for the next recovery.
+    /// Whether the log is missing entries that a repair may restore, or has already restored for the next recovery.
     pub fn has_gap(&self) -> bool {
         self.gap != GapState::None
     }
 
-    /// `None` if the entry is not known to be corrupt.
+    /// Returns `None` if the entry is not known to be corrupt.
     pub fn is_repairable(&self, lsn: Lsn) -> Option<bool> {
         self.corrupt.get(&lsn).map(|kind| *kind == Corruption::Repairable)
     }
 
-    /// The corrupt entry that waits for the cleaner, and since when.
+    /// The corrupt entry that is waiting for the cleaner, and when it started waiting.
     pub fn needs_rewrite(&self) -> Option<(Lsn, Monotonic)> {
         self.needs_rewrite
     }
@@ -103,7 +100,8 @@ impl Damage {
         corrupt.find(|(_, kind)| **kind == Corruption::Repairable).map(|(lsn, _)| *lsn)
     }
 
-    /// Notes a corrupt entry that was durable. This is not recorded on disk: the next recovery or read finds it again.
+    /// Records that a durable entry is corrupt. This is not persisted, because the next recovery or read will find it
+    /// again.
     pub fn on_corrupt(&mut self, common: &mut Common, segments: &Segments, lsn: Lsn) {
         if self.corrupt.contains_key(&lsn) {
             return;
@@ -116,8 +114,8 @@ impl Damage {
         common.events.push_back(LogEvent::Damaged { lsn, sequence });
     }
 
-    /// A reader of one partition has met damage in this segment. Searches the segment for the corrupt entry, since
-    /// another replica may have it.
+    /// Called when a single-partition read has hit damage in this segment. Searches the segment for the corrupt entry,
+    /// since another replica may have it.
     pub fn locate(&mut self, common: &Common, segments: &Segments, tail: &Tail, sequence: u64) {
         let active = segments.active().filter(|active| active.sequence == sequence);
         let (first, end) = match (segments.find_sealed(sequence), active) {
@@ -132,7 +130,7 @@ impl Damage {
         }
     }
 
-    /// Orders the next read of the scrub, whose deadline has come.
+    /// Issues the scrub's next read once it is due.
     pub fn advance_scrub(&mut self, reads: &mut Reads, cx: &mut ReadContext<'_, '_>) {
         let now = cx.io.now.monotonic;
         let Some(from) = self.scrub.next_read(cx.common, cx.segments, cx.tail, now) else { return };
@@ -154,7 +152,8 @@ impl Damage {
         self.scrub.on_read(common, segments, answer, now);
     }
 
-    /// The segment that holds this entry, once all its entries are durable. Of the active segment, only the durable part.
+    /// The segment that holds this entry, once all its entries are durable. For the active segment, only the durable
+    /// part.
     fn segment_with(&self, segments: &Segments, tail: &Tail, lsn: Lsn) -> Option<Target> {
         let mut target = match (segments.sealed_with(lsn), segments.active()) {
             (Some(sealed), _) if sealed.end_lsn > tail.durable_end => return None,
@@ -179,7 +178,8 @@ impl Damage {
         Some(target)
     }
 
-    /// Begins the repair of the next damaged segment, if none is in progress. Only a dormant log repairs its gap.
+    /// Starts repairing the next damaged segment, if no repair is in progress. A missing range is repaired only while
+    /// the log is dormant, that is, recovered but not yet accepting appends.
     pub fn advance_repair(
         &mut self,
         cx: &mut RepairContext<'_, '_>,
@@ -189,7 +189,7 @@ impl Damage {
     ) {
         self.has_cleaner = !is_dormant;
 
-        // A repair may wait long for a replica that is down. Damage in an older segment goes first.
+        // A repair may wait a long time for a replica that is down. Damage in an older segment takes priority.
         let first = self.next_repairable().filter(|_| !is_dormant);
         let yields = |repair: &mut Box<Repair>| {
             repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
@@ -217,7 +217,7 @@ impl Damage {
         }
     }
 
-    /// A disk order of the repair is complete.
+    /// Called when one of the repair's disk requests completes.
     pub fn on_repair_done(
         &mut self,
         cx: &mut RepairContext<'_, '_>,
@@ -233,8 +233,8 @@ impl Damage {
         self.keep_repair(cx, tail, repair);
     }
 
-    /// Lets `change` continue a repair that waits for a missing entry. `None` if there is none, or the log must not write
-    /// any more.
+    /// Lets `change` continue a repair that is waiting for a missing entry. Returns `None` if there is no such repair
+    /// or the log may no longer write.
     pub fn continue_repair<T>(
         &mut self,
         cx: &mut RepairContext<'_, '_>,
@@ -250,7 +250,7 @@ impl Damage {
         Some(result)
     }
 
-    /// Keeps a repair, or reports its result if it is over.
+    /// Stores a repair that is still running, or reports its result if it has finished.
     fn keep_repair(
         &mut self,
         cx: &mut RepairContext<'_, '_>,
@@ -280,7 +280,7 @@ impl Damage {
             Outcome::GivenUp(from) => {
                 cx.common.counters.repairs_given_up += 1;
                 for lsn in corrupt {
-                    // The repair goes in the order of LSNs, so the earlier entries are intact now.
+                    // The repair proceeds in LSN order, so the earlier entries are intact now.
                     if *lsn < from {
                         self.corrupt.remove(lsn);
                     } else {
@@ -296,8 +296,8 @@ impl Damage {
             }
         }
 
-        // Report any progress, even of a repair that was given up. Without progress a gap is
-        // forgotten, so that its repair is not tried again: the log ends in front of it.
+        // Report any progress, even from an abandoned repair. If there was none, the missing range is forgotten so that
+        // its repair is not retried, and the log ends before it.
         if repair.counts().rewritten > 0 || repair.is_gap_filled() {
             if is_gap {
                 self.gap = GapState::Repaired;
@@ -310,7 +310,7 @@ impl Damage {
         }
     }
 
-    /// The cleaner cannot repair the segment either.
+    /// Called when the cleaner cannot repair the segment either.
     pub fn give_up_rewrite(&mut self, common: &mut Common, segments: &Segments) {
         let Some((lsn, _)) = self.needs_rewrite.take() else { return };
         let end = segments.sealed_with(lsn).map_or(Lsn(u64::MAX), |sealed| sealed.end_lsn);

@@ -1,5 +1,5 @@
-//! Finds the first damaged range of a segment from a walk over its commits. Missing entries lie between two intact
-//! commits, or behind the last one.
+//! Finds a segment's first damaged range from a scan of its write groups. Missing entries are either between two intact
+//! write groups or after the last one.
 
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
@@ -7,20 +7,20 @@ use super::rebuild::{DamagedRange, Rebuild};
 use crate::format::COMMITS_START;
 use crate::recover::walk::WalkedCommit;
 
-/// Follows the walk up to the first damaged range.
+/// Follows the scan up to the first damaged range.
 #[derive(Debug)]
 pub struct DamageFinder {
     lane: LaneId,
     nonce: u64,
-    /// Next entry that the walk should find.
+    /// Next entry that the scan should find.
     next: Lsn,
-    /// LSN behind the last entry that the segment should hold. Those entries end at `end_position` in the file.
+    /// The LSN after the last entry that the segment should hold. Those entries end at `end_position` in the file.
     end: Lsn,
     end_position: u64,
-    /// File position behind the last intact commit, and the number of the next one.
+    /// The file position after the last intact write group, and the number of the next one.
     position: u64,
     number: u64,
-    /// Epochs of the entries in front of the missing ones and behind them.
+    /// Epochs of the entries before and after the missing ones.
     epoch_before: u64,
     epoch_after: Option<u64>,
     found: Option<DamagedRange>,
@@ -47,41 +47,41 @@ impl DamageFinder {
         self.found.is_some() || self.next >= self.end
     }
 
-    /// Handles the next commit of the walk.
+    /// Handles the next write group from the scan.
     pub fn on_commit(&mut self, commit: &WalkedCommit) {
         if self.is_done() {
             return;
         }
 
         let is_next = commit.first_lsn == self.next;
-        // The LSNs jump, so the missing entries lay between the last intact commit and this one.
+        // There is a gap in the LSNs, so the missing entries were between the last intact write group and this one.
         if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
-            // The commit may begin with a local entry, such as padding, which takes no LSN. That
-            // tells the epoch too: it has the epoch of the entry in front of it.
+            // The write group may start with a local entry, such as padding, which takes no LSN. That also reveals the
+            // epoch, because a local entry has the epoch of the entry before it.
             self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
             return self.miss(commit.first_lsn, commit.position, Some(commit));
         }
-        // A truncation leaves its entries in the file, so a commit can reach beyond `end`. Only the
-        // entries below `end` must be intact. `whole_end` is where the commit's intact prefix ends.
+        // A truncation leaves its entries in the file, so a write group can extend beyond `end`. Only the entries below
+        // `end` must be intact. `whole_end` is where the write group's intact prefix ends.
         if is_next && commit.end_lsn > self.end && commit.whole_end >= self.end {
             self.next = self.end;
             return;
         }
-        // The commit is stale, or has no header to prove its place. A later one ends the range.
+        // The write group is stale, or has no header to prove its position. A later one will end the range.
         if !is_next {
             return;
         }
 
         let is_local = commit.end_lsn == commit.first_lsn;
-        // Go past an intact commit. A damaged one without LSNs is passed too if its header tells
-        // where it ends: it has only local entries, which no other replica could supply.
+        // Skip an intact write group. Also skip a damaged one without LSNs if its header says where it ends, because it
+        // has only local entries, which no other replica could supply.
         if commit.is_whole() || is_local && commit.header.is_some() {
             self.next = commit.end_lsn;
             self.position = commit.end_position;
             self.number = commit.number + 1;
             self.epoch_before = commit.epoch_last.max(self.epoch_before);
         } else if let Some(header) = commit.header {
-            // A commit with an intact header is repaired by itself.
+            // A write group with an intact header is repaired individually.
             self.found = Some(DamagedRange {
                 lane: self.lane,
                 nonce: self.nonce,
@@ -98,7 +98,7 @@ impl DamageFinder {
         }
     }
 
-    /// The walk has reached the end of the segment. Entries that were not found are missing.
+    /// Called when the scan reaches the end of the segment. Any entries not found by then are missing.
     pub fn on_end(&mut self) {
         if !self.is_done() {
             let end = self.end;
@@ -107,7 +107,7 @@ impl DamageFinder {
         }
     }
 
-    /// Notes a range without intact commits. `behind`: the commit that begins where the range ends.
+    /// Records a range without intact write groups. `behind` is the write group that starts where the range ends.
     fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&WalkedCommit>) {
         self.found = Some(DamagedRange {
             lane: self.lane,
@@ -129,17 +129,17 @@ impl DamageFinder {
         self.found.take()
     }
 
-    /// File position behind the last intact commit.
+    /// The file position after the last intact write group.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// Epoch of the entry in front of the missing ones.
+    /// Epoch of the entry before the missing ones.
     pub fn epoch_before(&self) -> Epoch {
         Epoch(self.epoch_before)
     }
 
-    /// Continues behind a rebuilt commit of this size.
+    /// Continues after a rebuilt write group of this size.
     pub fn go_on_behind(&mut self, rebuild: &Rebuild, bytes: u64) {
         self.next = rebuild.end();
         self.position = rebuild.position() + bytes;
@@ -148,7 +148,7 @@ impl DamageFinder {
         self.epoch_after = None;
     }
 
-    /// Epoch of the missing entries, if the entries in front and behind belong to the same one.
+    /// Epoch of the missing entries, if the entries before and after them have the same epoch.
     pub fn epoch(&self) -> Option<u64> {
         self.epoch_after.filter(|after| *after == self.epoch_before)
     }

@@ -1,12 +1,10 @@
-//! Drives a repair, from one disk completion or answer of another replica to the next.
+//! Drives a repair, advancing on each disk completion or response from another replica.
 //!
 //! ```text
 //! Walking ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing ─ Flushing
 //!    ▲──────────────────────────────────────────────────────────────────────────────────┘
 //! ```
-//! The repair is over when a walk reaches the end of the segment, or a range cannot be rebuilt.
-//!
-//! A *walk* reads the segment's commits in order, and checks every checksum.
+//! The repair is finished when a scan reaches the end of the segment, or a range cannot be rebuilt.
 
 use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::{Memory, Piece};
@@ -22,15 +20,15 @@ use crate::state::epochs::Epochs;
 use crate::step::{LogEvent, LogFailure, Purpose};
 use crate::store::part_reader::PartStep;
 
-/// Bytes of a segment that one step walks through.
+/// Bytes of a segment that one step scans.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Largest range that is rebuilt at once, in bytes.
+/// Largest range that is rebuilt in one go, in bytes.
 const RANGE_BYTES_MAX: u64 = FRAME_BYTES_HARD as u64 + (1 << 20);
 /// Bytes that are searched for readable entries if the end of a segment is missing.
 const TAIL_BYTES: u64 = 1 << 20;
 
 impl Repair {
-    /// Continues the walk to the next damaged range.
+    /// Continues the scan to the next damaged range.
     pub fn walk_on(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.stage = Stage::Walking;
         let end = blocks(self.target.end_position);
@@ -46,7 +44,7 @@ impl Repair {
         cx.common.order(cx.io, Purpose::Repair, order);
     }
 
-    /// The disk order in flight is complete.
+    /// Called when the in-flight disk request completes.
     pub fn on_done(&mut self, cx: &mut RepairContext<'_, '_>, done: &DiskDone) {
         let has_failed = matches!(done, DiskDone::Failed(_));
         match self.stage {
@@ -83,7 +81,7 @@ impl Repair {
             return self.rebuild_commit(cx);
         }
 
-        // The finder notices where a commit is damaged, or does not continue the one before.
+        // The finder detects a write group that is damaged or does not continue the previous one.
         let finder = &mut self.finder;
         let part = self.reader.part(cx.io.memory);
         self.walker.feed(self.reader.position(), part, &mut |item| {
@@ -94,7 +92,7 @@ impl Repair {
         self.walk_on(cx);
     }
 
-    /// Handles the end of the walk: it has found a damaged range, or none.
+    /// Handles the end of the scan, whether or not it found a damaged range.
     fn on_walked(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.finder.on_end();
         let Some(range) = self.finder.take_found() else {
@@ -114,10 +112,10 @@ impl Repair {
         let position = range.position;
         let has_header = range.header.is_some();
 
-        // Entries from another replica must provably be those that were here. The digest in an
-        // intact commit header proves that. Without it, LSN and epoch identify an entry, as in
-        // Raft. That is not enough for a segment's first commit, which has this replica's own
-        // checkpoint, nor for a segment that the cleaner has rewritten.
+        // Entries from another replica must provably be those that were here. The digest in an intact write group
+        // header proves that. Without it, LSN and epoch identify an entry, as in Raft. That is not enough for a
+        // segment's first write group, which has this replica's own checkpoint, nor for a segment that the cleaner has
+        // rewritten.
         let is_provable =
             has_header || epochs.is_some() && position > COMMITS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
@@ -130,7 +128,8 @@ impl Repair {
         self.read(cx, position, bytes);
     }
 
-    /// Rewrites an unreadable block that contained no entries. Then it is readable, and no longer hides its neighbors.
+    /// Rewrites an unreadable block that contained no entries, so that it becomes readable and no longer blocks reads
+    /// of adjacent blocks.
     fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
         let position = self.bad_blocks.swap_remove(at);
         self.bad_blocks.retain(|block| *block != position);
@@ -142,7 +141,7 @@ impl Repair {
         cx.common.order(cx.io, Purpose::Repair, DiskOrder::Write { file, position, slot, len });
     }
 
-    /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the commit.
+    /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the write group.
     fn rebuild_commit(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.missing_entry = None;
         let new = self.room_to_write(cx.io.memory, self.reader.bytes());
@@ -151,9 +150,8 @@ impl Repair {
         let source = &source[..self.reader.bytes() as usize];
 
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
-            // `is_gap`: recovery has found this damage, and the log serves no entry behind it.
-            // Another replica may need the entries that are repaired by now. So the repair ends
-            // here, and continues after the log was opened again.
+            // `is_gap` means that recovery found this damage and the log serves no entry after it. Another replica may
+            // need the entries repaired so far, so the repair stops here and continues after the log is reopened.
             Next::EntryMissing { .. } if self.target.is_gap && self.counts.rewritten > 0 => {
                 self.stage = Stage::Over(Outcome::Partial);
             }
@@ -170,13 +168,12 @@ impl Repair {
                 let position = rebuild.position();
                 self.finder.go_on_behind(rebuild, bytes);
                 self.walker.go_on_at(position + bytes, rebuild.end());
-                // The disk order now owns the slot.
+                // The disk request now owns the slot.
                 self.new = None;
                 self.new_bytes = 0;
                 cx.common.counters.bytes_repaired += bytes;
 
-                // The entries may lie at other positions now, and the write heals the blocks below
-                // it.
+                // The entries may be at different positions now, and the write heals the bad blocks that it covers.
                 cx.reads.forget_places(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
@@ -186,7 +183,7 @@ impl Repair {
         }
     }
 
-    /// Takes the missing entry from another replica. Returns false if it is not the entry that was here.
+    /// Accepts the missing entry from another replica. Returns false if it is not the entry that was here.
     pub fn fill_missing(&mut self, cx: &mut RepairContext<'_, '_>, entry: Piece) -> bool {
         let Some((_, known)) = self.missing_entry else { return false };
         let Some(bytes) = self.bytes_with(entry.len as usize) else { return false };
@@ -206,7 +203,8 @@ impl Repair {
         is_filled
     }
 
-    /// Another replica has only the header of the missing entry. The repair goes on if that locates the entry here.
+    /// Called when another replica has only the header of the missing entry. The repair continues if that header
+    /// locates the entry here.
     pub fn offer_header(&mut self, cx: &mut RepairContext<'_, '_>, header: &EntryHeader) {
         let old = self.reader.part(cx.io.memory);
         if self.rebuild.as_mut().is_some_and(|rebuild| rebuild.locate(old, header)) {
@@ -214,8 +212,8 @@ impl Repair {
         }
     }
 
-    /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
-    /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
+    /// Marks the missing entry as lost, because no replica has it. `header` is its header, if another replica still has
+    /// that. Returns false and leaves the range unchanged if the marker does not fit or no header is known.
     pub fn mark_lost(
         &mut self,
         cx: &mut RepairContext<'_, '_>,
@@ -239,12 +237,12 @@ impl Repair {
         self.rebuild.as_mut().is_some_and(|rebuild| rebuild.mark_lost(header, target))
     }
 
-    /// Bytes of the commit with one more entry of this size.
+    /// Size of the write group after adding an entry of this size.
     fn bytes_with(&self, entry_bytes: usize) -> Option<u64> {
         self.rebuild.as_ref().map(|rebuild| rebuild.bytes_with(entry_bytes))
     }
 
-    /// Gives up the damaged range. It and all entries above it stay as they are.
+    /// Abandons the damaged range. The range and all entries above it are left unchanged.
     pub fn give_up(&mut self) {
         let range = self.rebuild.as_ref().map(Rebuild::first);
         let from: Lsn = self.first_missing.or(range).unwrap_or(self.target.first);

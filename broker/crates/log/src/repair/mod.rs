@@ -2,30 +2,25 @@
 //! happened: no change of leader, no truncation, and all intact entries above are kept.
 //!
 //! ```text
-//! walk the segment ─ read the damaged range ─ request missing entries ─ write the commit again ─ flush ─ walk on
+//! scan the segment ─ read the damaged range ─ request missing entries ─ rewrite the write group ─ fsync ─ scan on
 //! ```
-//! A running log repairs the entries that a read or the scrub has found corrupt. A dormant log repairs the gap that
-//! recovery has found below the durable end. A torn tail is not repaired, since it may never have been complete.
+//! A running log repairs the entries that a read or the scrub has found corrupt. A dormant log, which is recovered but
+//! not yet accepting appends, repairs the missing range that recovery found below the durable end. A torn tail is not
+//! repaired, since it may never have been complete.
 //!
-//! The log requests an entry with [`LogEvent::EntryMissing`]. The shard answers with [`Log::fill_missing`], or with
-//! [`Log::mark_lost`] if no replica has the entry: then its offsets stay taken, and reads of them fail with
+//! The log requests an entry with [`LogEvent::EntryMissing`]. The shard responds with [`Log::fill_missing`], or with
+//! [`Log::mark_lost`] if no replica has the entry. In that case its offsets stay reserved, and reads of them fail with
 //! `RangeCorrupt`. A range that cannot be repaired stays as it is ([`LogEvent::Unrepairable`]).
 //!
-//! Once a cleaner has run, the other replicas may no longer have the same bytes. Then the cleaner rewrites the segment
+//! Once a cleaner has run, the other replicas may no longer have the same bytes. The cleaner then rewrites the segment
 //! with whichever version of the entry they have (`clean/rewrite.rs`).
 //!
 //! This is the only place that overwrites blocks with durable bytes. It writes the same bytes again, so it does not
 //! matter which version of a block survives a power cut.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | target | The segment under repair. |
-//! | damaged range | The bytes of the file where a commit should be, but no intact one is. |
-//! | gap | Durable entries that recovery has found missing. Not the cleaner's gap entry. |
-//! | salvage | To take the intact entries out of a damaged commit, so that only the others are requested. |
-//!
-//! `damage` knows the corrupt entries, and starts one repair at a time. `scrub` looks for more.
-//! `job` drives a repair: `find` locates each damaged range, and `rebuild` makes its commit again.
+//! `damage` tracks the corrupt entries and starts one repair at a time. `scrub` looks for more. `job` drives a repair:
+//! `find` locates each damaged range, and `rebuild` reconstructs its write group, salvaging the intact entries so that
+//! only the others are requested.
 //!
 //! [`LogEvent::EntryMissing`]: super::LogEvent::EntryMissing
 //! [`LogEvent::Unrepairable`]: super::LogEvent::Unrepairable
@@ -65,9 +60,9 @@ pub struct Target {
     pub epochs: Option<Epochs>,
     /// Entries that are known to be corrupt.
     pub corrupt: Vec<Lsn>,
-    /// Recovery has found the damage, and has not read the entries behind it.
+    /// Whether recovery found the damage, and has not read the entries after it.
     pub is_gap: bool,
-    /// The cleaner wrote the segment, so other replicas may have other bytes under the same LSNs.
+    /// The cleaner wrote the segment, so other replicas may have different bytes under the same LSNs.
     pub is_rewritten: bool,
 }
 
@@ -80,31 +75,31 @@ pub struct RepairContext<'a, 'i> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// Reads the segment, in search of the first damaged range.
+    /// Scanning the segment for the first damaged range.
     Walking,
-    /// Reads the damaged range.
+    /// Reading the damaged range.
     Reading,
-    /// Waits for a missing entry from another replica.
+    /// Waiting for a missing entry from another replica.
     Waiting,
     Writing,
     Flushing,
     Over(Outcome),
 }
 
-/// How a repair has ended.
+/// How a repair ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// The segment is intact now.
     Intact,
-    /// Some entries are repaired. Others are missing, and wait until the log is opened again.
+    /// Some entries were repaired. Others are still missing, and must wait until the log is reopened.
     Partial,
     /// The entries that are unreadable from this LSN on cannot be repaired.
     GivenUp(Lsn),
-    /// The log needs no repair any more: it continues without the entries, closes, or has failed.
+    /// The repair is no longer needed, because the log is continuing without the entries, is closing, or has failed.
     Abandoned,
 }
 
-/// Numbers for the report to the shard.
+/// Counts to report to the shard.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct RepairCounts {
     /// Entries that came from other replicas.
@@ -133,16 +128,16 @@ pub struct Repair {
     finder: DamageFinder,
     walker: Walker,
     rebuild: Option<Rebuild>,
-    /// The entry that is requested now, and its header if that is readable.
+    /// The entry currently being requested, and its header if that is readable.
     missing_entry: Option<(Lsn, Option<EntryHeader>)>,
     /// The first entry that was missing in this range.
     first_missing: Option<Lsn>,
     reader: PartReader,
-    /// Positions of blocks that the device cannot read, and that are not rewritten yet.
+    /// Positions of the blocks that the device cannot read and that have not been rewritten yet.
     bad_blocks: Vec<u64>,
-    /// The log has continued without this repair. It ends with the disk order in flight.
+    /// Whether the log has continued without this repair. The repair ends when its in-flight disk request completes.
     is_abandoned: bool,
-    /// Memory for the rebuilt commit.
+    /// Memory for the rebuilt write group.
     new: Option<Slot>,
     new_bytes: u64,
     counts: RepairCounts,
@@ -193,13 +188,13 @@ impl Repair {
         self.stage == Stage::Waiting
     }
 
-    /// The missing entry that the repair waits for, and its header if that is readable.
+    /// The missing entry that the repair is waiting for, and its header if that is readable.
     pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
         self.missing_entry
     }
 
-    /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
-    /// if the body is lost.
+    /// Returns an entry from the write group being rebuilt, which readers cannot reach yet: either the whole entry, or
+    /// only its header if the body is lost.
     pub fn salvaged_entry(
         &self,
         memory: &dyn Memory,
@@ -213,7 +208,8 @@ impl Repair {
         })
     }
 
-    /// The log continues without this repair. It ends now, or with the disk order in flight, which uses its memory.
+    /// Called when the log continues without this repair. The repair ends immediately, or once the in-flight disk
+    /// request that uses its memory completes.
     pub fn abandon(&mut self) {
         self.is_abandoned = true;
         if self.is_waiting() {
@@ -233,12 +229,12 @@ impl Repair {
         self.new_bytes = 0;
     }
 
-    /// Returns memory for a commit of this size. Its content so far is kept.
+    /// Returns a buffer for a write group of this size, preserving the content so far.
     fn room_to_write(&mut self, memory: &mut dyn Memory, bytes: u64) -> Slot {
         if let Some(new) = self.new.filter(|_| self.new_bytes >= bytes) {
             return new;
         }
-        // Doubles the size at least, so that the content is copied only a few times.
+        // At least double the size, so that the content is copied only a few times.
         let bytes = bytes.max(2 * self.new_bytes);
         let larger = memory.allocate(bytes as usize);
         if let Some(new) = self.new.take() {

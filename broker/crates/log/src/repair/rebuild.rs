@@ -1,15 +1,15 @@
-//! Rebuilds a damaged range of a segment from its readable entries and from entries of other replicas. Works on two
-//! pieces of memory, without a disk.
+//! Rebuilds a damaged range of a segment from its readable entries and from entries of other replicas. It works on two
+//! memory buffers and does no I/O.
 //!
 //! ```text
 //! old   │ header │ 41 │ 42 │ ~~ │ 44 │ ~~ │ zeros │        ~~ unreadable
 //! new   │ header │ 41 │ 42 │ 43 │ 44 │ 45 │ zeros │        43 and 45 came from another replica
 //! ```
-//! If the commit's header is readable, the result equals the original, byte for byte, which its digest proves. If not,
-//! the range becomes a single commit, even if there were several.
+//! If the write group's header is readable, the result equals the original, byte for byte, which its digest proves. If
+//! not, the range becomes a single write group, even if there were several.
 //!
-//! The old bytes are read only at positions where an entry is known to begin. Any other position may lie in a record's
-//! value, where a client may have hidden a well-formed entry (I34).
+//! The old bytes are read only at positions where an entry is known to begin. Any other position may be inside a
+//! record's value, where a client may have hidden a well-formed entry (I34).
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::Crc;
@@ -29,32 +29,31 @@ pub struct DamagedRange {
     pub nonce: u64,
     /// File position of its first block.
     pub position: u64,
-    /// Bytes up to the next intact commit.
+    /// Bytes up to the next intact write group.
     pub room: u64,
     /// Entries that belong here: from `first` up to `end`.
     pub first: Lsn,
     pub end: Lsn,
-    /// Entries from this LSN on are void: the log was truncated here. No other replica has them, and no reader wants
-    /// them.
+    /// The log was truncated at this LSN. No other replica has the entries from here on, and no reader wants them.
     pub void_from: Lsn,
-    /// The range contains nothing else, so its unused rest becomes zeros.
+    /// Whether the range contains nothing else, so that its unused remainder is zeroed.
     pub is_closed: bool,
-    /// Header of the only commit in the range, if it is readable.
+    /// Header of the only write group in the range, if it is readable.
     pub header: Option<CommitHeader>,
-    /// Number of the commit in the segment, for a new header.
+    /// Number of the write group in the segment, for a new header.
     pub number: u64,
-    /// The range is known to have had only one commit, so its entries keep their positions.
+    /// The range is known to have had only one write group, so its entries keep their positions.
     pub is_one_commit: bool,
 }
 
 /// Next step of the rebuild.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// The commit is complete. `bytes` have to be written, in whole blocks.
+    /// The write group is complete. `bytes` have to be written, in whole blocks.
     Whole { bytes: u64 },
-    /// This entry is missing. `header`: its header, if that is readable.
+    /// This entry is missing. `header` is its header, if that is readable.
     EntryMissing { lsn: Lsn, header: Option<EntryHeader> },
-    /// The range cannot be rebuilt: an entry differs from the original, or has no room.
+    /// The range cannot be rebuilt, because an entry differs from the original or does not fit.
     Wrong,
 }
 
@@ -83,9 +82,9 @@ pub struct Rebuild {
 
 /// Whether the read position in the damaged bytes is known to be an entry boundary.
 ///
-/// With an intact commit header, the sizes of the entries lead to each next one. Without it the damage may have hidden
-/// the end of a commit, with its padding. A computed position is then a guess until an entry from another replica is
-/// found in its place.
+/// With an intact write group header, each entry's size gives the position of the next one. Without it, the damage may
+/// have hidden the end of a write group and its padding. A computed position is then a guess until an entry from
+/// another replica is found at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Boundary {
     /// The previous entry ended here.
@@ -97,7 +96,7 @@ enum Boundary {
 }
 
 impl Rebuild {
-    /// `epoch`: epoch of the entry in front of the range.
+    /// `epoch` is the epoch of the entry before the range.
     pub fn new(range: DamagedRange, epochs: Option<Epochs>, epoch: Epoch) -> Self {
         let next = range.first;
         let boundary = if range.header.is_some() { Boundary::Certain } else { Boundary::Unknown };
@@ -119,7 +118,7 @@ impl Rebuild {
         self.range.position
     }
 
-    /// LSN behind the last entry of the range.
+    /// The LSN after the last entry in the range.
     pub fn end(&self) -> Lsn {
         self.range.end
     }
@@ -134,7 +133,7 @@ impl Rebuild {
         self.epoch
     }
 
-    /// Memory that is needed with one more entry of this size, in whole blocks.
+    /// Memory needed after adding an entry of this size, rounded up to whole blocks.
     pub fn bytes_with(&self, entry_bytes: usize) -> u64 {
         blocks((self.target + entry_bytes) as u64)
     }
@@ -146,21 +145,21 @@ impl Rebuild {
         }
     }
 
-    /// Copies readable entries from the old bytes, up to the first one that is missing. `new` must have room for all of
-    /// `old`.
+    /// Copies readable entries from the old bytes, up to the first one that is missing. `new` must have space for all
+    /// of `old`.
     pub fn advance(&mut self, old: &[u8], new: &mut [u8]) -> Next {
         self.check_boundary(old);
         while !self.is_over() {
             let Some((header, at)) = self.find(old) else {
                 if self.next >= self.range.end.min(self.range.void_from) {
-                    // A local or void entry. No other replica has it.
+                    // A local or truncated entry, which no other replica has.
                     return Next::Wrong;
                 }
                 return Next::EntryMissing { lsn: self.next, header: None };
             };
             if at != self.source && self.count > 0 {
-                // Another commit begins there, and stays in its place. If its entries moved, a power cut might keep
-                // none of them.
+                // Another write group starts there, and must stay in place. If its entries moved, a power failure might
+                // lose all of them.
                 self.range.end = self.next;
                 self.range.is_closed = false;
                 break;
@@ -175,7 +174,7 @@ impl Rebuild {
             self.boundary = Boundary::Certain;
             let Some(body) = body.filter(is_sound) else {
                 if header.is_local() || header.lsn >= self.range.void_from {
-                    // No other replica has this entry, and its content is repeated elsewhere or void.
+                    // No other replica has this entry, and its content is either duplicated elsewhere or truncated.
                     if !self.put_lost(&header, new) {
                         return Next::Wrong;
                     }
@@ -191,7 +190,7 @@ impl Rebuild {
         self.finish(new)
     }
 
-    /// Decides whether an entry begins at `source`, as far as that is still open.
+    /// Determines whether an entry starts at `source`, if that is still undecided.
     fn check_boundary(&mut self, old: &[u8]) {
         let is_certain = match self.boundary {
             Boundary::Certain => true,
@@ -204,8 +203,8 @@ impl Rebuild {
         self.boundary = if is_certain { Boundary::Certain } else { Boundary::Unknown };
     }
 
-    /// Another replica has only the header of the missing entry. Returns true if that is found where the entry was
-    /// guessed to begin, which makes the position certain. This replica may then have the last intact body.
+    /// Called when another replica has only the header of the missing entry. Returns true if that header is found where
+    /// the entry was guessed to start, which confirms the position. This replica may then have the last intact body.
     pub fn locate(&mut self, old: &[u8], header: &EntryHeader) -> bool {
         let is_found = self.boundary == Boundary::Unknown
             && self.continues_at(self.source)
@@ -231,14 +230,14 @@ impl Rebuild {
         header_repair::decode_or_correct(old.get(at..)?, self.range.lane, lsn)
     }
 
-    /// Whether the commit is known to go on at `at`, where one of its entries has ended. Without its header, a block
-    /// boundary may be its end.
+    /// Whether the write group is known to continue at `at`, where one of its entries ended. Without the group's
+    /// header, any block boundary could be its end.
     fn continues_at(&self, at: usize) -> bool {
         self.range.header.is_some() || !at.is_multiple_of(BLOCK_BYTES)
     }
 
-    /// Finds the header of the next entry in the old bytes: behind the last entry, or at the beginning of another
-    /// commit.
+    /// Finds the next entry's header in the old bytes, either after the last entry or at the start of another write
+    /// group.
     fn find(&self, old: &[u8]) -> Option<(EntryHeader, usize)> {
         let is_here = self.boundary == Boundary::Certain && self.continues_at(self.source);
         let block = self.source.next_multiple_of(BLOCK_BYTES);
@@ -257,9 +256,8 @@ impl Rebuild {
 
     fn may_be_next(&self, header: &EntryHeader) -> bool {
         let epochs = self.epochs.as_ref();
-        // The entry must have the epoch that the log knows for its LSN. That cannot be checked for
-        // a void entry, or for a local one, which concerns only this replica's files and takes no
-        // LSN.
+        // The entry must have the epoch that the log knows for its LSN. That cannot be checked for a truncated entry,
+        // or for a local one, which concerns only this replica's files and takes no LSN.
         let is_of_epoch = header.is_local()
             || header.lsn >= self.range.void_from
             || epochs.is_none_or(|epochs| epochs.of(header.lsn) == Some(header.epoch));
@@ -270,7 +268,7 @@ impl Rebuild {
             && is_of_epoch
     }
 
-    /// The readable part of an entry, from the rebuilt bytes or the old ones. `None` if a header in front of it is
+    /// The readable part of an entry, from the rebuilt or the old bytes. Returns `None` if an earlier header is
     /// unreadable.
     pub fn salvaged_entry<'a>(
         &self,
@@ -304,7 +302,7 @@ impl Rebuild {
         None
     }
 
-    /// Adds a missing entry from another replica. False if it is not the entry that was here.
+    /// Adds a missing entry from another replica. Returns false if it is not the entry that was here.
     pub fn fill_missing(
         &mut self,
         known: Option<&EntryHeader>,
@@ -317,9 +315,8 @@ impl Rebuild {
         let is_it = known.is_none_or(|known| *known == header) && self.may_be_next(&header);
         // Only a digest or an epoch can prove that it is the same entry.
         let is_provable = known.is_some() || self.epochs.is_some() || self.range.header.is_some();
-        // A gap entry stands for entries that a cleaner has removed, and each replica cleans by
-        // itself. Only the digest in the commit's header can prove that this replica had the same
-        // gap.
+        // A gap entry stands for entries that a cleaner has removed, and each replica cleans independently. Only the
+        // digest in the write group header can prove that this replica had the same gap.
         let is_shared = header.kind != EntryKind::Gap || self.range.header.is_some();
         let is_put =
             is_it && is_provable && is_shared && !header.is_local() && self.put(&header, body, new);
@@ -329,15 +326,16 @@ impl Rebuild {
         is_put
     }
 
-    /// The last entry has not come from the old bytes, so it may have begun elsewhere in them.
+    /// Called when the last entry did not come from the old bytes, where it may therefore have started at a different
+    /// position.
     fn on_supplied(&mut self, header: EntryHeader) {
         if self.range.header.is_none() {
             self.boundary = Boundary::Behind(header);
         }
     }
 
-    /// Adds an entry that is lost on all replicas: its header, and a body that says so. False if the body is too short
-    /// for that.
+    /// Adds an entry that is lost on all replicas: its header, and a body that says so. Returns false if the body is
+    /// too short for that.
     pub fn mark_lost(&mut self, header: &EntryHeader, new: &mut [u8]) -> bool {
         let is_put = self.put_lost(header, new);
         if is_put {
@@ -356,7 +354,7 @@ impl Rebuild {
     fn put(&mut self, header: &EntryHeader, body: &[u8], new: &mut [u8]) -> bool {
         let bytes = header.entry_bytes();
         let end = self.target + bytes;
-        // The new commit must not reach into the intact one behind it.
+        // The new write group must not extend into the intact one after it.
         let room = match &self.range.header {
             Some(header) => header.length as usize,
             None => self.range.room as usize,
@@ -371,7 +369,7 @@ impl Rebuild {
         rest.fill(0);
         rest[..body.len()].copy_from_slice(body);
 
-        // The commit's digest covers the checksum of each entry's header.
+        // The write group's digest covers the checksum of each entry's header.
         self.digest.update(&encoded[4..8]);
         self.source += bytes;
         self.target = end;
@@ -397,7 +395,7 @@ impl Rebuild {
         false
     }
 
-    /// Completes the commit: writes the header in front of the entries, and zeros behind them.
+    /// Completes the write group by writing the header before the entries and zeros after them.
     fn finish(&mut self, new: &mut [u8]) -> Next {
         // If the entries have moved, the segment's index points into the middle of them. A reader would accept any
         // valid header there. So if a record resembles one, the whole segment is replaced instead.

@@ -1,18 +1,18 @@
-//! The scrub reads all sealed segments slowly, again and again, and compares every entry with its checksum. Otherwise
-//! data that is never read could be corrupt unnoticed until the other replicas are corrupt too. The active segment is
-//! left out, since the next recovery reads it anyway.
+//! The scrub slowly and continuously rereads all sealed segments, and verifies every entry's checksum. Otherwise,
+//! corruption in data that is never read could go unnoticed until the other replicas are corrupt too. The active
+//! segment is skipped, since the next recovery reads it anyway.
 //!
-//! It reads as a follower would, and releases the memory at once. A corrupt entry is reported like any other
-//! ([`crate::Log::readable_end`], [`crate::LogEvent::Damaged`]). The manifest stores how far the pass has come.
+//! The scrub reads as a follower would, and releases the memory immediately. A corrupt entry is reported like any other
+//! ([`crate::Log::readable_end`], [`crate::LogEvent::Damaged`]). The manifest stores the progress of the current pass.
 //!
-//! A pass takes the segments from the newest to the oldest. In the other direction it would never end in a log that is
+//! A pass goes from the newest segment to the oldest. In the other direction, it would never finish in a log that is
 //! written faster than it is scrubbed, and would never return to the old segments of long-lived topics.
 //!
-//! Every log spreads its own bytes evenly over the duration of a pass, which depends only on the disk. So all logs on
-//! a disk together keep to its rate limit, whichever shards they belong to, and need no coordination.
+//! Every log spreads its own bytes evenly over the duration of a pass, which depends only on the disk. So all logs on a
+//! disk together stay within its rate limit without any coordination, whichever shards they belong to.
 //!
-//! The same reads also do a *search*. A consumer's read only learns that a segment is damaged, but a repair needs the
-//! LSN. The scrub then interrupts its pass, and reads that segment at full speed.
+//! The same reads are also used to search for a corrupt entry. A consumer's read only finds out that a segment is
+//! damaged, but a repair needs the LSN. The scrub then interrupts its pass and reads that segment at full speed.
 
 use std::ops::Range;
 
@@ -25,11 +25,12 @@ use crate::store::segments::Segments;
 
 /// Bytes per read.
 pub const SCRUB_READ_BYTES: u32 = 256 << 10;
-/// Shortest pause between two passes.
+/// Minimum pause between two passes.
 const REST: Nanos = Nanos::from_secs(60);
-/// Pause if too many other reads wait for the disk, or a read has failed.
+/// Backoff when too many other reads are waiting for the disk, or after a failed read.
 const BUSY_PAUSE: Nanos = Nanos::from_millis(100);
-/// A small log pauses for days after one read. It may grow meanwhile, so the pause is computed again this often.
+/// A small log pauses for days after one read. It may grow in the meantime, so the pause is recomputed at this
+/// interval.
 const RECOMPUTE_AFTER: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -38,11 +39,11 @@ pub struct Scrub {
     next: Option<Lsn>,
     /// The pass's latest read, which determines the pause before the next one.
     last_read: Option<CompletedRead>,
-    /// The entries that a search still has to read. It makes no pauses, and runs even if the scrub is disabled.
+    /// The entries that a search still has to read. A search never pauses, and runs even if the scrub is disabled.
     search: Option<Range<Lsn>>,
-    /// Sequence of the segment that was searched last.
+    /// Sequence number of the most recently searched segment.
     searched: Option<u64>,
-    /// When [`Self::next_read`] has something to decide.
+    /// When [`Self::next_read`] should be called next.
     due: Monotonic,
     reading: Option<ReadInFlight>,
 }
@@ -50,10 +51,10 @@ pub struct Scrub {
 #[derive(Clone, Copy, Debug)]
 struct CompletedRead {
     at: Monotonic,
-    /// Includes the padding of commits, which can be many times their entries.
+    /// Includes write group padding, which can be many times the size of the entries.
     disk_bytes: u64,
-    /// The part of the log that the read has checked. That is less than `disk_bytes` if the read ends within an entry,
-    /// which the next one reads again.
+    /// How many bytes of the log the read verified. This is less than `disk_bytes` if the read ends within an entry,
+    /// which the next read then rereads.
     checked_bytes: u64,
 }
 
@@ -61,12 +62,12 @@ struct CompletedRead {
 struct ReadInFlight {
     id: ReadId,
     from: Lsn,
-    /// The scrub's counter of bytes before this read.
+    /// The scrub's byte counter before this read.
     bytes_before: u64,
 }
 
 impl Scrub {
-    /// Continues the pass that an earlier process has stored.
+    /// Resumes the pass whose position an earlier process stored.
     pub fn resume_at(&mut self, next: Option<Lsn>) {
         self.next = next;
     }
@@ -76,14 +77,14 @@ impl Scrub {
         self.next
     }
 
-    /// True while the log searches for a corrupt entry that a reader has met.
+    /// Whether the log is searching for a corrupt entry that a reader has hit.
     pub fn is_searching(&self) -> bool {
         self.search.is_some()
     }
 
     /// Searches a segment, which has the entries from `first` up to `end`, for a corrupt entry.
     pub fn search(&mut self, sequence: u64, first: Lsn, end: Lsn) {
-        // A segment in which the last search found nothing is not searched again at once.
+        // A segment in which the last search found nothing is not searched again right away.
         if self.searched != Some(sequence) {
             self.searched = Some(sequence);
             self.search = Some(first..end);
@@ -91,7 +92,7 @@ impl Scrub {
         }
     }
 
-    /// The last search has found a corrupt entry, so the segment may be searched for more.
+    /// Called when the last search found a corrupt entry, so that the segment may be searched for more.
     pub fn forget_last_search(&mut self) {
         self.searched = None;
     }
@@ -103,7 +104,7 @@ impl Scrub {
         reads_on.then_some(self.due)
     }
 
-    /// The LSN from which to read now. `None` during a pause.
+    /// The LSN to read from now, or `None` during a pause.
     pub fn next_read(
         &mut self,
         common: &mut Common,
@@ -112,7 +113,7 @@ impl Scrub {
         now: Monotonic,
     ) -> Option<Lsn> {
         if let Some(search) = self.search.take() {
-            // Only a search goes on into the durable part of the active segment.
+            // Only a search continues into the durable part of the active segment.
             let in_active = segments.active_first_lsn().map(|first| first.max(search.start));
             let from = next_sealed_entry(segments, tail, search.start).or(in_active);
             self.search = from.map(|from| from..search.end).filter(|rest| !rest.is_empty());
@@ -132,7 +133,7 @@ impl Scrub {
             }
         }
 
-        // The pass goes on with the segment that has its position, or else with the next older one.
+        // The pass continues with the segment that contains its position, or else with the next older one.
         let position = self.next.unwrap_or(Lsn(u64::MAX));
         let durable =
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn <= tail.durable_end);
@@ -148,7 +149,7 @@ impl Scrub {
         next
     }
 
-    /// Moves the pass behind the entries that were read.
+    /// Advances the pass past the entries that were read.
     fn advance_pass(
         &mut self,
         common: &mut Common,
@@ -174,7 +175,7 @@ impl Scrub {
         self.due = now + REST;
     }
 
-    /// The read from this LSN on was ordered. `None`: too many other reads wait.
+    /// Called after the read from this LSN was requested. `None` means that too many other reads are waiting.
     pub fn on_ordered(
         &mut self,
         read: Option<ReadId>,
@@ -192,7 +193,7 @@ impl Scrub {
         self.reading.as_ref().is_some_and(|reading| reading.id == read)
     }
 
-    /// The read is done.
+    /// Called when the read has finished.
     pub fn on_read(
         &mut self,
         common: &mut Common,
@@ -216,7 +217,8 @@ impl Scrub {
         };
         self.due = if next == from { now + BUSY_PAUSE } else { now };
 
-        // A search may have begun since the read was ordered, so the read counts for whatever waits at its LSN.
+        // A search may have started since the read was issued, so the read counts toward whichever scan is waiting at
+        // its LSN.
         if let Some(search) = self.search.as_mut().filter(|search| search.start == from) {
             search.start = next;
             self.search.take_if(|search| search.is_empty());
@@ -239,7 +241,7 @@ fn next_sealed_entry(segments: &Segments, tail: &Tail, from: Lsn) -> Option<Lsn>
     Some(sealed.first_lsn.max(from))
 }
 
-/// The share of these entries in the bytes of their segment, as if all its entries had the same size.
+/// Estimates these entries' share of their segment's bytes, assuming that all its entries have the same size.
 fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
     let Some(sealed) = segments.sealed_with(entries.start) else { return 0 };
     let count = entries.end.min(sealed.end_lsn).0 - entries.start.0;
@@ -262,6 +264,6 @@ fn pause_after(read: CompletedRead, common: &Common, segments: &Segments) -> Nan
     let pause = share(config.scrub_interval.0.into(), read.checked_bytes)
         .max(share(at_rate_limit, read.disk_bytes));
 
-    // The bound keeps the sum with a point in time from overflowing.
+    // The bound prevents an overflow when the pause is added to a timestamp.
     Nanos(pause.min(u128::from(u64::MAX / 2)) as u64)
 }

@@ -1,8 +1,6 @@
-//! Retention below the local starts. The [`Retainer`] sees only segments, so the leader also
-//! searches the catalogs, from time to time. Both only ask for log starts, and each counts its own
-//! bytes, so no byte counts twice.
-//!
-//! A *catalog* is an index in the bucket that lists the uploaded batches.
+//! Retention below the local start offsets. The [`Retainer`] sees only segments, so the leader also searches the
+//! catalogs periodically. Both only request new log start offsets, and each counts only its own bytes, so no byte is
+//! counted twice.
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};
@@ -25,7 +23,7 @@ pub struct BucketExpiry {
 }
 
 impl BucketExpiry {
-    /// Begins a search of the catalogs, if it is time. Only for a leader.
+    /// Starts a search of the catalogs if one is due. Call this only on the leader.
     pub fn begin_if_due(
         &mut self,
         config: &LogConfig,
@@ -63,7 +61,7 @@ impl BucketExpiry {
         }));
     }
 
-    /// Continues the search. At its end, asks for the log starts that it has found.
+    /// Continues the search. When it finishes, requests the log start offsets that it found.
     pub fn advance(&mut self, lane: LaneId, partitions: &Partitions, retention: &mut Retainer) {
         let Some(result) = self.search.as_mut().and_then(Job::poll) else { return };
         self.search = None;
@@ -82,7 +80,8 @@ impl BucketExpiry {
         }
     }
 
-    /// Cancels a search, which has used the former retention of a partition. A longer one must hold at once.
+    /// Cancels any search, because it used a partition's previous retention settings. A longer retention must take
+    /// effect immediately.
     pub fn on_retention_changed(&mut self) {
         if self.search.is_some() {
             *self = Self::default();
@@ -90,7 +89,7 @@ impl BucketExpiry {
     }
 }
 
-/// `None` if the partition has no retention, or no live records below its local start.
+/// Returns `None` if the partition has no retention, or no live records below its local start offset.
 fn expiring(partition: &Partition) -> Option<Expiring> {
     let retention = partition.retention.filter(|_| partition.has_evicted())?;
 

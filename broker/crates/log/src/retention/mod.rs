@@ -1,16 +1,14 @@
-//! Moves log starts: by age, by size, and on request. The leader appends the new starts as an entry, and every replica
-//! applies them when that entry is committed. No file is touched here: `clean` gives the space back later.
+//! Advances log start offsets: by age, by size, and on request. The leader appends the new offsets as an entry, and
+//! every replica applies them when that entry is committed. This module touches no files; `clean` reclaims the space
+//! later.
 //!
-//! Ages come from the index, which has a point for every two seconds of a partition. So a log start moves in time,
-//! wherever segments end and whatever else is in them.
+//! Ages come from the index, which has one index entry for every two seconds of a partition's data. So a log start
+//! offset advances on time, regardless of where segments end and what else they contain.
 //!
 //! ```text
 //! wanted (here) ─ announced by an entry ─ committed (`state/starts.rs`) ─ space freed (`clean`)
 //! ```
-//! This file searches the segments, and `bucket` searches the records that have left the disks.
-//!
-//! A *point* covers some neighboring batches of a partition, and a *part* all its batches in one
-//! segment. The *footer* at the end of a sealed segment stores the index.
+//! This file searches the segments, and `bucket` searches the records that were evicted from the disks.
 
 pub mod bucket;
 
@@ -31,7 +29,8 @@ use crate::step::{Common, Io, Purpose};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
 
-/// Footers whose findings share one entry. So space comes back while a long search is still going on.
+/// Number of footers whose results are batched into one entry, so that space is reclaimed while a long search is still
+/// running.
 const FOOTERS_PER_ENTRY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -40,7 +39,7 @@ pub struct Retainer {
     wanted: BTreeMap<PartitionId, Offset>,
 
     footer: Footer,
-    /// Footers that were read since the first of `wanted`.
+    /// Footers read since the first log start was added to `wanted`.
     footers_read: usize,
 }
 
@@ -75,7 +74,7 @@ struct PartEnd {
 }
 
 impl Retainer {
-    /// Asks for a log start of at least `start`, which is limited to the high watermark.
+    /// Requests a log start offset of at least `start`, capped at the high watermark.
     pub fn request(&mut self, partition: &Partition, start: Offset) {
         let start = start.min(partition.committed_end);
         if start > self.start_of(partition) {
@@ -83,7 +82,7 @@ impl Retainer {
         }
     }
 
-    /// The log start after everything that is decided has been committed.
+    /// The log start offset that will apply once all pending changes are committed.
     fn start_of(&self, partition: &Partition) -> Offset {
         let wanted = self.wanted.get(&partition.id).copied().unwrap_or_default();
         wanted.max(partition.log_start).max(partition.log_start_announced)
@@ -100,7 +99,7 @@ impl Retainer {
         !self.wanted.is_empty()
     }
 
-    /// Drops the wanted log starts: they are appended, or this replica does not lead.
+    /// Clears the wanted log starts, because they were appended or this replica is not the leader.
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();
         self.footers_read = 0;
@@ -110,7 +109,7 @@ impl Retainer {
         matches!(self.footer, Footer::Reading { sequence, .. } if sequence == segment)
     }
 
-    /// Finds the records that have expired. May order the read of a footer, and is called again after it.
+    /// Finds the expired records. May issue a footer read, and is then called again when the read completes.
     pub fn find_expired(
         &mut self,
         common: &mut Common,
@@ -124,7 +123,7 @@ impl Retainer {
         }
         let footer = std::mem::take(&mut self.footer);
 
-        // Sequence of the oldest segment whose footer must be read. `u64::MAX` finds no segment.
+        // Sequence of the oldest segment whose footer must be read. `u64::MAX` matches no segment.
         let mut needed = u64::MAX;
         for partition in &mut partitions.list {
             let has_records = !partition.deleted && partition.log_start < partition.committed_end;
@@ -173,8 +172,9 @@ impl Retainer {
         memory.release(slot);
     }
 
-    /// The partition's batches in a sealed segment expire together, once the later ones have `kept` bytes.
-    /// In the active segment they expire point by point. So a small limit does not wait for the lane's large segment.
+    /// A partition's batches in a sealed segment expire together, once the later batches total `kept` bytes. In the
+    /// active segment they expire one index entry at a time, so that a small limit does not have to wait for the lane's
+    /// large segment to fill.
     fn expire_by_size(&mut self, segments: &Segments, partition: &Partition, kept: u64) {
         let mut rest = partition.bytes.saturating_sub(partition.expiry.bytes);
         if rest <= kept {
@@ -206,9 +206,9 @@ impl Retainer {
         time: LaneTime<'_>,
     ) -> Option<u64> {
         let cutoff = time.now.saturating_sub_unsigned(age_ms);
-        // Records may outlive their retention by a tenth of it: at least 5 s, at most a minute. The
-        // search waits for a third of the allowance beyond 5 s, so that one log start entry covers
-        // more records. An unknown `oldest_time` (`None`) compares as lower, and so is searched.
+        // Records may outlive their retention time by a tenth of it, clamped to between 5 s and a minute. The search is
+        // delayed by a third of the allowance beyond 5 s, so that one log start entry covers more records. An unknown
+        // `oldest_time` (`None`) compares as lower, so it triggers a search.
         let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
         if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;
@@ -224,7 +224,7 @@ impl Retainer {
                 (None, _) => return Some(sealed.sequence),
             };
 
-            // Without points in the index, the partition's batches in this segment expire together.
+            // Without index entries, the partition's batches in this segment expire together.
             let offset = part.first;
             let lsn = sealed.first_lsn.0;
             let whole = [IndexPoint {
@@ -256,7 +256,7 @@ impl Retainer {
         None
     }
 
-    /// Expires the batches of these points. True if all are older than `cutoff`.
+    /// Expires the batches that these index entries cover. Returns true if all are older than `cutoff`.
     fn expire_points(
         &mut self,
         partition: &mut Partition,
@@ -265,7 +265,7 @@ impl Retainer {
         cutoff: i64,
         LaneTime { now, steps }: LaneTime<'_>,
     ) -> bool {
-        // The search begins with the point that contains the log start.
+        // Start at the index entry that contains the log start offset.
         let start = self.start_of(partition).0;
         let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
         let time_of = |at: usize| {
@@ -273,8 +273,8 @@ impl Retainer {
             corrected_time_max(steps, Lsn(points[at].lsn)..next, points[at].time, now)
         };
 
-        // The log start moves to the first point that is young enough. Its time spares the next
-        // ticks this search.
+        // The log start offset moves to the first index entry that has not expired. Caching its time lets the next
+        // ticks skip this search.
         let oldest = (first..points.len()).find(|at| time_of(*at) >= cutoff);
         if oldest.unwrap_or(points.len()) > first {
             self.request(partition, Offset(oldest.map_or(end.offset, |at| points[at].offset)));

@@ -1,12 +1,12 @@
-//! The first LSN of each epoch in the log. Replicas compare these lists to find where their logs differ. An epoch
-//! without entries is not listed. Checkpoints and footers carry the list, so it outlives the segments that it
+//! Tracks the first LSN of each epoch in the log. Replicas compare these lists to find where their logs diverge. An
+//! epoch without entries is not listed. Checkpoints and footers carry the list, so it outlives the segments that it
 //! describes.
 
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use crate::format::checkpoint::EpochImage;
 
-/// Epochs and the LSNs of their first entries. Both ascend.
+/// Epochs and the LSNs of their first entries, both in ascending order.
 #[derive(Clone, Debug, Default)]
 pub struct Epochs {
     list: Vec<(Epoch, Lsn)>,
@@ -31,7 +31,7 @@ impl Epochs {
         self.list.last().map_or(Epoch(0), |(epoch, _)| *epoch)
     }
 
-    /// Adds an entry that was appended, or found by recovery.
+    /// Records an entry that was appended or found by recovery.
     pub fn note(&mut self, epoch: Epoch, lsn: Lsn) {
         if epoch > self.last() {
             self.list.push((epoch, lsn));
@@ -45,13 +45,14 @@ impl Epochs {
         Position { epoch, end }
     }
 
-    /// Epoch of an entry. The caller knows that the log has the entry. `None` if it lies below all listed epochs.
+    /// Returns the epoch of an entry, or `None` if the entry precedes all listed epochs. The caller must know that the
+    /// log has the entry.
     pub fn of(&self, lsn: Lsn) -> Option<Epoch> {
         let began = self.list.partition_point(|(_, first)| *first <= lsn);
         Some(self.list.get(began.checked_sub(1)?)?.0)
     }
 
-    /// First LSN of the next epoch after this entry's.
+    /// First LSN of the epoch that follows this entry's epoch.
     pub fn next_start(&self, lsn: Lsn) -> Option<Lsn> {
         Some(self.list.get(self.list.partition_point(|(_, first)| *first <= lsn))?.1)
     }
@@ -61,7 +62,7 @@ impl Epochs {
         Self { list: self.list.iter().copied().take_while(|(_, first)| *first < end).collect() }
     }
 
-    /// Entries below this LSN were dropped. Only the last of their epochs stays in the list.
+    /// Called when the entries below this LSN were dropped. Only the last of their epochs stays in the list.
     pub fn forget_below(&mut self, lsn: Lsn) {
         let began = self.list.partition_point(|(_, first)| *first < lsn);
         self.list.drain(..began.saturating_sub(1));
@@ -73,7 +74,7 @@ impl Epochs {
         self.list.iter().map(image).collect()
     }
 
-    /// Replaces the list with that of a checkpoint or footer.
+    /// Replaces the list with the one from a checkpoint or footer.
     pub fn load(&mut self, images: &[EpochImage]) {
         self.list.clear();
         self.list.extend(images.iter().map(|image| (Epoch(image.epoch), Lsn(image.first_lsn))));

@@ -1,28 +1,17 @@
-//! The state of the lane in memory. Most of it is a *fold*: the result of applying the lane's
-//! entries in order. So a leader, a follower and a recovery all arrive at the same state. Nothing
-//! here gives a disk order.
+//! The lane's in-memory state. Most of it is derived by applying the lane's entries in order, so a leader, a follower
+//! and recovery all arrive at the same state. Nothing here issues disk requests.
 //!
 //! ```text
 //! a partition    log start ─ local start ─ last stable offset ─ high watermark ─ next offset
-//! the lane       first LSN ─ cleanable end ─ committed end ─ durable end ─ next LSN
+//! the lane       first LSN ─ cleanable end ─ commit index ─ durable end ─ next LSN
 //! ```
-//! | word | meaning |
-//! | --- | --- |
-//! | end | The position behind the last item. No end is inclusive. |
-//! | log start | A partition's first offset that retention has kept. |
-//! | local start | Its first offset that is still on the disks. The bucket has the older ones. |
-//! | announced | Said by an entry that may not be committed yet. |
-//! | image | A part of the state, in the form that a checkpoint stores. |
-//! | checkpoint | An entry with the whole state. Each replica begins each segment with one of its own. |
-//! | lane checkpoint | A checkpoint that the leader appends and replicates. It also has the leader's decisions about compaction, the clock and the bucket. |
-//! | account | The party behind a request: a user, the broker itself, or an application without a login. The first two are *principals*: a login has proved them. |
-//! | tenant | The part of an account that a client cannot choose: the user, or else its address. |
-//! | owner | The account that has created an item in the table of producers or of transactions. Two different principals are *foreign* to each other. |
-//! | pair | An item in the table of producers: one producer id in one partition, with its last batches. |
-//! | evict | In these two tables: to drop an item because the table is full. For records: to leave them to the bucket. |
-//! | `at` | The index of a partition in [`partitions::Partitions`]. |
+//! All end positions are exclusive. A partition's local start is its first offset that is still on the disks; older
+//! records are in the bucket.
 //!
-//! Read `tail` and `partitions` first.
+//! Each replica begins each segment with its own checkpoint of this state. A lane checkpoint, which the leader
+//! replicates, also holds the leader's decisions about compaction, the clock and tiered storage.
+//!
+//! Read `tail` and `partitions` first. Throughout, `at` is a partition's index in [`partitions::Partitions`].
 
 pub mod clock;
 pub mod epochs;
@@ -37,7 +26,7 @@ pub mod transactions;
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 
-/// True for entries whose meaning only the shard knows. Recovery replays them to the shard.
+/// Whether only the shard can interpret this entry. Recovery replays such entries to the shard.
 pub fn is_replayed_to_shard(header: &EntryHeader) -> bool {
     !header.is_local()
         && !matches!(

@@ -1,8 +1,7 @@
-//! [`Owners`]: counts the items in one table of a lane by account.
+//! [`Owners`] counts the items in one of a lane's tables by account and by tenant.
 //!
-//! The *owner* of an item is the account whose write has created it. An account is a user, or an
-//! application at an address. All applications at one address form one *tenant*. These counts
-//! follow from the log alone. So all replicas have the same ones, also after a restart.
+//! An item's owner is the account whose write created it. The counts are derived from the log alone, so they are the
+//! same on all replicas, even after a restart.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,8 @@ use corelog_base::producer::is_proved;
 
 use crate::format::owners::name_bytes_bound;
 
-/// Bytes for the names of one table's owners in a checkpoint: about 5,000 users. Applications without a login get half.
+/// Checkpoint space for the owner names of one table, in bytes: enough for about 5,000 users. Unauthenticated
+/// applications may use half of it.
 const NAME_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -50,12 +50,13 @@ impl Owners {
         self.accounts.iter().max_by_key(|(_, held)| **held).map(|(owner, _)| owner)
     }
 
-    /// Upper bound for the names in a checkpoint. 0 if no owner is known.
+    /// Upper bound on the size of the names in a checkpoint. 0 if no owner is known.
     pub fn name_bytes(&self) -> usize {
         self.name_bytes
     }
 
-    /// Whether a checkpoint has room for the name of this account. Otherwise its items get the unknown owner.
+    /// Whether a checkpoint has space for this account's name. If not, the account's items are assigned to the unknown
+    /// owner.
     pub fn can_name(&self, account: &Account) -> bool {
         let bytes_max = if is_proved(account) { NAME_BYTES_MAX } else { NAME_BYTES_MAX / 2 };
         self.name_bytes < bytes_max || self.accounts.contains_key(account)
@@ -63,20 +64,21 @@ impl Owners {
 
     /// The account that loses an item when `writer` adds one to a full table.
     ///
-    /// That is the writer itself, unless another account holds more than twice as much, and so has only borrowed its excess.
-    /// Tenants are compared first, so that more client ids displace no more.
+    /// This is the writer itself, unless another account holds more than twice as many items, in which case that
+    /// account's excess counts as borrowed. Tenants are compared first, so that a client cannot displace more items by
+    /// using more client ids.
     ///
-    /// If Ann holds 700 items and Bob 300, a new item of Bob's displaces one of Ann's. At 600 and
-    /// 400, it displaces his own.
+    /// If Ann holds 700 items and Bob 300, a new item of Bob's displaces one of Ann's. At 600 and 400, it displaces one
+    /// of his own.
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
-        // `tenant` is a much larger tenant, if there is one. Against a count of 0, its largest
-        // account always loses. Otherwise the writer competes with the accounts of its own tenant.
+        // `tenant` is a much larger tenant, if there is one. Comparing against a count of 0 makes its largest account
+        // always lose. Otherwise the writer competes with the other accounts of its own tenant.
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
-        // A user is a tenant with one account. At an address, the same rule chooses among its
-        // applications.
+        // A user is a tenant with a single account. For an address, the same rule chooses among the applications at
+        // that address.
         let address = match tenant.unwrap_or(&own_tenant) {
             Tenant::Whole(account) => return account.clone(),
             address @ Tenant::Address(_) => address,
@@ -95,7 +97,7 @@ fn much_larger<'a, K>(
     (*count > 2 * own_count).then_some(largest)
 }
 
-/// Lowers a count, and removes it at zero. Returns whether it was removed.
+/// Decrements a count, and removes it at zero. Returns whether it was removed.
 pub fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
     let Some(count) = counts.get_mut(key) else { return false };
     *count -= 1;

@@ -1,9 +1,6 @@
-//! The partitions of the lane: their bounds, their cached entries, and their part of the active segment. Each has an
-//! index in the list that never changes in the life of the process.
+//! The lane's partitions: their offset bounds, their cached entries, and their data in the active segment.
 //!
-//! A partition's index in that list is called `at`. The *tail cache* holds the latest commits in
-//! memory. The *history* is the set of batches in the bucket that consumers can read. A *point* is
-//! an item of a segment's index, and covers some neighboring batches of one partition.
+//! Each partition has an index in the list, called `at`, that stays the same for the life of the process.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -14,22 +11,22 @@ use crate::format::checkpoint::PartitionImage;
 use crate::state::tail::Tail;
 use crate::step::{PartitionBounds, Retention, Tiering};
 
-/// A batch in the tail cache: offsets from `base` up to `next`, and its place in a commit.
+/// A batch in the tail cache: its offsets from `base` up to `next`, and its location in a write group.
 #[derive(Clone, Copy, Debug)]
 pub struct CachedEntry {
     pub base: Offset,
     pub next: Offset,
-    /// Number of the commit.
+    /// Number of the write group.
     pub commit: u64,
-    /// Where the entry starts in the commit's slot.
+    /// Where the entry starts in the write group's slot.
     pub start: u32,
     pub len: u32,
     pub time: i64,
-    /// The body is lost on all replicas. Only a mark stands in its place.
+    /// The body is lost on all replicas, and only a placeholder remains.
     pub is_lost: bool,
 }
 
-/// The partition's data in the active segment. Void if `stamp` is not that of the segment.
+/// The partition's data in the active segment. Invalid if `stamp` does not match the segment's.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ActivePart {
     pub stamp: u64,
@@ -42,21 +39,21 @@ pub struct ActivePart {
     pub list_start: u32,
     pub points: u32,
     pub bytes_since_point: u64,
-    /// Append time of the batch at the latest point.
+    /// Append time of the batch at the latest index entry.
     pub point_time: i64,
 }
 
 /// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
-/// time, highest timestamp of a record.
+/// time, and highest record timestamp.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     pub partition: PartitionId,
-    /// Number of index points of this part and of those before it.
+    /// Number of index entries in this part and all earlier ones.
     pub point_end: u32,
     pub first: u64,
     pub next: u64,
     pub bytes: u64,
-    /// Share of `bytes` below the log start, when that was last counted.
+    /// Portion of `bytes` below the log start offset, as of the last count.
     pub expired_bytes: u64,
     pub time_max: i64,
     pub timestamp_max: i64,
@@ -71,7 +68,7 @@ pub struct Expiry {
     pub counted_end: u64,
     /// No segment below this sequence has live batches of the partition.
     pub first_sequence: u64,
-    /// Time of the oldest live batches, in ms since the Unix epoch. `None`: not looked up.
+    /// Time of the oldest live batches, in ms since the Unix epoch. `None` if it has not been looked up.
     pub oldest_time: Option<i64>,
 }
 
@@ -81,17 +78,17 @@ pub struct Partition {
     /// `None` until the shard has opened the partition. Until then none of its data expires.
     pub retention: Option<Retention>,
     pub deleted: bool,
-    /// The batches are the state of groups or queues, and may use reserved disk space.
+    /// Whether the batches hold the state of groups or queues, and may therefore use the disk reserve.
     pub holds_state: bool,
     pub log_start: Offset,
     /// Log start in the latest log start entry, which may not be committed yet.
     pub log_start_announced: Offset,
     pub tiering: Tiering,
-    /// Records below this offset may leave the disk, since the bucket has them.
+    /// Records below this offset may be evicted from the disk, since the bucket has them.
     pub local_start: Offset,
     /// Local start in the latest lane checkpoint, which may not be committed yet.
     pub local_start_announced: Offset,
-    /// Covers the offsets that are corrupt on the disks, and are therefore read from the history.
+    /// Covers the offsets that are corrupt on the disks, and are therefore read from the remote log.
     pub corrupt: Option<Box<Range<Offset>>>,
     pub next_offset: Offset,
     pub committed_end: Offset,
@@ -99,7 +96,7 @@ pub struct Partition {
     pub seen_lsn: Lsn,
     /// Stored bytes in all segments.
     pub bytes: u64,
-    /// The newest entries, without a gap up to `next_offset`.
+    /// The newest entries, contiguous up to `next_offset`.
     pub cached: VecDeque<CachedEntry>,
     pub active: ActivePart,
     pub expiry: Expiry,
@@ -144,7 +141,7 @@ impl Partition {
         self.is_in_bucket(offset) || self.corrupt_end(offset, tail).is_some()
     }
 
-    /// The end of the corrupt offsets from this one on, as far as the history has them.
+    /// The end of the corrupt range that contains this offset, capped at the end of the remote log.
     #[inline]
     pub fn corrupt_end(&self, offset: Offset, tail: &Tail) -> Option<Offset> {
         let corrupt = self.corrupt.as_ref()?;
@@ -158,9 +155,9 @@ impl Partition {
         offset < self.local_start_announced && offset >= self.log_start
     }
 
-    /// Whether the partition has live records only in the bucket.
+    /// Whether some of the partition's live records exist only in the bucket.
     pub fn has_evicted(&self) -> bool {
-        // True exactly if the log start lies below the announced local start.
+        // True if and only if the log start offset is below the announced local start.
         !self.deleted && self.is_in_bucket(self.log_start)
     }
 
@@ -169,7 +166,7 @@ impl Partition {
         self.log_start.max(self.local_start_announced)
     }
 
-    /// The disk need not keep the records below this offset: they have expired, or are evicted.
+    /// The disk need not keep the records below this offset, because they have expired or were evicted.
     pub fn expired_end(&self) -> u64 {
         if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
     }
@@ -193,7 +190,7 @@ impl Partition {
 #[derive(Debug, Default)]
 pub struct Partitions {
     pub list: Vec<Partition>,
-    /// First offset of partitions that are new after this start. Above 0 if recovery lost entries whose partition is
+    /// First offset for partitions that are new since startup. Above 0 if recovery lost entries whose partition is
     /// unknown.
     pub offset_floor: Offset,
     by_id: BTreeMap<PartitionId, u32>,
@@ -206,13 +203,13 @@ impl Partitions {
         self.by_id.get(&id).copied()
     }
 
-    /// As [`Self::find`], without a search if the partition is at `at`.
+    /// Like [`Self::find`], but skips the search if the partition is at index `at`.
     pub fn find_at(&self, id: PartitionId, at: u32) -> Option<u32> {
         let is_there = self.list.get(at as usize).is_some_and(|partition| partition.id == id);
         if is_there { Some(at) } else { self.find(id) }
     }
 
-    /// As [`Self::find_at`], but only if the partition is not deleted.
+    /// Like [`Self::find_at`], but returns `None` for a deleted partition.
     pub fn find_existing(&self, id: PartitionId, at: u32) -> Option<u32> {
         self.find_at(id, at).filter(|at| !self.list[*at as usize].deleted)
     }
@@ -221,12 +218,12 @@ impl Partitions {
         self.find(id).map(|at| &self.list[at as usize])
     }
 
-    /// Number of partitions that checkpoints and footers list, at most.
+    /// Upper bound on the number of partitions that checkpoints and footers list.
     pub fn live_count(&self) -> usize {
         self.list.len() - self.gone
     }
 
-    /// Counts the partitions without any data, once recovery is done.
+    /// Counts the deleted partitions that have no data left. Called when recovery is done.
     pub fn count_gone(&mut self) {
         self.gone = self.list.iter().filter(|partition| partition.is_gone()).count();
     }
@@ -247,7 +244,7 @@ impl Partitions {
         }
     }
 
-    /// Has the age of each partition looked up again, since the clock may have jumped.
+    /// Forces each partition's age to be looked up again, since the clock may have jumped.
     pub fn forget_ages(&mut self) {
         self.list.iter_mut().for_each(|partition| partition.expiry.oldest_time = None);
     }
@@ -264,13 +261,13 @@ impl Partitions {
         self.gone = self.gone + usize::from(partition.is_gone()) - was_gone;
     }
 
-    /// Returns the partition, and adds it if it is new.
+    /// Returns the partition, adding it if it is new.
     pub fn ensure(&mut self, id: PartitionId) -> &mut Partition {
         let at = self.ensure_at(id);
         &mut self.list[at as usize]
     }
 
-    /// As [`Self::ensure`], but returns the index.
+    /// Like [`Self::ensure`], but returns the index.
     pub fn ensure_at(&mut self, id: PartitionId) -> u32 {
         let next = self.list.len() as u32;
         let at = *self.by_id.entry(id).or_insert(next);
@@ -280,14 +277,13 @@ impl Partitions {
         at
     }
 
-    /// Adds a partition, or sets its retention. Returns whether that replaces a different
-    /// retention.
+    /// Adds a partition, or sets its retention. Returns whether an existing retention setting changed.
     pub fn open(&mut self, id: PartitionId, retention: Retention) -> bool {
         let is_new = self.find(id).is_none();
         let floor = self.offset_floor;
         let partition = self.ensure(id);
         if is_new {
-            // The partition may only seem new, because all its entries are lost. No offset is used
+            // The partition may only appear to be new because all its entries were lost, and no offset may be used
             // twice (I4).
             partition.next_offset = floor;
             partition.committed_end = floor;
@@ -305,8 +301,8 @@ impl Partitions {
         let image = |partition: &Partition| PartitionImage {
             partition: partition.id.0,
             deleted: u32::from(partition.deleted),
-            // The announced log start counts too. Its entry lies before this image, and a recovery
-            // that begins at the image does not read that entry.
+            // Include the announced log start too. Its entry precedes this snapshot, so a recovery that starts from the
+            // snapshot does not read that entry.
             log_start: partition.log_start.max(partition.log_start_announced).0,
             next_offset: partition.next_offset.0,
         };

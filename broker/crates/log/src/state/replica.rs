@@ -1,7 +1,8 @@
-//! This replica's role in its lane, and which of its entries are committed. The crate `replica`
-//! decides both, and this module only records them.
+//! This replica's role in its lane, and which of its entries are committed. The `replica` crate decides both; this
+//! module only records them.
 //!
-//! A lane with one copy leads from its epoch start on, and all its durable entries are committed.
+//! In a single-replica lane, the replica is the leader from its epoch start on, and all its durable entries are
+//! committed.
 
 use std::collections::VecDeque;
 
@@ -13,10 +14,11 @@ use super::partitions::Partitions;
 use super::tail::Tail;
 use crate::step::LogConfig;
 
-/// Stands for a number of new bytes that satisfies every waiting fetch.
+/// A count of new bytes that is large enough to satisfy every waiting fetch.
 pub const WAKES_ALL: u32 = u32::MAX;
 
-/// A batch of `bytes` that waits for its commit. Then the high watermark of the partition with index `at` advances to `next`.
+/// An uncommitted batch of `bytes`. When it commits, the high watermark of the partition at index `at` advances to
+/// `next`.
 #[derive(Clone, Copy, Debug)]
 pub struct Uncommitted {
     pub lsn: Lsn,
@@ -27,44 +29,44 @@ pub struct Uncommitted {
 
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// This log has appended the epoch start of its epoch itself. In a replicated lane: this replica leads, and takes
-    /// appends.
+    /// Whether this log itself appended the epoch start of its epoch. In a replicated lane, this means that the replica
+    /// is the leader and accepts appends.
     is_leading: bool,
     /// The leader's log must not grow now, for example during a leadership transfer.
     are_own_appends_held: bool,
     /// A follower's disk is full, so the leader evicts early.
     is_follower_full: bool,
-    /// Highest epoch in which this log may hold entries. Entries of a later epoch are refused.
+    /// Highest epoch in which this log may hold entries. Entries from a later epoch are rejected.
     accepted: Epoch,
-    /// Entries below this position may have been acknowledged by this replica. They cannot be read, and the leader has
-    /// not replaced them yet. The header of each new segment repeats the position.
+    /// This replica may have acknowledged entries below this position that are unreadable and that the leader has not
+    /// replaced yet. Each new segment header repeats the position.
     unreplaced: Option<Position>,
     /// Every entry below this LSN is durable on a quorum. May be above this log's durable end.
     committed: Lsn,
     /// End of the log when recovery was done. Entries below it may still be uncommitted, and then be truncated.
     recovered_end: Lsn,
-    /// LSN of a committed lane checkpoint that this follower had no room to copy.
+    /// LSN of a committed lane checkpoint that this follower had no space to copy.
     adopted_end: Lsn,
-    /// High watermarks that take effect when their entry is committed, in the order of LSNs.
+    /// High watermarks that take effect when their entry is committed, in LSN order.
     uncommitted: VecDeque<Uncommitted>,
-    /// Partitions with newly committed entries, and the bytes of those entries: wakes consumers that wait at this
-    /// follower. `None` until one has waited.
+    /// Partitions with newly committed entries, and the size of those entries in bytes. Used to wake consumers that are
+    /// waiting on this follower. `None` until a consumer has waited.
     newly_committed: Option<Vec<(PartitionId, u32)>>,
 }
 
 impl ReplicaState {
-    /// Sets the epoch and the bound that the header of the next segment records.
+    /// Sets the epoch and the bound that the next segment header records.
     pub fn set_accepted(&mut self, accepted: Epoch, unreplaced: Option<Position>) {
         self.accepted = accepted;
         self.unreplaced = unreplaced;
     }
 
-    /// A replicated log has recovered its entries up to `end`.
+    /// Called when a replicated log has recovered its entries up to `end`.
     pub fn on_recovered(&mut self, partitions: &mut Partitions, end: Lsn) {
         self.recovered_end = end;
 
-        // The disk does not say which entries were committed. So all records stay hidden until the
-        // last one is (I3).
+        // The disk does not record which entries were committed, so all records stay hidden until the last entry is
+        // committed (I3).
         let lsn = Lsn(end.0.saturating_sub(1));
         for (at, partition) in (0..).zip(&mut partitions.list) {
             let next = partition.next_offset;
@@ -83,7 +85,7 @@ impl ReplicaState {
         self.unreplaced
     }
 
-    /// Raises the accepted epoch. That ends a leadership in an older one.
+    /// Raises the accepted epoch, which ends any leadership in an older epoch.
     pub fn accept(&mut self, epoch: Epoch) {
         if epoch > self.accepted {
             self.accepted = epoch;
@@ -146,8 +148,8 @@ impl ReplicaState {
         self.committed.min(tail.durable_end)
     }
 
-    /// As [`Self::committed_end`], but `None` while a recovered entry is uncommitted. Recovery has
-    /// applied the log starts of all entries, so nothing may be cleaned until then.
+    /// Like [`Self::committed_end`], but returns `None` while a recovered entry is uncommitted. Recovery has applied
+    /// the log starts of all entries, so nothing may be cleaned until they are all committed.
     pub fn certain_end(&self, config: &LogConfig, tail: &Tail) -> Option<Lsn> {
         Some(self.committed_end(config, tail)).filter(|end| *end >= self.recovered_end)
     }

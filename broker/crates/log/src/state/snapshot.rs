@@ -1,12 +1,11 @@
-//! Rebuilds a follower's log from a snapshot, when the leader has already dropped the entries that the follower needs
-//! next. The snapshot is the checkpoint at the beginning of the leader's oldest segment. It stands for all entries
-//! below, which are committed.
+//! Rebuilds a follower's log from a snapshot when the leader has already dropped the entries that the follower needs
+//! next. The snapshot is the checkpoint at the beginning of the leader's oldest segment. It replaces all earlier
+//! entries, which are committed.
 //!
-//! The follower drops its whole log for it. One durable record decides that: the header of the
-//! segment with which the new log begins. Until it is durable, the old log is unchanged. Afterwards
-//! nothing of the old log counts. Until the checkpoint is durable as well, the log is empty, and
-//! [`crate::Log::unreadable_end`] reports that this replica may have acknowledged all entries
-//! below.
+//! The follower discards its whole log to install the snapshot. The switch is a single durable write: the header of the
+//! new log's first segment. Until that header is durable, the old log is unchanged; afterwards, the old log is ignored
+//! entirely. Until the checkpoint is durable as well, the log is empty, and [`crate::Log::unreadable_end`] reports that
+//! this replica may have acknowledged all earlier entries.
 
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
@@ -19,7 +18,7 @@ use crate::format::checkpoint::CheckpointImage;
 use crate::format::upkeep::UpkeepImage;
 use crate::format::{checkpoint, is_possible};
 
-/// The state of a lane in front of its entry `first`: partitions, producers, transactions and epochs.
+/// A lane's state just before entry `first`: partitions, producers, transactions and epochs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LaneSnapshot {
     first: Lsn,
@@ -27,7 +26,8 @@ pub struct LaneSnapshot {
 }
 
 impl LaneSnapshot {
-    /// Reads the checkpoint entry of another replica. `None` if it is of another kind or lane, damaged, or impossible.
+    /// Parses another replica's checkpoint entry. Returns `None` if the entry is of another kind, belongs to another
+    /// lane, or is damaged or invalid.
     pub fn read(lane: LaneId, entry: &[u8]) -> Option<Self> {
         let header = EntryHeader::decode(entry).ok()?;
         let body = entry.get(ENTRY_HEADER_BYTES..)?.get(..header.body_len as usize)?;
@@ -56,7 +56,7 @@ impl LaneSnapshot {
         &self.image.upkeep
     }
 
-    /// Takes over the state of the lane.
+    /// Installs the snapshot as the lane's state.
     pub(crate) fn apply(
         &self,
         partitions: &mut Partitions,

@@ -1,7 +1,7 @@
-//! Log starts and local starts on their way from an entry into the partitions.
+//! Tracks new log starts and local starts until they are applied to the partitions.
 //!
-//! A new start is *announced* when its entry is appended, and takes effect when that entry is
-//! committed. Until then a new leader may truncate the entry, so the cleaner must not act on it.
+//! A new start is announced when its entry is appended, and takes effect when that entry is committed. Until then a new
+//! leader may truncate the entry, so the cleaner must not act on it.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ use crate::step::{Common, LogEvent};
 
 pub type LogStarts = Vec<(PartitionId, Offset)>;
 
-/// The announced starts that wait for their commit.
+/// The announced starts that are not committed yet.
 #[derive(Debug, Default)]
 pub struct PendingStarts {
     /// Each list with the LSN of its entry, oldest first.
@@ -25,7 +25,7 @@ pub struct PendingStarts {
 }
 
 impl PendingStarts {
-    /// An entry with these log starts was appended, or copied from the leader.
+    /// Called when an entry with these log starts is appended, or copied from the leader.
     pub fn announce_log_starts(
         &mut self,
         partitions: &mut Partitions,
@@ -71,8 +71,8 @@ impl PendingStarts {
         has_moved
     }
 
-    /// Takes over the local starts of the latest lane checkpoint. Reads obey them at once, since its root is stored.
-    /// The cleaner waits until the entry at `lsn` is committed.
+    /// Adopts the local starts from the latest lane checkpoint. Reads follow them immediately, since the checkpoint's
+    /// root is already stored. The cleaner waits until the entry at `lsn` is committed.
     pub fn announce_local_starts(&mut self, partitions: &mut Partitions, tail: &Tail, lsn: Lsn) {
         let Some(image) = &tail.upkeep.tier else { return };
 
@@ -81,20 +81,21 @@ impl PendingStarts {
             let partition = &mut partitions.list[at as usize];
             if listed.local_start > partition.local_start_announced {
                 partition.local_start_announced = listed.local_start;
-                // A follower may have got gaps in place of all these batches.
+                // A follower may have received gaps in place of all these batches.
                 partition.next_offset = partition.next_offset.max(listed.local_start);
                 self.local_starts_lsn = Some(lsn);
             }
         }
     }
 
-    /// Applies the local starts of a recovered log. Like its log starts, they free nothing until all is committed.
+    /// Applies the local starts of a recovered log. Like its log starts, they free nothing until all recovered entries
+    /// are committed.
     pub fn on_recovered(&mut self, partitions: &mut Partitions, tail: &Tail) {
         self.announce_local_starts(partitions, tail, Lsn(0));
         self.commit_local_starts(partitions, Lsn(u64::MAX));
     }
 
-    /// All entries below `end` are committed. Returns whether local starts have moved.
+    /// Called when all entries below `end` are committed. Returns whether any local start has moved.
     #[inline]
     pub fn commit_local_starts(&mut self, partitions: &mut Partitions, end: Lsn) -> bool {
         if self.local_starts_lsn.take_if(|lsn| *lsn < end).is_none() {
@@ -129,7 +130,7 @@ pub fn adopt_committed(partitions: &mut Partitions, body: &[u8]) {
         for (id, start) in log_start::decode(body).into_iter().flatten() {
             let Some(at) = partitions.find(id) else { continue };
             let partition = &mut partitions.list[at as usize];
-            // The follower may be so far behind that the leader's start lies beyond its records.
+            // The follower may be so far behind that the leader's start is beyond its last record.
             let start = start.min(partition.committed_end);
             let own = start_of(partition);
             *own = start.max(*own);

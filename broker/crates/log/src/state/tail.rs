@@ -1,4 +1,4 @@
-//! Where the log ends: the LSN, epoch and time of its next entry, and up to where it is durable.
+//! The end of the log: the LSN, epoch and time of its next entry, and how far it is durable.
 
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -20,7 +20,7 @@ pub struct Tail {
     pub epoch: Epoch,
     /// The epochs of all entries.
     pub epochs: Epochs,
-    /// Append time of the last entry, in ms since the Unix epoch. Falls only at a recorded jump of the clock.
+    /// Append time of the last entry, in ms since the Unix epoch. Decreases only at a recorded clock jump.
     pub append_time: i64,
     pub clock: LaneClock,
     /// The decisions in the latest lane checkpoint, which may not be committed yet.
@@ -54,7 +54,7 @@ impl Tail {
         self.clock.read(now, self.append_time, &self.upkeep.clock_steps)
     }
 
-    /// The state of the lane in front of its next entry.
+    /// The lane's state just before its next entry.
     pub fn checkpoint_image(
         &self,
         partitions: &Partitions,

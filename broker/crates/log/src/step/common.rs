@@ -1,5 +1,5 @@
-//! The part of a log that all others use: its settings, its counters, its events for the shard, its disk orders in
-//! flight, and its open files.
+//! State shared by all parts of a log: its settings, counters, events for the shard, in-flight disk requests and open
+//! files.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -14,13 +14,12 @@ use super::event::{LogEvent, LogFailure, ReadId};
 use super::io::Io;
 use super::nonces::SegmentNonces;
 
-/// Why a disk order was given. Decides which part of the log handles its completion.
+/// Why a disk request was issued. Determines which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Number of the commit.
+    /// Number of the write group.
     CommitWrite(u64),
-    /// Number of the flush, from
-    /// [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
+    /// Number of the fsync, from [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
     CommitFlush(u64),
     ZeroFill,
     Prepare,
@@ -37,20 +36,20 @@ pub enum Purpose {
     Recover,
     Manifest,
     Read(ReadId),
-    /// A planned read, and the number of the order within it.
+    /// A planned read, and the number of the disk request within it.
     Gather(ReadId, usize),
     Repair,
-    /// An order of the copy to another disk, and its read from the segment with this sequence.
+    /// A request for copying the log to another disk, and the copy's read from the segment with this sequence.
     Copy,
     CopyRead(u64),
     Close,
 }
 
-/// A disk order in flight.
+/// A disk request in flight.
 struct Ordered {
     op: OpId,
     purpose: Purpose,
-    /// The file that is open if the order succeeds.
+    /// The file that is open if the request succeeds.
     opens: Option<FileId>,
 }
 
@@ -60,14 +59,14 @@ pub struct Common {
     pub events: VecDeque<LogEvent>,
     /// After a failure the log writes nothing more.
     pub failure: Option<LogFailure>,
-    /// Free bytes of the disk at the last look.
+    /// Free bytes on the disk at the last check.
     pub free_bytes: Option<u64>,
     pub segment_nonces: SegmentNonces,
-    /// The client for which the current call reads.
+    /// The client on whose behalf the current call reads.
     pub requester: super::Requester,
-    /// Disk orders in flight. There are few, so a list is enough.
+    /// Disk requests in flight. There are few, so a list is enough.
     orders: Vec<Ordered>,
-    /// Follows the disk orders themselves. So a stop also closes the files of a task that it has cut short.
+    /// Tracked from the disk requests themselves, so that shutdown also closes the files of a task that it interrupted.
     open_files: BTreeSet<FileId>,
     random: Random,
 }
@@ -88,12 +87,12 @@ impl Common {
         }
     }
 
-    /// A random number that tells a new object in the bucket from all earlier ones. It is no secret.
+    /// A random number that distinguishes a new object in the bucket from all earlier ones. It is not a secret.
     pub fn new_nonce(&mut self) -> u64 {
         self.random.next_u64()
     }
 
-    /// Gives an order to the disk.
+    /// Submits a disk request.
     pub fn order(&mut self, io: &mut Io<'_>, purpose: Purpose, order: DiskOrder) {
         let opens = match order {
             DiskOrder::Open { file, .. } | DiskOrder::Create { file, .. } => Some(file),
@@ -108,7 +107,7 @@ impl Common {
         self.orders.push(Ordered { op, purpose, opens });
     }
 
-    /// An order is complete. Returns why it was given.
+    /// Called when a request completes. Returns why it was issued.
     pub fn on_order_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
         let Some(at) = self.orders.iter().position(|ordered| ordered.op == op) else {
             unreachable!("{op:?} is not an order of this log");
@@ -120,7 +119,7 @@ impl Common {
         purpose
     }
 
-    /// Closes every file of the log. No order may be in flight.
+    /// Closes all of the log's files. No request may be in flight.
     pub fn close_all_files(&mut self, io: &mut Io<'_>) {
         assert!(self.orders.is_empty());
 
@@ -140,12 +139,12 @@ impl Common {
         self.orders.iter().any(|ordered| ordered.purpose == purpose)
     }
 
-    /// Purposes of the orders in flight.
+    /// Purposes of the requests in flight.
     pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
         self.orders.iter().map(|ordered| ordered.purpose)
     }
 
-    /// An order in flight that a roll has to wait for.
+    /// An in-flight request that a segment roll has to wait for.
     pub fn preparation(&self) -> Option<OpId> {
         let mut orders = self.orders.iter();
         orders
@@ -153,7 +152,7 @@ impl Common {
             .map(|ordered| ordered.op)
     }
 
-    /// Notes the first failure, and reports it.
+    /// Records the first failure, and reports it.
     pub fn fail(&mut self, failure: LogFailure) {
         if self.failure.is_none() {
             self.failure = Some(failure);

@@ -1,4 +1,4 @@
-//! Counters of a log. The simulator prints them as coverage, the broker exports them as metrics.
+//! A log's counters. The simulator prints them as coverage, and the broker exports them as metrics.
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
@@ -23,7 +23,7 @@ macro_rules! counters {
 
 counters! {
     entries_appended,
-    /// Entries that a follower took from its leader.
+    /// Entries that a follower received from its leader.
     entries_copied,
     commits,
     commits_idle_padding,
@@ -35,14 +35,14 @@ counters! {
     bytes_fill,
     bytes_header,
     bytes_footer,
-    /// Commits that outgrew the slot chosen for them, and were copied once more.
+    /// Write groups that outgrew their slot and had to be copied again.
     commits_regrown,
     rolls,
     /// Rolls that had to wait for the next segment, or for zeros in flight.
     rolls_waited,
     segments_created,
     segments_recycled,
-    /// Segments made of reserved disk space.
+    /// Segments created from reserved disk space.
     segments_reserved,
     segments_dropped,
     footers_written,
@@ -60,45 +60,45 @@ counters! {
     appends_busy,
     reads_cached,
     reads_cold,
-    /// Fetches of a partition that were served from batches that were read for them, or read ahead.
+    /// Partition fetches served from batches that were read for them or read ahead.
     reads_ahead_served,
-    /// Reads for followers from a commit that was still open.
+    /// Follower reads served from a write group that was still open.
     reads_open_commit,
     reads_cold_bytes,
-    /// Reads of a partition that walked through a segment, since its index is old, damaged or does not match.
+    /// Partition reads that scanned a segment because its index is old, damaged or does not match.
     reads_walked,
     index_pages_read,
     reads_corrupt,
-    /// Bytes that the scrub has read from the disk. `reads_cold` and `reads_cold_bytes` leave its reads out.
+    /// Bytes that the scrub has read from the disk. `reads_cold` and `reads_cold_bytes` exclude these reads.
     scrub_bytes,
     /// Passes over all sealed segments that the scrub has completed.
     scrub_passes,
     /// Corrupt entries that the scrub has found.
     scrub_corrupt_entries,
     log_starts_moved,
-    /// Corrupt entries that were replaced with the copy of another replica.
+    /// Corrupt entries that were replaced with another replica's copy.
     entries_repaired,
     /// Corrupt entries that no replica could read: their offsets are lost.
     entries_lost,
-    /// Segments whose repair was given up.
+    /// Segments whose repair was abandoned.
     repairs_given_up,
     bytes_repaired,
     /// Runs of segments that the cleaner has rewritten.
     cleanings,
-    /// Rewrites that were given up, for lack of space, a corrupt entry, or a pause.
+    /// Rewrites that were abandoned because of a lack of space, a corrupt entry, or a pause.
     cleanings_discarded,
     bytes_rewritten,
-    /// Written bytes of dropped and replaced segments, less those of the replacements. Space that was only allocated does not
-    /// count.
+    /// Bytes written to segments that were dropped or replaced, minus the bytes of their replacements. Space that was
+    /// only allocated does not count.
     bytes_reclaimed,
     records_compacted,
-    /// Gaps that a follower got in place of entries.
+    /// Gaps that a follower received in place of entries.
     gaps_copied,
-    /// Jumps of the wall clock that a leader has recorded.
+    /// Wall clock jumps that a leader has recorded.
     clock_steps,
-    /// Roots in the bucket that a leader has named in a lane checkpoint, and uploads that it has given up.
+    /// Roots in the bucket that a leader has recorded in a lane checkpoint, and uploads that it has abandoned.
     uploads,
     uploads_failed,
-    /// Reads of a partition that were served from the bucket.
+    /// Partition reads served from the bucket.
     reads_bucket,
 }

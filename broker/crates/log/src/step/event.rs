@@ -1,8 +1,4 @@
-//! The vocabulary between a log and its shard: entries to append, answers to reads, and events.
-//!
-//! A *slot* is a buffer of the shard's memory pool, with a count of references. A *piece* is a
-//! range of bytes in one. A *dormant* log is recovered and readable, but takes no entries until its
-//! replica knows its role.
+//! The types that a log and its shard exchange: entries to append, read results, and events.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Monotonic;
@@ -14,9 +10,9 @@ use super::producer_info::ProducerInfo;
 /// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, whatever the kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Body<'a> {
-    /// In a slot of the pool. Copied once, from there into the open commit.
+    /// In a pool slot. Copied once, from the slot into the open write group.
     Piece(Piece),
-    /// A batch in a slot of the pool, whose copy gets the append time as the timestamp of its records.
+    /// A batch in a pool slot. When it is copied, its records get the append time as their timestamp.
     Stamped(Piece),
     Bytes(&'a [u8]),
 }
@@ -29,18 +25,20 @@ pub struct NewEntry<'a> {
     pub kind: u8,
     /// [`NO_PARTITION`] if the entry belongs to no partition.
     pub partition: PartitionId,
-    /// Index of the partition in the log's list, from an earlier append. Spares a search. Any value is allowed.
+    /// The partition's index in the log's list, from an earlier append. This is only a hint that saves a search, so any
+    /// value is allowed.
     pub partition_at: u32,
-    /// Offsets that the entry takes: the number of records in a batch, 0 for all other kinds.
+    /// Number of offsets that the entry uses: the record count for a batch, 0 for all other kinds.
     pub record_count: u32,
     pub body: Body<'a>,
     /// The caller has verified the body's CRC in this step. Otherwise `append` verifies it on the copy, which is in the
     /// CPU cache by then.
     pub crc_checked: bool,
-    /// Producer id, epoch and sequence of a batch. The caller has asked
-    /// [`crate::Producers::deduplicate`] before.
+    /// Producer id, epoch and sequence of a batch. The caller must already have called
+    /// [`crate::Producers::deduplicate`].
     pub producer: Option<ProducerInfo>,
-    /// A client waits until the entry is durable. A commit without such an entry lingers, to gather more.
+    /// Whether a client is waiting for the entry to become durable. A write group without such an entry lingers to
+    /// accumulate more.
     pub awaited: bool,
 }
 
@@ -59,14 +57,14 @@ pub struct Appended {
     pub append_time: i64,
 }
 
-/// Why an append was refused. Nothing was appended.
+/// Why an append was rejected. Nothing was appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendError {
-    /// Too many commits are in flight, or the next segment is not ready. [`LogEvent::Room`] says when to try again.
+    /// Too many write groups are in flight, or the next segment is not ready. [`LogEvent::Room`] signals when to retry.
     Busy,
-    /// The disk is full. The log keeps trying to make room, and [`LogEvent::Room`] says when it has succeeded.
+    /// The disk is full. The log keeps trying to free space, and sends [`LogEvent::Room`] when it succeeds.
     Full,
-    /// A write or flush has failed. The log takes no more entries in this process.
+    /// A write or fsync has failed. The log accepts no more entries for the life of the process.
     Failed,
     /// Recovery is not done, or this replica is not the leader.
     Recovering,
@@ -82,54 +80,55 @@ pub enum AppendError {
     CorruptBody,
 }
 
-/// Why a follower's log took none of the leader's entries.
+/// Why a follower's log accepted none of the leader's entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyError {
-    /// The log takes no entries now, for the same reasons as in an append.
+    /// The log is not accepting entries, for one of the reasons that an append can be rejected.
     Refused(AppendError),
-    /// This replica is a leader itself.
+    /// This replica is itself a leader.
     Leading,
     /// The first entry is damaged or incomplete.
     Entry(EntryError),
-    /// The entry belongs to this other lane.
+    /// The entry belongs to the given lane instead of this one.
     Lane(LaneId),
-    /// The entry is not the next one of this log.
+    /// The entry's LSN is not the next one in this log.
     Lsn { expected: Lsn, found: Lsn },
-    /// The entry's epoch is lower than that of the last entry, or higher than the accepted one.
+    /// The entry's epoch is lower than the last entry's, or higher than the accepted epoch.
     Epoch { last: Epoch, accepted: Epoch, found: Epoch },
-    /// The entry's first offset is not the next one of its partition.
+    /// The entry's first offset is not its partition's next offset.
     Offset { partition: PartitionId, expected: Offset, found: Offset },
 }
 
-/// Number of a read that waits for the disk. Never used twice by a log.
+/// Identifies a read that is waiting for the disk. A log never reuses an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ReadId(pub u64);
 
-/// The place from which a batch must be loaded, since it is not in the tail cache.
+/// Where a batch that is not in the tail cache must be loaded from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ColdSource {
     Disk,
     Bucket,
 }
 
-/// Names a load, which brings batches into memory for readers that come back for them. Never used twice by a log.
+/// Identifies a load, which brings batches into memory for readers that then retry their read. A log never reuses an
+/// id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LoadId {
     pub source: ColdSource,
     pub(crate) number: u64,
 }
 
-/// The answer to a read of one partition.
+/// The result of reading one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
-    /// The pieces hold whole entries, from the one with the requested offset, or the next one that compaction has left.
-    /// The caller owns a reference to each piece's slot.
+    /// The pieces hold whole entries, starting with the one that has the requested offset, or the next one that
+    /// survived compaction. The caller owns a reference to each piece's slot.
     Ready {
         bytes: u32,
     },
     /// [`LogEvent::ReadDone`] follows.
     Waiting(ReadId),
-    /// The batches are on their way from the bucket. The reader asks again after [`LogEvent::Loaded`].
+    /// The batches are being loaded from the bucket. The reader retries after [`LogEvent::Loaded`].
     Loading(LoadId),
     /// There is no committed record at this offset yet.
     AtEnd,
@@ -143,43 +142,44 @@ pub enum Read {
         from: Offset,
         to: Offset,
     },
-    /// No replica can read these offsets. They are lost for good.
+    /// No replica can read these offsets, so they are permanently lost.
     MarkedLost {
         from: Offset,
         to: Offset,
     },
-    /// Too many reads wait for the disk. [`LogEvent::ReadRoom`] says when to try again.
+    /// Too many reads are waiting for the disk. [`LogEvent::ReadRoom`] signals when to retry.
     Busy,
     UnknownPartition,
-    /// The disk or the bucket failed to read, which says nothing about the data; or the log was never recovered, or is closing.
+    /// The read from the disk or the bucket failed, which does not imply that the data is damaged. Also returned if the
+    /// log was never recovered or is closing.
     Failed,
 }
 
-/// The answer to a read of all the lane's entries in the order of LSNs, for a follower.
+/// The result of reading all of the lane's entries in LSN order, for a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LaneRead {
-    /// The pieces hold whole entries, from the requested LSN up to `end`, without a gap. Local entries may lie between
-    /// them. The caller owns a reference to each piece's slot.
+    /// The pieces hold whole, consecutive entries from the requested LSN up to `end`, possibly with local entries
+    /// between them. The caller owns a reference to each piece's slot.
     Ready { end: Lsn, bytes: u32 },
     /// [`LogEvent::LaneReadDone`] follows.
     Waiting(ReadId),
-    /// No commit contains this entry yet.
+    /// No write group contains this entry yet.
     AtEnd,
-    /// Too many reads wait for the disk already: try again after `LogEvent::ReadRoom`.
+    /// Too many reads are already waiting for the disk. Retry after `LogEvent::ReadRoom`.
     Busy,
-    /// Retention has dropped this entry. `first` is the oldest one that is left.
+    /// Retention has dropped this entry. `first` is the oldest remaining one.
     Gone { first: Lsn },
-    /// This entry is corrupt. From now on [`crate::Log::readable_end`] stops in front of it.
-    /// `is_device_error`: the device has returned no bytes, so the entry itself may be intact.
+    /// This entry is corrupt, and from now on [`crate::Log::readable_end`] stops before it. If `is_device_error` is
+    /// set, the device returned no bytes, so the entry itself may be intact.
     Unreadable { lsn: Lsn, is_device_error: bool },
     /// The log was never recovered, or is closing.
     Failed,
 }
 
-/// The answer to [`crate::Log::offset_at_time`] and [`crate::Log::skip_by_timestamp`].
+/// The result of [`crate::Log::offset_at_time`] and [`crate::Log::skip_by_timestamp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// `None`: there is no such record yet.
+    /// `None` if there is no such record yet.
     Found(Option<Located>),
     /// [`LogEvent::LookupDone`] follows.
     Waiting(ReadId),
@@ -188,11 +188,11 @@ pub enum Lookup {
     Failed,
 }
 
-/// The record that a search by time has found.
+/// The record found by a time lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Located {
     pub offset: Offset,
-    /// In ms since the Unix epoch, corrected for later jumps of the clock. `None`: the entry is unreadable, or was not read.
+    /// In ms since the Unix epoch, corrected for later clock jumps. `None` if the entry is unreadable or was not read.
     pub append_time: Option<i64>,
 }
 
@@ -207,7 +207,8 @@ pub struct PartitionBounds {
     pub committed_end: Offset,
 }
 
-/// Stored bytes of a partition's batches on this replica. Where only a part of a segment has expired, they are estimated.
+/// Stored bytes of a partition's batches on this replica. The values are estimates if a segment has only partly
+/// expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartitionBytes {
     pub live: u64,
@@ -224,11 +225,11 @@ pub struct LogSpace {
     pub dead: u64,
     /// Set aside for future entries.
     pub reserved: u64,
-    /// Files that wait for the cleaner.
+    /// Files that are waiting for the cleaner.
     pub cleanable: u64,
 }
 
-/// An entry that recovery hands to the shard, which knows its meaning.
+/// An entry that recovery passes to the shard to interpret.
 #[derive(Debug)]
 pub struct Replayed {
     pub lsn: Lsn,
@@ -244,30 +245,31 @@ pub struct Replayed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     pub segments: u64,
-    /// Segments that had to be read as a whole, because they have no usable footer.
+    /// Segments that had to be scanned in full, because they have no usable footer.
     pub segments_scanned: u64,
     pub bytes_read: u64,
-    /// LSN of the next entry after this start.
+    /// LSN of the next entry after startup.
     pub next_lsn: Lsn,
     /// Epoch of the next entry that is appended here.
     pub epoch: Epoch,
-    /// Commits above the durable end that were dropped.
+    /// Write groups beyond the durable end that were dropped.
     pub commits_truncated: u64,
     /// Unreadable entries below the durable end.
     pub entries_corrupt: u64,
-    /// The log goes on without files that it has lost, at this start or, in a lane with one copy, at an earlier one.
+    /// Whether the log continues without files that it has lost, either at this startup or, in a single-replica lane,
+    /// at an earlier one.
     pub has_lost_files: bool,
     /// False if the disk is full: the log serves reads, and appends wait for space.
     pub writable: bool,
     /// Replicated lanes only: highest epoch that this log has accepted.
     pub accepted: Epoch,
-    /// Replicated lanes only: the log continues where [`crate::Log::start_at`] said. False: it is
-    /// dormant, since no position was given, or it is not readable that far, or it has accepted a
-    /// later epoch.
+    /// Replicated lanes only: whether the log resumed at the position given to [`crate::Log::start_at`]. If false, the
+    /// log is dormant, because no position was given, the log is not readable that far, or it has accepted a later
+    /// epoch.
     pub resumed: bool,
 }
 
-/// A segment that the log has had, and has no more.
+/// A segment that the log used to have and has lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LostFile {
     pub sequence: u64,
@@ -283,7 +285,7 @@ pub enum LossKind {
     Foreign,
     /// The file ends before entries that were durable.
     Outdated,
-    /// This file or a later one is from before the cleaner rewrote it, so it may have records that were deleted.
+    /// This file or a later one predates a rewrite by the cleaner, so it may contain records that were deleted.
     Uncleaned,
 }
 
@@ -300,7 +302,7 @@ impl LossKind {
     }
 }
 
-/// Why a log takes no more writes for the life of the process.
+/// Why a log accepts no more writes for the life of the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFailure {
     Write,
@@ -309,7 +311,7 @@ pub enum LogFailure {
     Recovery,
     /// The lane's folder holds segments of a newer format.
     NewerFormat,
-    /// The lane has one copy, and has lost the file that [`crate::Log::lost_file`] names.
+    /// A single-replica lane has lost the file that [`crate::Log::lost_file`] returns.
     LostFile,
     /// Another log in the same data directory has failed.
     Directory,
@@ -317,16 +319,16 @@ pub enum LogFailure {
 
 #[derive(Debug)]
 pub enum LogEvent {
-    /// Recovery is done. The log serves reads, and takes appends if the report says `writable`.
+    /// Recovery is done. The log serves reads, and accepts appends if the report says `writable`.
     Recovered(RecoveryReport),
-    /// Recovery has found a file lost. `Recovered` or `Failed` follows.
+    /// Recovery found that a file is lost. `Recovered` or `Failed` follows.
     FileLost(LostFile),
-    /// An entry for the shard. Sent in the order of LSNs, before `Recovered`.
+    /// An entry for the shard. Sent in LSN order, before `Recovered`.
     Replayed(Replayed),
     /// A dormant log is open again: the position and epoch given to [`crate::Log::resume`] are
     /// durable.
     Resumed,
-    /// All entries up to and including this LSN are durable on this broker. On a lane with one replica they are also
+    /// All entries up to and including this LSN are durable on this broker. In a single-replica lane they are also
     /// committed.
     Durable {
         through: Lsn,
@@ -334,9 +336,9 @@ pub enum LogEvent {
         write_done_at: Monotonic,
         flush_done_at: Monotonic,
     },
-    /// An append that was refused as `Busy` or `Full` may be tried again.
+    /// An append that was rejected with `Busy` or `Full` may be retried.
     Room,
-    /// The log takes no more writes for the life of the process. Reads continue if recovery was done.
+    /// The log accepts no more writes for the life of the process. Reads continue if recovery had finished.
     Failed(LogFailure),
     ReadDone {
         read: ReadId,
@@ -359,29 +361,29 @@ pub enum LogEvent {
         lsn: Lsn,
         sequence: u64,
     },
-    /// The repair needs this entry from another replica. Answered by [`crate::Log::fill_missing`]
-    /// or [`crate::Log::mark_lost`].
+    /// The repair needs this entry from another replica. The shard responds with [`crate::Log::fill_missing`] or
+    /// [`crate::Log::mark_lost`].
     EntryMissing {
         lsn: Lsn,
     },
-    /// The repair of a segment is done: `filled` entries came from other replicas, and `marked_lost` entries are lost
-    /// on all of them. With `needs_reopen`, a dormant log must be opened again to read them.
+    /// A segment repair has finished: `filled` entries came from other replicas, and `marked_lost` entries are lost on
+    /// all replicas. If `needs_reopen` is set, a dormant log must be reopened to read them.
     Repaired {
         sequence: u64,
         filled: u64,
         marked_lost: u64,
         needs_reopen: bool,
     },
-    /// The repair has given up. The entries that are unreadable from this LSN on stay as they are.
+    /// The repair was abandoned. Unreadable entries from this LSN on stay unreadable.
     Unrepairable {
         lsn: Lsn,
         sequence: u64,
     },
-    /// This load has brought batches, or has ended. Its readers ask again.
+    /// This load has brought batches into memory, or has finished. Its readers should retry.
     Loaded(LoadId),
-    /// A read that was refused as `Busy` may be tried again.
+    /// A read that was rejected with `Busy` may be retried.
     ReadRoom,
-    /// Log starts of partitions have moved. The shard reads the bounds again.
+    /// Some log start offsets have moved, so the shard rereads the partition bounds.
     LogStartMoved,
     /// A new segment is in use. A shard whose entries are replayed writes its checkpoint soon.
     Rolled {

@@ -1,12 +1,12 @@
-//! The shard lends these to the log for one step: time, memory pool, disk queue and order numbers. The log keeps none
-//! of them between steps.
+//! The resources that the shard lends to the log for one step: the time, the memory pool, the disk queue and request
+//! ids. The log keeps none of them between steps.
 
 use corelog_base::io::disk::{DiskOrder, DiskQueue, FileId, OpId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Now;
 
-/// Issues the numbers of disk orders and files, unique on a shard. The top 16 bits hold the owner, usually a log, so
-/// that a completion finds its owner without a map.
+/// Issues ids for disk requests and files, unique within a shard. The top 16 bits hold the owner, usually a log, so
+/// that a completion can be routed to its owner without a map.
 #[derive(Clone, Debug, Default)]
 pub struct OpIds {
     issued: u64,
@@ -25,7 +25,7 @@ impl OpIds {
         FileId(self.next(owner).0)
     }
 
-    /// Owner of this disk order.
+    /// The owner of this disk request.
     pub fn owner(op: OpId) -> u16 {
         (op.0 >> Self::OWNER_SHIFT) as u16
     }
@@ -35,13 +35,13 @@ impl OpIds {
 pub struct Io<'a> {
     pub now: Now,
     pub memory: &'a mut dyn Memory,
-    /// Called once per disk order, so dynamic dispatch costs nothing that counts.
+    /// Called once per disk request, so the cost of dynamic dispatch is negligible.
     pub disk_queue: &'a mut dyn DiskQueue,
     pub ops: &'a mut OpIds,
 }
 
 impl Io<'_> {
-    /// Gives an order to the disk.
+    /// Submits a disk request.
     pub(crate) fn disk(&mut self, owner: u16, order: DiskOrder) -> OpId {
         let op = self.ops.next(owner);
         self.disk_queue.push_disk_order(op, order);

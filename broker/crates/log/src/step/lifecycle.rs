@@ -1,10 +1,10 @@
-//! The life of a log, from its start to its stop.
+//! The lifecycle of a log, from startup to shutdown.
 //!
 //! ```text
-//! one copy     New ─ Starting ──────────────────────── Running ─ Stopping ─ Closing ─ Stopped
+//! one replica  New ─ Starting ──────────────────────── Running ─ Stopping ─ Closing ─ Stopped
 //! replicated   New ─ Starting ─ [Dormant] ─ Resuming ─ Running ─ …
 //! ```
-//! A stop may begin in any phase. A failure is no phase, since a failed log still serves reads.
+//! Shutdown may begin in any phase. Failure is not a phase, since a failed log still serves reads.
 
 use super::common::Common;
 use super::event::{LogEvent, RecoveryReport};
@@ -13,26 +13,26 @@ use super::event::{LogEvent, RecoveryReport};
 pub enum Phase {
     #[default]
     New,
-    /// Recovers, then prepares the first segment of this start.
+    /// Recovers, then prepares the first segment since startup.
     Starting,
     /// Replicated lanes only: recovered and readable. Nothing is written until
     /// [`crate::Log::resume`].
     Dormant,
-    /// Replicated lanes only: prepares the first segment of this start.
+    /// Replicated lanes only: prepares the first segment since startup.
     Resuming,
     Running,
-    /// Takes no more entries, and makes the appended ones durable.
+    /// Accepts no more entries, and makes the appended ones durable.
     Stopping,
     /// Waits until its files are closed.
     Closing,
     Stopped,
 }
 
-/// The phase of a log, and the events that announce its changes to the shard.
+/// A log's phase, and the events that report phase changes to the shard.
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     phase: Phase,
-    /// Not implied by the phase: a log may stop before or after the end of its recovery.
+    /// Not implied by the phase, because a log may stop before or after its recovery finishes.
     is_recovered: bool,
     /// Result of the recovery, until [`LogEvent::Recovered`] is sent.
     report: Option<RecoveryReport>,
@@ -51,7 +51,7 @@ impl Lifecycle {
         self.phase == Phase::Dormant
     }
 
-    /// Whether the log is on its way to the first segment of this start.
+    /// Whether the log is still working toward its first segment since startup.
     pub fn is_opening(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Resuming)
     }
@@ -60,7 +60,7 @@ impl Lifecycle {
         self.phase == Phase::Running
     }
 
-    /// Whether a stop has begun. It may be complete.
+    /// Whether shutdown has begun. It may already be complete.
     pub fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Stopping | Phase::Closing | Phase::Stopped)
     }
@@ -70,7 +70,7 @@ impl Lifecycle {
         self.phase = Phase::Starting;
     }
 
-    /// Recovery is done. The shard gets the report once the log runs, or is dormant.
+    /// Called when recovery is done. The shard gets the report once the log is running or dormant.
     pub fn on_recovered(&mut self, report: RecoveryReport) {
         self.is_recovered = true;
         self.report = Some(report);
@@ -95,10 +95,10 @@ impl Lifecycle {
         self.phase = Phase::Resuming;
     }
 
-    /// The first commit of a replica's new segment is durable.
+    /// Called when the first write group in a replica's new segment is durable.
     pub fn announce_resumed(&mut self, common: &mut Common) {
         match &mut self.report {
-            // The log was never dormant, so one event tells the shard of both steps.
+            // The log was never dormant, so a single event reports both transitions to the shard.
             Some(report) => {
                 report.resumed = true;
                 self.announce_recovered(common, true);

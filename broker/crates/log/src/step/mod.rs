@@ -1,16 +1,12 @@
-//! The types that every other folder uses. Nothing here knows what the log has stored.
+//! The types that all other modules of the log use. Nothing here knows what the log has stored.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | step | One call of the log by its shard. It never blocks, and gets time and memory through [`Io`]. |
-//! | order | A request to the disk. Its completion arrives in a later step, and its [`Purpose`] says for which part. |
-//! | event | A message from the log to its shard: [`LogEvent`]. |
-//! | slot, piece | A buffer from the shard's pool, with a count of references; and a range of bytes in it. |
-//! | commit, segment | Entries that are written together, and one file of the log. |
-//! | reserve | Free disk space that new records must leave, so that the log can still free space. |
-//! | cleaner, scrub | Background work that removes dead entries, and that verifies checksums. |
-//! | bucket | The object store with a copy of the lane. `tier/mod.rs` defines its words. |
-//! | tick | A look for background work, normally once a second. Also the unit of most delays. |
+//! The shard calls the log in steps, which never block and get time and memory through [`Io`]. A disk request completes
+//! in a later step, where its [`Purpose`] identifies the part of the log that issued it. The log reports to its shard
+//! with [`LogEvent`].
+//!
+//! Data is passed in slots, which are reference-counted buffers from the shard's pool, and in pieces, which are byte
+//! ranges within a slot. The log checks for background work on each tick, normally once a second, and most delays are
+//! measured in ticks.
 
 mod common;
 mod config;

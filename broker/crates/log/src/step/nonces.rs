@@ -1,15 +1,15 @@
-//! The nonces of a log's segments.
+//! Generates the nonces for a log's segments.
 
 use corelog_protocol::secret::Secret;
 
-/// Draws the nonces that mark commit headers and footers as the broker's own (I34).
+/// Generates the nonces that mark write group headers and footers as written by the broker (I34).
 ///
-/// A client that could predict a nonce could hide a valid commit in a record. So nonces do not come from the shard's
-/// generator of random numbers, whose state follows from any one of its outputs, such as the id of a group member.
+/// A client that could predict a nonce could embed a valid write group in a record. So nonces do not come from the
+/// shard's random number generator, whose state can be derived from any one of its outputs, such as a group member id.
 #[derive(Debug)]
 pub struct SegmentNonces {
     secret: Secret,
-    /// Keeps the logs that share a secret apart.
+    /// Differs between logs that share a secret.
     salt: u64,
     count: u64,
 }

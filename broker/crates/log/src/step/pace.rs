@@ -1,29 +1,29 @@
-//! The pace of background work: as fast as the disk while the lane is idle, and a share of the time while it takes appends.
+//! Paces background work: it runs at full disk speed while the lane is idle, and gets a fraction of the time while the
+//! lane is taking appends.
 //!
-//! The work goes in *bursts*, such as one read or write, and asks [`Pace::admit`] before each. If a
-//! burst of low priority took 1 ms, a pause of 7 ms follows. So the work takes an eighth of the
-//! time.
+//! The work runs in bursts, such as a single read or write, and calls [`Pace::admit`] before each. A low-priority burst
+//! that took 1 ms is followed by a 7 ms pause, so the work uses an eighth of the time.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
 
 use super::config::LogConfig;
 
-/// Longest pause after one burst, however slow that was.
+/// Longest pause after one burst, however slow the burst was.
 const PAUSE_MAX: Nanos = Nanos::from_millis(10);
-/// Ticks after which waiting work is overdue. Far below the 5 minutes of I16.
+/// Ticks after which pending work is overdue. Far below the 5 minutes of I16.
 const OVERDUE_TICKS: u64 = 30;
 /// A lane counts as busy for this long after an append.
 const BUSY_FOR: Nanos = Nanos::from_millis(100);
 
-/// Share of the time that background work takes in a busy lane.
+/// The fraction of time that background work gets in a busy lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Priority {
     /// An eighth.
     Low,
-    /// Half: the work has fallen behind.
+    /// Half, because the work has fallen behind.
     Overdue,
-    /// All: producers or other replicas wait for the work.
+    /// All of it, because producers or other replicas are waiting for the work.
     Urgent,
 }
 
@@ -50,14 +50,14 @@ impl Pace {
         self.resume_at
     }
 
-    /// Ends the burst in progress. True if the next one begins now.
+    /// Ends the burst in progress. Returns true if the next one starts now.
     pub fn admit(&mut self, now: Monotonic, log_end: Lsn, priority: Priority) -> bool {
         // A log that has grown since the last burst has producers, which compete for the disk.
         if std::mem::replace(&mut self.log_end, log_end) != log_end {
             self.busy_until = now + BUSY_FOR;
         }
 
-        // The pause is a multiple of the burst's duration, so the share holds on any disk.
+        // The pause is a multiple of the burst's duration, so the ratio holds on any disk.
         if let Some(began_at) = self.began_at.take().filter(|_| now < self.busy_until) {
             let factor = match priority {
                 Priority::Low => 7,

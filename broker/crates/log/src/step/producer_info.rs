@@ -1,10 +1,9 @@
-//! The fields by which the log recognizes a batch that its producer sends again. `state/producers`
-//! has the rules.
+//! The fields by which the log recognizes a retried batch. The rules are in `state/producers`.
 
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
-/// Stands for the checksum of a batch whose retry may have other bytes. It matches every checksum.
+/// Placeholder checksum for a batch whose retry may have different bytes. It matches every checksum.
 const ANY_CRC: u32 = 0;
 
 /// Producer information from a batch header, and the fields that identify the batch.
@@ -17,13 +16,13 @@ pub struct ProducerInfo {
     pub sequence: u32,
     /// Number of records that the producer sent. Compaction does not change it.
     pub record_count: u32,
-    /// Checksum of the whole batch. Tells a retry from a different batch with the same sequence, unless
+    /// Checksum of the whole batch. Distinguishes a retry from a different batch with the same sequence, unless
     /// [`Self::without_crc`] has erased it.
     pub crc: u32,
 }
 
 impl ProducerInfo {
-    /// Reads a batch header and its checksum. `None` if the batch names no producer, or is a marker.
+    /// Reads a batch header and its checksum. Returns `None` if the batch has no producer or is a marker.
     pub fn of(partition: PartitionId, header: &BatchHeader, crc: u32) -> Option<Self> {
         (header.producer_id != ProducerId::NONE && !header.flags.is_control()).then_some(Self {
             partition,
@@ -31,7 +30,7 @@ impl ProducerInfo {
             epoch: header.producer_epoch,
             sequence: header.base_sequence,
             record_count: header.offsets,
-            // The leader has sealed such a batch again, so the producer's checksum is lost.
+            // The leader has recomputed the checksum of such a batch, so the producer's checksum is lost.
             crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
         })
     }
@@ -42,13 +41,13 @@ impl ProducerInfo {
         Self { crc: ANY_CRC, ..self }
     }
 
-    /// Reads the beginning of a stored batch. `None` if it names no producer.
+    /// Reads the beginning of a stored batch. Returns `None` if the batch has no producer.
     pub fn read(partition: PartitionId, batch: &[u8]) -> Option<Self> {
         let crc = u32::from_be_bytes(*batch.first_chunk()?);
         Self::of(partition, &BatchHeader::decode(batch).ok()?, crc)
     }
 
-    /// Whether this batch may have the bytes of one with that checksum.
+    /// Whether this batch may be identical to a batch with the given checksum.
     pub(crate) fn matches_crc(&self, crc: u32) -> bool {
         self.crc == crc || self.crc == ANY_CRC || crc == ANY_CRC
     }

@@ -1,12 +1,12 @@
-//! [`Requester`]: the client for which the log reads the disk or the bucket.
+//! [`Requester`] identifies the client on whose behalf the log reads from the disk or the bucket.
 
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
-/// The client behind a read. Loads and searches outlast the call that has begun them, so each keeps its requester: it
-/// counts its bytes for that client, and ends when the client has left.
+/// The client on whose behalf a read runs. Loads and searches outlive the call that started them, so each keeps its
+/// requester in order to charge its bytes to that client and to stop when the client is gone.
 ///
-/// The default is the broker itself, which pays nothing and never leaves.
+/// The default is the broker itself, which is never charged and never goes away.
 #[derive(Clone, Debug, Default)]
 pub struct Requester {
     presence: Option<Weak<()>>,
@@ -14,7 +14,8 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// The client has left when `presence` is dropped. The log adds to `read_bytes`, which only a quota needs.
+    /// The client counts as gone once `presence` is dropped. The log adds to `read_bytes`, which is needed only for
+    /// quotas.
     pub fn new(presence: &Rc<()>, read_bytes: Option<Rc<Cell<u64>>>) -> Self {
         Self { presence: Some(Rc::downgrade(presence)), read_bytes }
     }

@@ -1,7 +1,7 @@
-//! [`LogSettings`]: the table `[log]` of a broker's configuration, with its defaults.
+//! [`LogSettings`] is the `[log]` table of a broker's configuration, with its defaults.
 //!
-//! The driver checks the ranges, and passes the table to each shard unchanged. A shard derives the
-//! [`LogConfig`](crate::LogConfig) of each lane from it.
+//! The driver validates the ranges and passes the table to each shard unchanged. A shard derives each lane's
+//! [`LogConfig`](crate::LogConfig) from it.
 
 use corelog_base::limits::{
     COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_GROWN_DEFAULT, SCRUB_BYTES_DEFAULT,
@@ -10,31 +10,32 @@ use corelog_base::limits::{
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use serde::{Deserialize, Serialize};
 
-/// Settings of the log on disk.
+/// Settings for the on-disk log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
-    /// The `max.message.bytes` of topics that set none. 0: the built-in default.
+    /// The `max.message.bytes` for topics that do not set it. 0 means the built-in default.
     pub message_bytes_max: u32,
-    /// Retention of a new topic whose creator names none. 0: unlimited.
+    /// Retention for new topics that do not specify one. 0 means unlimited.
     pub retention_ms: u64,
     /// Size of a segment file. The first segments of a lane are smaller.
     pub segment_bytes: u64,
-    /// Highest rate at which the scrub reads one disk, for all shards together. 0: no scrub.
+    /// Maximum rate at which the scrub reads one disk, across all shards. 0 disables the scrub.
     pub scrub_bytes_per_second: u64,
-    /// Time over which the scrub spreads one pass. 0: as fast as its rate allows.
+    /// Time over which the scrub spreads one pass. 0 means as fast as its rate limit allows.
     pub scrub_interval_ms: u64,
-    /// Lanes led per shard at the first start of a data directory. 0: two, but at most eight for the broker.
+    /// Lanes that each shard leads when a data directory is first used. 0 means two per shard, but at most eight per
+    /// broker.
     pub lanes_per_shard: u32,
-    /// Lanes are added for many partitions until a shard leads so many.
+    /// Maximum number of lanes that a shard leads when lanes are added to hold more partitions.
     pub lanes_per_shard_max: u32,
-    /// Commits of one lane that are being written or flushed at the same time: 1 to 4.
+    /// Write groups per lane that can be written or fsynced concurrently: 1 to 4.
     pub commits_in_flight: u32,
-    /// How a commit becomes durable.
+    /// How a write group is made durable.
     pub flush: FlushMethod,
 }
 
-/// How a commit becomes durable. Both methods give the same guarantee.
+/// How a write group is made durable. Both methods give the same guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FlushMethod {
@@ -72,12 +73,12 @@ impl LogSettings {
         }
     }
 
-    /// Retention of a new topic whose creator names none. `None`: unlimited.
+    /// Retention for new topics that do not specify one. `None` means unlimited.
     pub fn default_retention_ms(&self) -> Option<u64> {
         (self.retention_ms > 0).then_some(self.retention_ms)
     }
 
-    /// The operator's `max.message.bytes` for topics that set none. `None`: the built-in default.
+    /// The operator's `max.message.bytes` for topics that do not set it. `None` means the built-in default.
     pub fn default_message_bytes_max(&self) -> Option<u32> {
         (self.message_bytes_max > 0).then_some(self.message_bytes_max)
     }

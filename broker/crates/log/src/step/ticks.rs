@@ -1,5 +1,5 @@
-//! The timer of retention, compaction and the cleaner. They look for work once per tick, and not
-//! after every event. A part that has made work for them brings the next tick forward.
+//! The timer for retention, compaction and the cleaner, which check for work once per tick rather than after every
+//! event. Code that creates work for them brings the next tick forward.
 
 use corelog_base::io::time::Monotonic;
 
@@ -15,12 +15,12 @@ impl Ticks {
         self.next_at
     }
 
-    /// Plans the next tick for one regular interval from now.
+    /// Schedules the next tick one regular interval from now.
     pub fn restart(&mut self, config: &LogConfig, now: Monotonic) {
         self.next_at = now + config.ticks(1);
     }
 
-    /// Has the next tick at this time, unless it is planned earlier.
+    /// Schedules the next tick at this time, unless it is already scheduled earlier.
     pub fn tick_before(&mut self, at: Monotonic) {
         self.next_at = self.next_at.min(at);
     }

@@ -1,11 +1,8 @@
-//! The index points of the active segment, in the order of the file and by partition.
+//! The active segment's index entries, in file order and by partition.
 //!
-//! Each partition has a list with the numbers of its points, so that a reader can search them.
-//! All lists share one vector, which the next segment reuses. So an append rarely allocates.
-//! A full list moves to the end of that vector, where it gets twice the room.
-//!
-//! A *point* covers some neighboring batches of one partition, with their offset, time and file
-//! position. A *part* is all batches of one partition in this segment.
+//! Each partition has a list of its index entry numbers, so that a reader can search them. All lists share one vector,
+//! which the next segment reuses, so an append rarely allocates. A full list moves to the end of that vector, where it
+//! gets twice the capacity.
 
 use corelog_protocol::ids::Lsn;
 
@@ -15,12 +12,12 @@ use crate::state::partitions::ActivePart;
 
 #[derive(Debug, Default)]
 pub struct ActiveIndex {
-    /// In the order of the file.
+    /// In file order.
     points: Vec<IndexPoint>,
-    /// For each point: the stored bytes of its partition in this segment, in front of the point.
+    /// For each index entry, the bytes that its partition has stored before it in this segment.
     bytes_before: Vec<u32>,
-    /// The lists of all partitions. With the room that they have left behind, that makes fewer
-    /// than four numbers for each point.
+    /// The lists of all partitions. Including the space that moved lists leave behind, this takes fewer than four
+    /// numbers per index entry.
     lists: Vec<u32>,
 }
 
@@ -29,10 +26,10 @@ impl ActiveIndex {
         self.points.len()
     }
 
-    /// Adds a point behind the batches that the part has so far.
+    /// Adds an index entry after the part's existing batches.
     pub fn push(&mut self, part: &mut ActivePart, point: IndexPoint) {
         let count = part.points as usize;
-        // A list's room is not stored. It doubles from 1, so a list is full at each power of two.
+        // A list's capacity is not stored. It doubles from 1, so a list is full at each power of two.
         let is_list_full = count == 0 || count.is_power_of_two();
         if is_list_full {
             let former_start = part.list_start as usize;
@@ -52,18 +49,18 @@ impl ActiveIndex {
         &self.lists[part.list_start as usize..][..part.points as usize]
     }
 
-    /// The part's latest point, which further batches may extend.
+    /// The part's latest index entry, which further batches may extend.
     pub fn latest_mut(&mut self, part: &ActivePart) -> Option<&mut IndexPoint> {
         let number = *self.list_of(part).last()?;
         Some(&mut self.points[number as usize])
     }
 
-    /// The points of a partition, in the order of offsets.
+    /// A partition's index entries, in offset order.
     pub fn points_of(&self, part: &ActivePart) -> Points<'_> {
         Points::Listed { all: &self.points, numbers: self.list_of(part) }
     }
 
-    /// Offset of the latest point that is followed by at least `bytes` of this partition.
+    /// Offset of the latest index entry that is followed by at least `bytes` of this partition's data.
     pub fn offset_with_bytes_behind(&self, part: &ActivePart, bytes: u64) -> Option<u64> {
         let before_max = part.bytes.checked_sub(bytes)?;
         let list = self.list_of(part);
@@ -72,7 +69,7 @@ impl ActiveIndex {
         Some(self.points[*list[..after].last()? as usize].offset)
     }
 
-    /// Latest point at or before an entry. A reader starts there to look for the entry.
+    /// The latest index entry at or before this LSN. A reader starts its search for the log entry there.
     pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
         let after = self.points.partition_point(|point| point.lsn <= lsn.0);
         self.points[..after].last().copied()

@@ -1,15 +1,15 @@
-//! Writes the footer of a sealed segment in the background, once all its commits are durable. Until the footer is
-//! durable, the index stays in memory. A recovery that finds no footer scans the segment.
+//! Writes a sealed segment's footer in the background, once all its write groups are durable. Until the footer is
+//! durable, the index stays in memory. If recovery finds no footer, it scans the segment.
 //!
-//! A start checks the image, but reads no page. So the trailer is written only when the pages are durable. Otherwise a
-//! power cut could leave a valid footer with torn pages, and their readers would walk the segment for ever.
+//! A footer is the segment's on-disk index. It has a summary, a page of index entries for each partition, and a trailer
+//! in the file's last bytes that locates them.
+//!
+//! Startup checks the summary but reads no pages, so the trailer is written only after the pages are durable. Otherwise
+//! a power failure could leave a valid footer with torn pages, and their readers would always have to scan the segment.
 //!
 //! ```text
-//! write all but the trailer ─ flush ─ write the last block, with the trailer ─ flush
+//! write all but the trailer ─ fsync ─ write the last block, with the trailer ─ fsync
 //! ```
-//!
-//! A footer is the segment's index on disk. It has a summary (the *image*), a *page* of index
-//! points for each partition, and a *trailer* in the file's last bytes that locates them.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ use crate::step::{Common, Io, LogFailure, Purpose};
 #[derive(Debug, Default)]
 pub struct FooterWriter {
     job: Option<FooterJob>,
-    /// False if no sealed segment needs a footer. Spares each step a search through thousands of segments.
+    /// False if no sealed segment needs a footer. Avoids searching thousands of segments in every step.
     may_have_work: bool,
 }
 
@@ -39,7 +39,7 @@ struct FooterJob {
     step: Step,
 }
 
-/// The disk order in flight.
+/// The disk request in flight.
 #[derive(Debug)]
 enum Step {
     WritingPages(LastBlock),
@@ -64,7 +64,7 @@ impl FooterWriter {
         self.job.as_ref().is_some_and(|job| job.sequence == sequence)
     }
 
-    /// Begins the footer of the oldest durable segment that has none.
+    /// Starts writing the footer for the oldest durable segment that has none.
     pub fn advance(
         &mut self,
         common: &mut Common,
@@ -81,7 +81,7 @@ impl FooterWriter {
         let mut lacking = segments.iter_mut().filter(lacks_footer).peekable();
         self.may_have_work = lacking.peek().is_some();
 
-        // Recovery trusts a footer, and does not check the commits in front of it.
+        // Recovery trusts a footer, and does not check the write groups before it.
         let Some(sealed) = lacking.find(|sealed| is_durable(sealed)) else { return };
         let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
@@ -109,7 +109,7 @@ impl FooterWriter {
         common.order(io, Purpose::Footer, order);
     }
 
-    /// The order in flight is complete. Gives the next one.
+    /// Handles the completion of the request in flight, and issues the next one.
     pub fn on_done(
         &mut self,
         common: &mut Common,
@@ -137,7 +137,7 @@ impl FooterWriter {
             }
             Step::WritingTrailer => (Step::FlushingTrailer, DiskOrder::Flush { file }),
             Step::FlushingTrailer => {
-                // Readers find the index on the disk now, so it can leave the memory.
+                // Readers can now find the index on disk, so drop it from memory.
                 let sealed = segments.iter_mut().find(|sealed| sealed.sequence == job.sequence);
                 if let Some(sealed) = sealed {
                     sealed.index_location = IndexLocation::Footer(job.trailer);
@@ -152,7 +152,8 @@ impl FooterWriter {
     }
 }
 
-/// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if it has no room.
+/// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if the footer does
+/// not fit.
 pub fn footer_blocks(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,
@@ -161,7 +162,7 @@ pub fn footer_blocks(
     let index_bytes = image.len() + pages.len();
     let disk_bytes = footer::disk_bytes(index_bytes as u64);
 
-    // The footer ends with the file, so that a start finds the trailer without a search.
+    // The footer is aligned to the end of the file, so that startup finds the trailer without a search.
     let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
     if image_position < sealed.commits_end || disk_bytes > footer::FOOTER_BYTES_MAX {
         return None;

@@ -1,16 +1,16 @@
-//! The file with the log's [`Manifest`]. A start reads it before recovery, which compares it with the segments.
+//! The file that holds the log's [`Manifest`]. It is read at startup, and recovery then compares it with the segments.
 //!
 //! | The manifest is written | Work that waits for it |
 //! | --- | --- |
-//! | when a segment becomes active | the end of a start. A roll waits for nothing |
-//! | when a segment leaves the log | the removal of its file, which would otherwise look like a loss |
-//! | [`REFRESH_TICKS`] after the durable end or the vote has changed, or a start has found more than the manifest says | nothing |
-//! | [`SCRUB_REFRESH`] after the scrub has moved on | nothing |
-//! | at a stop | the end of the stop |
+//! | when a segment becomes active | the end of startup. A roll does not wait |
+//! | when a segment is dropped from the log | the removal of its file, which would otherwise look like a loss |
+//! | [`REFRESH_TICKS`] after the durable end or the vote has changed, or startup has found more than the manifest records | nothing |
+//! | [`SCRUB_REFRESH`] after the scrub has advanced | nothing |
+//! | at shutdown | the end of shutdown |
 //!
-//! So no acknowledgment waits for the manifest. A manifest that is missing or damaged is simply written again.
+//! So no acknowledgment waits for the manifest. A missing or damaged manifest is simply rewritten.
 //!
-//! The file has one block, and one disk order is in flight at a time:
+//! The file has one block, and one disk request is in flight at a time:
 //!
 //! ```text
 //! load          Opening ─ Reading, or ClosingShort
@@ -18,8 +18,8 @@
 //! later writes  Writing ─ Flushing
 //! ```
 //!
-//! The *vote* is the replica's own file with the epochs that it has promised and accepted. The
-//! manifest repeats them, so that a start notices an old copy of that file.
+//! The manifest repeats the promised and accepted epochs from the replica's vote file, so that startup can detect a
+//! stale copy of that file.
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
@@ -37,11 +37,11 @@ use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFil
 
 /// Longest time for which the manifest lags behind the log: 5 s.
 const REFRESH_TICKS: u64 = 5;
-/// The same for the scrub's position. A crash costs only so much of its work, and an idle log rarely writes.
+/// The same limit for the scrub's position. A crash loses only this much scrub work, and an idle log rarely writes.
 const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
-/// The disk order in flight.
+/// The disk request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Idle,
@@ -53,10 +53,10 @@ enum Step {
     /// The file is shorter than a block, and will be replaced.
     ClosingShort,
     MakingFolder,
-    /// Frees the name, in case the load has found a short file.
+    /// Frees the file name, in case the load found a short file.
     RemovingShort,
     Creating,
-    /// `is_new`: the file was just created, so its name is not durable yet.
+    /// `is_new` means that the file was just created, so its name is not durable yet.
     Writing {
         is_new: bool,
     },
@@ -64,7 +64,8 @@ enum Step {
         is_new: bool,
     },
     SyncingFolder,
-    /// No order is in flight: the disk had no room for the file. Nothing waits for a manifest that does not exist.
+    /// No request is in flight, because the disk had no space for the file. Nothing waits for a manifest that does not
+    /// exist.
     AwaitingSpace,
 }
 
@@ -78,9 +79,9 @@ pub struct ManifestFile {
     is_stored: bool,
     /// The segments have changed since the last write began.
     are_segments_changed: bool,
-    /// When the next write begins. Never, if nothing has changed.
+    /// When the next write is due, which is never if nothing has changed.
     due_at: Monotonic,
-    /// The first file whose loss this start has found.
+    /// The first lost file that this startup detected.
     lost_file: Option<LostFile>,
 }
 
@@ -97,7 +98,7 @@ impl ManifestFile {
         }
     }
 
-    /// Begins to read the file. [`Self::on_done`] says when [`Self::content`] is known.
+    /// Starts reading the file. [`Self::on_done`] reports when [`Self::content`] is available.
     pub fn load(&mut self, common: &mut Common, io: &mut Io<'_>) {
         let file = io.ops.next_file(common.config.owner);
         self.file = Some(file);
@@ -118,19 +119,21 @@ impl ManifestFile {
         self.lost_file
     }
 
-    /// Recovery has compared the segments with the manifest, with this result.
+    /// Called with the result after recovery has compared the segments with the manifest.
     pub fn on_compared(&mut self, lost_file: Option<LostFile>) {
         self.lost_file = lost_file;
     }
 
-    /// A lane with one copy goes on at `next_lsn` without lost files. Later starts must not refuse the same gaps.
+    /// Called when a single-replica lane continues at `next_lsn` without its lost files. Later startups must not fail
+    /// on the same missing ranges.
     pub fn on_loss_accepted(&mut self, next_lsn: Lsn) {
         // At least 1, since 0 means that the log has never lost a file.
         self.content.lost_end = next_lsn.max(Lsn(1));
     }
 
-    /// A lane with one copy has recovered all its entries up to this end. After a kill, the manifest may lack the last ones.
-    /// The next active segment would record them, but on a full disk there may be none before the stop.
+    /// Called when a single-replica lane has recovered all its entries up to this end. After a kill, the manifest may
+    /// not cover the last ones. Activating the next segment would record them, but on a full disk that may not happen
+    /// before shutdown.
     pub fn on_recovered_intact(&mut self, config: &LogConfig, now: Monotonic, durable_end: Lsn) {
         if durable_end > self.content.durable_end {
             self.content.durable_end = durable_end;
@@ -139,7 +142,7 @@ impl ManifestFile {
         }
     }
 
-    /// A segment has become active, or has left the log.
+    /// Called when a segment becomes active or is dropped from the log.
     pub fn on_segments_changed(&mut self) {
         self.are_segments_changed = true;
         if self.step != Step::AwaitingSpace {
@@ -147,13 +150,13 @@ impl ManifestFile {
         }
     }
 
-    /// The durable end or the vote has changed.
+    /// Called when the durable end or the vote changes.
     #[inline]
     pub fn on_progress(&mut self, config: &LogConfig, now: Monotonic) {
         self.due_at = self.due_at.min(now + config.ticks(REFRESH_TICKS));
     }
 
-    /// The scrub has moved on to this LSN, or has ended its pass.
+    /// Called when the scrub advances to this LSN, or finishes its pass.
     pub fn on_scrubbed(&mut self, now: Monotonic, position: Option<Lsn>) {
         if position != self.content.scrub_position {
             self.content.scrub_position = position;
@@ -161,9 +164,9 @@ impl ManifestFile {
         }
     }
 
-    /// True if the manifest on the disk lists the log's present segments, or if there is none.
+    /// Whether the manifest on disk lists the log's current segments. Also true if there is no manifest.
     pub fn lists_current_segments(&self) -> bool {
-        // While the disk has no room for the file, no manifest exists that could be out of date.
+        // While the disk has no space for the file, there is no manifest that could be out of date.
         self.step == Step::AwaitingSpace || self.step == Step::Idle && !self.are_segments_changed
     }
 
@@ -172,12 +175,12 @@ impl ManifestFile {
         matches!(self.step, Step::Idle | Step::AwaitingSpace).then_some(self.due_at)
     }
 
-    /// Whether no order is in flight, and the file does not wait for space.
+    /// Whether no request is in flight and the file is not waiting for space.
     pub fn is_idle(&self) -> bool {
         self.step == Step::Idle
     }
 
-    /// Whether a write is planned, however late.
+    /// Whether a write is scheduled, however far in the future.
     pub fn has_changes(&self) -> bool {
         self.due_at != Monotonic::NEVER
     }
@@ -189,7 +192,7 @@ impl ManifestFile {
         }
     }
 
-    /// The replica's vote proves that the manifest and all segments are lost.
+    /// Called when the replica's vote proves that the manifest and all segments were lost.
     pub fn on_log_vanished(&mut self, common: &mut Common, promised: Epoch) {
         let lost = LostFile { sequence: 0, kind: LossKind::Missing };
         self.lost_file = Some(lost);
@@ -209,7 +212,7 @@ impl ManifestFile {
         let mut content = self.content.clone();
         let active = segments.active();
 
-        // Lost files stay listed until the header of a new segment records how the log goes on without them.
+        // Lost files stay listed until a new segment's header records how the log continues without them.
         let keeps_lost_files = self.lost_file.is_some() && active.is_none();
         if self.are_segments_changed && !keeps_lost_files {
             let used = segments.sealed().iter().filter(|sealed| !sealed.is_unused);
@@ -228,7 +231,7 @@ impl ManifestFile {
         content
     }
 
-    /// Begins to write the result of [`Self::next_content`].
+    /// Starts writing the result of [`Self::next_content`].
     pub fn write(&mut self, common: &mut Common, io: &mut Io<'_>, content: Manifest) {
         self.content = content;
         self.are_segments_changed = false;
@@ -249,7 +252,7 @@ impl ManifestFile {
         self.order(common, io, Step::Reading { slot, attempt }, order);
     }
 
-    /// Writes the content, into a new file if there is none.
+    /// Writes the content, creating the file if there is none.
     fn store(&mut self, common: &mut Common, io: &mut Io<'_>, is_new: bool) {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
         let Some(file) = self.file else {
@@ -262,12 +265,12 @@ impl ManifestFile {
         self.order(common, io, Step::Writing { is_new }, order);
     }
 
-    /// The disk order is complete. True if that ends [`Self::load`].
+    /// Handles a completed disk request. Returns true if it completes [`Self::load`].
     pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) -> bool {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
         let step = std::mem::replace(&mut self.step, Step::Idle);
         match (step, self.file, done) {
-            // The load. A missing file is no failure: a new log has none.
+            // Loading. A missing file is not an error, because a new log has none.
             (Step::Opening, _, DiskDone::Failed(error)) => {
                 self.file = None;
                 if *error != DiskError::Missing {
@@ -320,7 +323,7 @@ impl ManifestFile {
             }
             _ if common.failure.is_some() => {}
 
-            // A write goes on with its next order.
+            // A write continues with its next request.
             (Step::MakingFolder, ..) => {
                 let place = name::manifest(directory, lane);
                 self.order(common, io, Step::RemovingShort, DiskOrder::Remove { place });

@@ -1,6 +1,6 @@
-//! Reads parts of a segment file for recovery and repairs, from a device that may fail. A failed read is repeated once,
-//! then done block by block, so that a bad sector costs only its own block. Unreadable blocks are filled with zeros, and
-//! the caller decides how to treat them.
+//! Reads parts of a segment file for recovery and repairs, from a device that may fail. A failed read is retried once
+//! and then done block by block, so that a bad sector costs only its own block. Unreadable blocks are filled with
+//! zeros, and the caller decides how to treat them.
 
 use corelog_base::io::disk::{DiskOrder, FileId};
 use corelog_base::io::memory::{Memory, Slot};
@@ -39,7 +39,7 @@ pub enum PartStep {
 }
 
 impl PartReader {
-    /// Reads a part of a file. `room`: bytes to allocate if the memory at hand is too small.
+    /// Reads a part of a file. `room` is the number of bytes to allocate if the current buffer is too small.
     pub fn read(
         &mut self,
         memory: &mut dyn Memory,
@@ -64,7 +64,7 @@ impl PartReader {
         DiskOrder::Read { file, position, slot, len: bytes as u32 }
     }
 
-    /// A read is done. Also returns the position of a block that the device could not read.
+    /// Handles a completed read. Also returns the position of any block that the device could not read.
     pub fn on_done(
         &mut self,
         memory: &mut dyn Memory,
@@ -75,12 +75,12 @@ impl PartReader {
 
         let mut bad_block = None;
         let blocks = match &mut self.blocks {
-            // The usual case: the whole part was read at once.
+            // The usual case: the whole part was read in one request.
             None if !has_failed => {
                 self.is_retried = false;
                 return (PartStep::Complete, None);
             }
-            // The first failure: the whole part is read once more.
+            // On the first failure, retry the whole part.
             None if !std::mem::replace(&mut self.is_retried, true) => {
                 return (PartStep::Retry, None);
             }
@@ -114,7 +114,7 @@ impl PartReader {
         (PartStep::Complete, bad_block)
     }
 
-    /// True if a failed read should be repeated: once, until [`Self::on_success`].
+    /// Whether a failed read should be retried. Allows one retry until [`Self::on_success`] is called.
     pub fn may_retry(&mut self) -> bool {
         !std::mem::replace(&mut self.is_retried, true)
     }

@@ -1,16 +1,15 @@
-//! Prepares the next segment while the active one fills, so that a roll has to wait for nothing. A new file is created
-//! with its space reserved, or an expired file is reused once its old name is durably gone. The header is written and
-//! flushed, then the file gets its final name, which is made durable. So no acknowledgment depends on a file whose
-//! header or name is not durable.
+//! Prepares the next segment while the active one fills, so that a roll does not have to wait. Either a new file is
+//! created with its space reserved, or an expired file is reused once its old name is durably gone. The header is
+//! written and fsynced, and then the file gets its final name, which is made durable too. So no acknowledgment depends
+//! on a file whose header or name is not durable.
 //!
 //! ```text
 //! new       Remove leftover, [Space], Create ─┐
 //! reused                         a spare file ┴─ header, Flush, Rename to .seg, SyncFolder ── ready
 //! ```
 //!
-//! The *reserve* is free disk space that new records must leave, so that the log can still free
-//! space. A *regular* segment takes none of it. *State* means the batches of consumer groups and
-//! queues, which may use a part of the reserve.
+//! A regular segment uses none of the disk reserve. State batches, which belong to consumer groups and queues, may use
+//! part of it.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
 use corelog_base::io::memory::Memory;
@@ -24,16 +23,16 @@ use crate::format::segment_header::SegmentHeader;
 use crate::format::{COMMITS_START, blocks, name};
 use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose, SegmentNonces};
 
-/// Expired files that are kept for reuse. Retention does not drop exactly one segment per roll: with one spare file,
-/// every third roll under steady load had to create a new file.
+/// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so with only
+/// one spare file, every third roll under steady load had to create a new file.
 const SPARES_MAX: usize = 2;
-/// A new segment takes at most this part of the free space above the reserve, unless it has the smallest size. Otherwise
-/// the active and prepared segments of a few lanes would fill a small disk.
+/// A new segment takes at most this fraction of the free space above the reserve, unless it has the minimum size.
+/// Otherwise the active and prepared segments of a few lanes would fill a small disk.
 const FREE_SPACE_SHARES: u64 = 16;
-/// Pauses between the attempts while the disk is full.
+/// Backoff between attempts while the disk is full.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(2) };
-/// A segment in reserved disk space is removed again if it is not taken within this time. It must be longer than the
-/// two seconds between two requests for it.
+/// A segment in the disk reserve is removed again if it is not used within this time. Must be longer than the two
+/// seconds between requests for it.
 const RESERVED_TIME_MAX: Nanos = Nanos::from_secs(5);
 
 /// An open file without valuable data, under the durable name `<sequence>.new`.
@@ -42,15 +41,15 @@ pub struct Spare {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
-    /// Bytes at the start of the file that commits have written.
+    /// Bytes at the start of the file that write groups have already written.
     pub written_bytes: u64,
-    /// The file is removed if it is not reused by then.
+    /// The file is removed if it has not been reused by this time.
     pub kept_until: Monotonic,
 }
 
 impl Spare {
-    /// Closes the file. The cleaner then removes it. If that fails, the next start does, because of
-    /// its `.new` name.
+    /// Closes the file so that the cleaner can remove it. If the removal fails, the next startup removes the file
+    /// because of its `.new` name.
     pub fn discard(self, common: &mut Common, io: &mut Io<'_>) {
         common.order(io, Purpose::CloseSpare(self.sequence), DiskOrder::Close { file: self.file });
     }
@@ -66,12 +65,12 @@ pub struct HeaderFields {
     pub unreplaced: Option<Position>,
 }
 
-/// A request for a segment in reserved disk space.
+/// A request for a segment in the disk reserve.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ReserveRequest {
     /// Smallest useful size of the segment, in bytes.
     pub bytes: u64,
-    /// Preferred size if there is room, in bytes.
+    /// Preferred size if there is enough space, in bytes.
     pub bytes_preferred: u64,
     pub access: ReserveAccess,
 }
@@ -81,17 +80,17 @@ impl ReserveRequest {
         Self { bytes, bytes_preferred: 0, access: ReserveAccess::All }
     }
 
-    /// Size of the next attempt.
+    /// Segment size for the next attempt.
     fn bytes_tried(&self) -> u64 {
         self.bytes.max(self.bytes_preferred)
     }
 }
 
-/// The next disk order, or the one in flight.
+/// The next disk request, or the one in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Idle,
-    /// Begin at this time. Later than now if the disk was full.
+    /// Begin at this time, which is in the future if the disk was full.
     Begin(Monotonic),
     RemoveLeftover,
     AskSpace,
@@ -114,9 +113,9 @@ pub struct Prepared {
     pub file: FileId,
     pub file_bytes: u64,
     pub nonce: u64,
-    /// Made of reserved disk space. Batches may use it only after a regular segment is available as well.
+    /// Allocated from the disk reserve. Batches may use it only after a regular segment is available as well.
     pub is_reserved: bool,
-    /// Bytes at the start of the file that need no zeros, since they were written before.
+    /// Bytes at the start of the file that need no zero-filling, since they were written before.
     pub written_bytes: u64,
 }
 
@@ -129,8 +128,8 @@ pub struct Preparer {
     bytes_wanted: u64,
     /// Smallest size that is accepted while the disk is full.
     bytes_least: u64,
-    /// The segment may use reserved disk space: an entry that frees space waits for it, or an entry that must come
-    /// before.
+    /// Whether the segment may use the disk reserve, because an entry that frees space, or one that must precede such
+    /// an entry, is waiting for it.
     reserve_requested: bool,
     reserve: ReserveRequest,
     /// Spare files, ordered by size, largest last. There are at most [`SPARES_MAX`].
@@ -138,11 +137,11 @@ pub struct Preparer {
     /// The last attempt found the disk full.
     was_full: bool,
     backoff: Nanos,
-    /// When to remove an unused segment in reserved disk space.
+    /// When to remove an unused segment that is in the disk reserve.
     discard_at: Monotonic,
 }
 
-/// The state of the log that a step of the preparation depends on.
+/// The log state that a preparation step depends on.
 pub struct PrepareContext<'a> {
     pub config: &'a LogConfig,
     pub counters: &'a mut LogCounters,
@@ -186,20 +185,20 @@ impl Preparer {
         self.is_ready() && !self.next.is_reserved
     }
 
-    /// Allows the next segment to use reserved disk space. An attempt that waits for free space starts at once if the
-    /// request is new, or smaller than the one before.
+    /// Allows the next segment to use the disk reserve. An attempt that is waiting for free space starts immediately if
+    /// the request is new, or smaller than the previous one.
     pub fn request_reserve(&mut self, need: ReserveRequest) {
-        // Each refused batch of state repeats its request. That must not replace a pending request
-        // with as much access or more, such as that of an entry that frees space. Nor may it undo
-        // the fallback to a small size in `on_full`.
+        // Each rejected state batch repeats its request. That must not replace a pending request with equal or greater
+        // access, such as one from an entry that frees space. Nor may it undo the fallback to a small size in
+        // `on_full`.
         if need.access == ReserveAccess::State
             && self.reserve_requested
             && self.reserve.access >= need.access
         {
             return;
         }
-        // A smaller file, or access to more of the reserve, may succeed where the last attempt has
-        // failed. The pause before the next attempt then ends.
+        // A smaller file, or access to more of the reserve, may succeed where the last attempt failed, so skip the rest
+        // of the backoff.
         let is_more_modest = need.bytes < self.reserve.bytes || need.access > self.reserve.access;
         let has_changed = !std::mem::replace(&mut self.reserve_requested, true) || is_more_modest;
         self.reserve = need;
@@ -210,7 +209,7 @@ impl Preparer {
         }
     }
 
-    /// The cleaner has freed space: an attempt that waits for some starts at once.
+    /// Called when the cleaner has freed space. An attempt that is waiting for space starts immediately.
     pub fn on_space_freed(&mut self) {
         if let Stage::Begin(until) = &mut self.stage {
             *until = Monotonic(0);
@@ -222,7 +221,7 @@ impl Preparer {
         self.was_full
     }
 
-    /// When [`Self::advance`] has to be called again at the latest.
+    /// The deadline for the next call to [`Self::advance`].
     pub fn backoff_until(&self) -> Option<Monotonic> {
         match self.stage {
             Stage::Begin(until) => Some(until),
@@ -243,7 +242,7 @@ impl Preparer {
         !self.spares.is_empty()
     }
 
-    /// Discards the spare files whose time ends by `time`.
+    /// Discards the spare files that expire by `time`.
     pub fn discard_spares(&mut self, common: &mut Common, io: &mut Io<'_>, time: Monotonic) {
         for spare in self.spares.extract_if(.., |spare| spare.kept_until <= time) {
             spare.discard(common, io);
@@ -256,15 +255,15 @@ impl Preparer {
         next + self.spares.iter().map(|spare| spare.file_bytes).sum::<u64>()
     }
 
-    /// Forgets all files, which the log closes. Only while no order is in flight.
+    /// Forgets all files; the log closes them. Must not be called while a request is in flight.
     pub fn abandon(&mut self) {
         assert!(!self.in_flight);
         self.stage = Stage::Idle;
         self.spares.clear();
     }
 
-    /// Begins with the next segment. Only when idle. While the disk is full, `bytes_least` is enough, or the size that
-    /// [`Self::request_reserve`] has given.
+    /// Starts preparing the next segment. Must be called only when idle. While the disk is full, `bytes_least` is
+    /// enough, or the size given to [`Self::request_reserve`].
     pub fn begin(&mut self, sequence: u64, bytes_wanted: u64, bytes_least: u64) {
         assert_eq!(self.stage, Stage::Idle);
         self.next.sequence = sequence;
@@ -284,15 +283,15 @@ impl Preparer {
         Some(self.next)
     }
 
-    /// Requires a segment of at least `bytes`, or `bytes_in_reserve` if it is made of reserved disk
-    /// space. Discards a ready one that is smaller.
+    /// Requires a segment of at least `bytes`, or `bytes_in_reserve` if it is allocated from the disk reserve. Discards
+    /// a ready segment that is smaller.
     pub fn demand(&mut self, bytes: u64, bytes_in_reserve: u64) {
         self.reserve.bytes = self.reserve.bytes.max(bytes_in_reserve);
         self.bytes_least = self.bytes_least.max(bytes);
         self.bytes_wanted = self.bytes_wanted.max(bytes);
         let enough = if self.next.is_reserved { bytes_in_reserve } else { bytes };
         if self.stage == Stage::Ready && self.next.file_bytes < enough {
-            // The next attempt must not give the same size.
+            // The next attempt must not produce the same size.
             self.reserve.bytes = self.reserve.bytes.max(enough);
             self.stage = Stage::DiscardClose(Monotonic(0));
         }
@@ -306,7 +305,7 @@ impl Preparer {
         self.stage = Stage::DiscardClose(Monotonic(0));
     }
 
-    /// The next disk order, if one is due. At most one is in flight.
+    /// The next disk request, if one is due. At most one is in flight.
     pub fn advance(
         &mut self,
         cx: &mut PrepareContext<'_>,
@@ -339,7 +338,7 @@ impl Preparer {
         }
 
         if self.stage == Stage::Ready && self.next.is_reserved && cx.now >= self.discard_at {
-            // Another lane may need the room, or there is enough for a regular segment now.
+            // Another lane may need the space, or there may be enough for a regular segment now.
             self.reserve_requested = false;
             self.stage = Stage::DiscardClose(Monotonic(0));
         }
@@ -421,7 +420,7 @@ impl Preparer {
         self.stage = Stage::RemoveLeftover;
     }
 
-    /// The disk order in flight is complete. `is_start`: no segment is active yet.
+    /// Handles the completion of the disk request in flight. `is_start` means that no segment is active yet.
     pub fn on_done(
         &mut self,
         config: &LogConfig,
@@ -448,7 +447,7 @@ impl Preparer {
                     Stage::Begin(self.on_full(counters, now))
                 };
             }
-            // A lack of space or of file descriptors may pass. So the log does not fail, and tries again later.
+            // Running out of space or file descriptors may be temporary, so the log retries later instead of failing.
             (Stage::Create, Some(DiskError::Full | DiskError::Resources | DiskError::Exists)) => {
                 self.stage = Stage::Begin(self.on_full(counters, now));
             }
@@ -476,15 +475,15 @@ impl Preparer {
         Ok(())
     }
 
-    /// Chooses the size of a new file by the free space of the disk. False if there is no room for it.
+    /// Chooses the size of a new file based on the free disk space. Returns false if there is not enough space.
     fn choose_size(&mut self, config: &LogConfig, is_start: bool, done: &DiskDone) -> bool {
         let lacks = |bytes: u64, reserve: u64| {
             let wanted = bytes.saturating_add(reserve);
             matches!(done, DiskDone::Space { free_bytes } if *free_bytes < wanted)
         };
 
-        // If a regular size has room, a regular segment is made. A smaller one counts as reserved, even if it alone would
-        // leave enough free space.
+        // If a regular size fits, create a regular segment. A smaller one counts as using the reserve, even if it alone
+        // would leave enough free space.
         let share_bytes = match *done {
             DiskDone::Space { free_bytes } => {
                 blocks(free_bytes.saturating_sub(config.reserve_bytes) / FREE_SPACE_SHARES)
@@ -501,22 +500,22 @@ impl Preparer {
         let bytes = self.next.file_bytes;
         let reserve = self.reserve;
         let kept_free = if is_start {
-            // The first segment after a start may use whatever is free. Without it, no space is ever freed.
+            // The first segment after startup may use all free space, because no space can ever be freed without it.
             0
         } else if bytes > reserve.bytes {
             reserve.access.kept_free_by_large_segment(config)
         } else {
             reserve.access.kept_free(config)
         };
-        // The file would take from the reserve. That needs a request, a size no larger than the
-        // requested one, and `kept_free` bytes left on the disk.
+        // The file would use the disk reserve. That requires a request, a size no larger than requested, and
+        // `kept_free` bytes left on the disk.
         self.reserve_requested && bytes <= reserve.bytes_tried() && !lacks(bytes, kept_free)
     }
 
     fn on_ready(&mut self, counters: &mut LogCounters, now: Monotonic) {
         self.stage = Stage::Ready;
         self.backoff = BACKOFF.first;
-        // Only a regular segment proves that the disk has room again.
+        // Only a regular segment proves that the disk has space again.
         if self.next.is_reserved {
             self.was_full = true;
             self.discard_at = now + RESERVED_TIME_MAX;
@@ -526,8 +525,8 @@ impl Preparer {
         }
     }
 
-    /// Notes that the disk is full. Returns when to try again: at once if a smaller file will do, else after a growing
-    /// delay.
+    /// Records that the disk is full. Returns when to retry: immediately if a smaller file will do, otherwise after a
+    /// growing backoff.
     fn on_full(&mut self, counters: &mut LogCounters, now: Monotonic) -> Monotonic {
         counters.disk_full += 1;
         self.was_full = true;

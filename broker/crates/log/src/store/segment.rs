@@ -1,10 +1,8 @@
-//! Segments in memory. The active segment takes commits and collects its index. Of a sealed one little more is held
-//! than the place of its footer, which has the index on disk.
+//! The in-memory representation of segments. The active segment receives write groups and builds its index. For a
+//! sealed segment, little more is kept in memory than the location of its footer, which holds the index on disk.
 //!
-//! The index consists of *points*. Each covers some neighboring batches of one partition, with
-//! their offset, time and file position. A *part* is all batches of one partition in one segment. A
-//! segment's *sequence* is its file number. Its random *nonce* tells its bytes from older ones in a
-//! reused file.
+//! Each index entry covers a run of adjacent batches of one partition, and records their offset, time and file
+//! position.
 
 use std::rc::Rc;
 
@@ -22,30 +20,32 @@ use crate::format::{COMMITS_START, footer, pages};
 use crate::state::epochs::Epochs;
 use crate::state::partitions::{ActivePart, Part, Partition, Partitions};
 
-/// A batch that begins this many bytes behind its partition's latest point gets a new one.
+/// A batch that begins this many bytes after its partition's latest index entry gets a new index entry.
 pub const POINT_EVERY_BYTES: u64 = 64 << 10;
-/// Time between two points of a partition, in ms, which is the precision of retention by age.
+/// Time between a partition's index entries, in ms. This is the precision of time-based retention.
 const POINT_EVERY_MS: u64 = 2_000;
-/// Segments are sized for this many points. Their 4 MB are laid out in one step, and fit a lane's cache of pages.
+/// Segments are sized for this many index entries. The resulting 4 MB are laid out in one step, and fit in a lane's
+/// index page cache.
 pub const POINTS_TARGET: u64 = 100_000;
-/// The active segment is sealed at this number of points, if the next one is ready.
+/// The active segment is sealed at this number of index entries, if the next segment is ready.
 const POINTS_FULL: usize = 125_000;
-/// A segment that cannot end gets coarse points from this number on, so that its footer stays below 16 MiB.
+/// A segment that cannot be sealed gets coarse index entries from this number on, so that its footer stays below
+/// 16 MiB.
 const EXACT_POINTS_MAX: usize = 250_000;
 
 const _: () =
     assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
 
-/// The segment that takes commits.
+/// The segment that receives write groups.
 #[derive(Debug)]
 pub struct ActiveSegment {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
     pub nonce: u64,
-    /// File position of the next commit.
+    /// File position of the next write group.
     pub position: u64,
-    /// File position behind the last durable commit.
+    /// File position just after the last durable write group.
     pub durable_position: u64,
     pub commits: u64,
     pub first_lsn: Lsn,
@@ -53,7 +53,7 @@ pub struct ActiveSegment {
     time_last: i64,
     /// Epoch of the last entry.
     pub epoch_last: u64,
-    /// LSN after the last entry that is replayed to the shard. 0: there is none.
+    /// LSN after the last entry that is replayed to the shard, or 0 if there is none.
     pub replay_end: u64,
     /// See [`super::prepare::Prepared`].
     pub is_reserved: bool,
@@ -71,12 +71,12 @@ pub struct Indexed {
     pub position: u64,
     pub bytes: u64,
     pub time: i64,
-    /// Highest timestamp of its records. `i64::MIN`: it has none, or they are lost.
+    /// Highest timestamp of its records. `i64::MIN` if it has no records, or they are lost.
     pub timestamp_max: i64,
 }
 
 impl Indexed {
-    /// `head`: the body of the entry, at least up to the end of the batch header. Empty if the body is corrupt.
+    /// `head` is the entry's body, at least up to the end of the batch header. It is empty if the body is corrupt.
     pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
         Self {
             base: header.base_offset.0,
@@ -125,8 +125,8 @@ impl ActiveSegment {
         self.points.point_count() >= POINTS_FULL
     }
 
-    /// Marks the [`ActivePart`]s of this segment. Those of the previous one become void without a
-    /// visit to each partition.
+    /// Marks the [`ActivePart`]s that belong to this segment, which invalidates the previous segment's without visiting
+    /// each partition.
     fn stamp(&self) -> u64 {
         self.sequence + 1
     }
@@ -136,7 +136,7 @@ impl ActiveSegment {
         (partition.active.stamp == self.stamp()).then_some(partition.active)
     }
 
-    /// Upper bound of the footer's bytes after one more entry.
+    /// Upper bound on the footer's size in bytes after one more entry.
     pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
         let points = self.points.point_count() as u64 + 1;
         let lane_points = points.min(self.file_bytes / pages::LANE_POINT_EVERY_BYTES + 1);
@@ -148,7 +148,7 @@ impl ActiveSegment {
         )
     }
 
-    /// Notes time and epoch of the segment's next entry.
+    /// Records the time and epoch of the segment's next entry.
     pub fn note(&mut self, header: &EntryHeader) {
         self.epoch_last = self.epoch_last.max(header.epoch.0);
         if header.kind != EntryKind::Gap {
@@ -172,10 +172,11 @@ impl ActiveSegment {
             self.touched.push(at);
         }
 
-        // A batch gets a new point in three cases. It lies a block or more behind the point's last
-        // batch, so a reader never loads a block without bytes of its partition (invariant I23). It
-        // lies far from the point's start, which bounds the bytes in front of a wanted offset. Or
-        // it is much later, so that retention can move a log start promptly.
+        // A batch gets a new index entry in three cases:
+        // - It is a block or more past the index entry's last batch. This way a reader never loads a block that has no
+        //   bytes of its partition (invariant I23).
+        // - It is far from the index entry's start. This bounds the bytes before a requested offset.
+        // - It is much newer. This lets retention advance the log start offset promptly.
         let is_coarse = self.points.point_count() >= EXACT_POINTS_MAX;
         let needs_point = match self.points.latest_mut(state) {
             None => true,
@@ -201,7 +202,7 @@ impl ActiveSegment {
             self.points.push(state, point);
         }
 
-        // The batch extends the partition's part, and its latest point.
+        // The batch extends the partition's part and its latest index entry.
         state.bytes += entry.bytes;
         state.bytes_since_point += entry.bytes;
         state.next_offset = entry.next;
@@ -240,7 +241,7 @@ impl ActiveSegment {
             epochs: epochs.images(),
         };
 
-        // The points were collected in the order of the file. The index groups them by partition.
+        // The index entries were collected in file order, but the index groups them by partition.
         for at in &self.touched {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;
@@ -294,10 +295,9 @@ pub struct SparePoints {
 pub enum IndexLocation {
     /// In memory. The footer will be written.
     Memory,
-    /// In memory, and never on disk: the footer has no room, or must not be written. The next recovery scans the
-    /// segment.
+    /// In memory only, because the footer does not fit or must not be written. The next recovery scans the segment.
     MemoryForGood,
-    /// As `MemoryForGood`, and the index may lack batches, since entries of the segment are lost.
+    /// Like `MemoryForGood`, but the index may be missing batches, because some of the segment's entries are lost.
     Incomplete,
     /// In the footer on disk.
     Footer(Trailer),
@@ -308,11 +308,12 @@ pub enum IndexLocation {
 pub enum CleaningState {
     NotWorthwhile,
     WorthwhileSince(Monotonic),
-    /// A rewrite was given up.
+    /// A rewrite was abandoned.
     RetryAt(Monotonic),
 }
 
-/// A segment that takes no more commits. A flat summary of its header and footer, hence the many fields.
+/// A segment that receives no more write groups. This is a flat summary of its header and footer, hence the many
+/// fields.
 #[derive(Debug)]
 pub struct SealedSegment {
     pub sequence: u64,
@@ -330,14 +331,15 @@ pub struct SealedSegment {
     pub index: Option<Rc<SegmentIndex>>,
     /// The segment was prepared and never used. It can be removed at any time.
     pub is_unused: bool,
-    /// Set if the cleaner wrote the segment: sequence of the last one that it replaces.
+    /// If the cleaner wrote this segment, the sequence of the last segment that it replaces.
     pub replaces_through: Option<u64>,
     /// Number of rewrites that have led to this segment.
     pub rewrites: u32,
     /// Sums of `bytes` and `expired_bytes` of all parts.
     pub batch_bytes: u64,
     pub expired_bytes: u64,
-    /// Share of `expired_bytes` that the last rewrite could not remove: a log start lies inside a batch.
+    /// Portion of `expired_bytes` that the last rewrite could not remove, because a log start offset falls inside a
+    /// batch.
     pub stuck_bytes: u64,
     pub cleaning: CleaningState,
 }
@@ -384,7 +386,7 @@ impl SealedSegment {
         }
     }
 
-    /// True if the segment has no commits.
+    /// Whether the segment has no write groups.
     pub fn is_empty(&self) -> bool {
         self.commits_end == COMMITS_START
     }
@@ -412,7 +414,7 @@ impl SealedSegment {
         }
     }
 
-    /// Counts the expired bytes of a partition again. True if it has no live batches here.
+    /// Recounts a partition's expired bytes. Returns true if it has no live batches here.
     pub fn count_expired(&mut self, partition: &mut Partition) -> bool {
         let Ok(at) = self.parts.binary_search_by_key(&partition.id, |part| part.partition) else {
             return true;
@@ -445,7 +447,7 @@ impl SealedSegment {
         self.parts[at].point_end.saturating_sub(before)
     }
 
-    /// Number of the index page with the points of a partition.
+    /// Number of the page that holds a partition's index entries.
     pub fn page_of(&self, partition: PartitionId) -> Option<usize> {
         self.parts.binary_search_by_key(&partition, |part| part.partition).ok()
     }
@@ -455,7 +457,7 @@ impl SealedSegment {
         self.parts.len()
     }
 
-    /// Position of a page, counted from the first one. `None` behind the lane page.
+    /// Position of a page, relative to the first one. Returns `None` for a number past the lane page.
     pub fn page_start(&self, number: usize) -> Option<usize> {
         let before = self.parts.get(..number)?;
         Some(pages::start_of(number, before.last().map_or(0, |last| last.point_end)))

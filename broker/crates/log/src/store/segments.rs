@@ -1,9 +1,6 @@
-//! The segments of the log: the active one, the sealed ones, and the next one that is being prepared.
+//! The log's segments: the active one, the sealed ones, and the next one, which is being prepared.
 //!
-//! A segment's *sequence* is its file number. A *roll* seals the active segment, and activates the
-//! prepared one. A *footer* is a sealed segment's index on disk, and a *point* is an item of it.
-//! The *reserve* is free disk space that new records must leave. A *regular* segment takes none of
-//! it.
+//! A roll seals the active segment and activates the prepared one.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
@@ -30,9 +27,9 @@ pub struct Segments {
     next_sequence: u64,
     /// The active segment is full, and the roll has to wait.
     needs_roll: bool,
-    /// The log was rebuilt from a snapshot: the first segment of this start voids all older ones.
+    /// Whether the log was rebuilt from a snapshot. If so, the first segment since startup invalidates all older ones.
     is_from_snapshot: bool,
-    /// Bytes of the leader's records in the latest segments, counted while these use reserved disk space.
+    /// Bytes of the leader's records in the latest segments, counted while those segments use the disk reserve.
     reserved_bytes: u64,
     footers: FooterWriter,
     /// Expired bytes are counted in the segments below this sequence.
@@ -56,7 +53,7 @@ impl Segments {
         }
     }
 
-    /// Takes over the segments that recovery has found. All of them are sealed.
+    /// Adopts the segments that recovery found. All of them are sealed.
     pub fn on_recovered(
         &mut self,
         sealed: Vec<SealedSegment>,
@@ -69,7 +66,7 @@ impl Segments {
         self.is_from_snapshot = is_from_snapshot;
     }
 
-    /// `None` until the first segment of this start is ready.
+    /// Returns `None` until the first segment since startup is ready.
     pub fn active(&self) -> Option<&ActiveSegment> {
         self.active.as_ref()
     }
@@ -123,7 +120,7 @@ impl Segments {
             ..self.sealed.partition_point(|sealed| sealed.sequence <= *sequences.end())
     }
 
-    /// A partition's data in sealed segments, from the first one in which some may be alive.
+    /// A partition's data in sealed segments, starting at the first segment that may hold live batches.
     pub fn parts_from<'a>(
         &'a self,
         partition: &Partition,
@@ -133,7 +130,7 @@ impl Segments {
         self.sealed.range(indexes).filter_map(move |sealed| Some((sealed, sealed.find(id)?)))
     }
 
-    /// Counts expired bytes again where a log start has moved, or a segment was sealed.
+    /// Recounts expired bytes wherever a log start offset has moved or a segment was sealed.
     pub fn count_expired(&mut self, partitions: &mut Partitions) {
         let end = self.sealed.back().map_or(0, |last| last.last_sequence() + 1);
         let has_grown = std::mem::replace(&mut self.counted_end, end) != end;
@@ -169,19 +166,20 @@ impl Segments {
         self.active.as_ref().map(|active| active.first_lsn)
     }
 
-    /// Begins to prepare the segment after the active one: twice its size, up to the configured maximum. Sizes grow only
-    /// while segments fill up. They shrink again if compaction seals them early.
+    /// Starts preparing the segment after the active one, at twice its size, up to the configured maximum. Sizes grow
+    /// only while segments fill up, and shrink again if compaction seals them early.
     pub fn begin_preparation(&mut self, sizes: &SegmentSizes<'_>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        // The next size follows the active segment's. If the last sealed segment was filled only
-        // partly, twice its written bytes take the place of that size.
+        // The next size is based on the active segment's size. If the last sealed segment was only partly filled, twice
+        // its written bytes are used instead.
         let needed =
             self.sealed.back().map_or(u64::MAX, |sealed| 2 * blocks(sealed.written_bytes()));
         let previous = self.active.as_ref().map(|active| active.file_bytes.min(needed));
         let least = sizes.min();
 
-        // Small batches of many partitions fill the index first. The rest of a larger file would stay empty.
+        // With small batches from many partitions, the index fills up first, so the rest of a larger file would stay
+        // empty.
         let dense = self.sealed.back().filter(|sealed| sealed.point_count() >= POINTS_TARGET / 8);
         let indexable = dense.map_or(u64::MAX, |sealed| {
             blocks(sealed.written_bytes() * POINTS_TARGET / sealed.point_count())
@@ -190,7 +188,7 @@ impl Segments {
         self.preparer.begin(sequence, wanted, least);
     }
 
-    /// Gives the next order of the preparation, if one is due.
+    /// Issues the preparer's next disk request, if one is due.
     pub fn advance_preparer(
         &mut self,
         common: &mut Common,
@@ -201,7 +199,7 @@ impl Segments {
         let is_start = self.active.is_none();
         let is_replicated = common.config.replicated;
         let header = HeaderFields {
-            // The first segment after a start says from which LSN on all older segments are void.
+            // The first segment after startup records the LSN from which all older segments are invalid.
             supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
             durable_end: tail.durable_end,
@@ -225,7 +223,7 @@ impl Segments {
         }
     }
 
-    /// Notes that the active segment should end. That holds until the next one is active.
+    /// Requests that the active segment be sealed. The request stands until the next segment is active.
     pub fn request_roll(&mut self) {
         self.needs_roll = true;
     }
@@ -256,7 +254,7 @@ impl Segments {
         self.needs_roll = false;
     }
 
-    /// A follower has copied so many bytes of its leader's records into the active segment.
+    /// Called when a follower has copied this many bytes of its leader's records into the active segment.
     pub fn on_records_copied(&mut self, bytes: u64) {
         if self.active().is_some_and(|active| active.is_reserved) {
             self.reserved_bytes += bytes;
@@ -268,7 +266,7 @@ impl Segments {
         self.reserved_bytes
     }
 
-    /// Begins the next footer if one is due. `is_durable`: all commits of that segment are flushed.
+    /// Starts the next footer if one is due. `is_durable` reports whether all of a segment's write groups are fsynced.
     pub fn advance_footer(
         &mut self,
         common: &mut Common,
@@ -297,12 +295,12 @@ impl Segments {
         self.sealed.remove(index).expect("the index of a segment")
     }
 
-    /// Adds a rewritten segment, in the place of those that it replaces.
+    /// Inserts a rewritten segment at the position of the segments that it replaces.
     pub fn insert_sealed(&mut self, index: usize, sealed: SealedSegment) {
         self.sealed.insert(index, sealed);
     }
 
-    /// Forgets all segments, whose files the log closes.
+    /// Forgets all segments; the log closes their files.
     pub fn abandon(&mut self) {
         self.sealed.clear();
         self.active = None;

@@ -1,8 +1,7 @@
-//! How large a segment must be. Pure arithmetic.
+//! Computes how large a segment must be. Pure arithmetic.
 //!
-//! The *reserve* is free disk space that new records must leave. A *regular* segment takes none of
-//! it. *State* means the batches of consumer groups and queues, which may use a part of the
-//! reserve.
+//! A regular segment uses none of the disk reserve. State batches, which belong to consumer groups and queues, may use
+//! part of it.
 
 use corelog_base::limits::SEGMENT_BYTES_FIRST;
 use corelog_protocol::entry::entry_bytes;
@@ -15,8 +14,8 @@ use crate::state::producers::Producers;
 use crate::state::tail::Tail;
 use crate::step::LogConfig;
 
-/// Bytes for some epoch starts and log starts, each in a commit of its own. On a full disk, each start takes a segment
-/// of this size until some data expires.
+/// Bytes for a few epoch starts and log starts, each in its own write group. On a full disk, each startup uses a
+/// segment of this size until some data expires.
 const OWN_BYTES: usize = 16 << 10;
 
 /// Sizes of segments. They depend on what the log has to write by itself: a checkpoint of all partitions, producers and
@@ -48,19 +47,19 @@ impl<'a> SegmentSizes<'a> {
         }
     }
 
-    /// Smallest size of a regular segment: for the largest regular body, and the log's own entries.
+    /// Minimum size of a regular segment: enough for the largest regular body and the log's own entries.
     pub fn min(&self) -> u64 {
         let body = entry_bytes(self.config.regular_body_bytes());
         self.with_entry(body).max(self.config.next_segment_bytes(None))
     }
 
-    /// Size of a segment in reserved disk space, for one entry of `bytes` and the log's own entries.
+    /// Size of a segment in the disk reserve, for one entry of `bytes` and the log's own entries.
     pub fn reserved(&self, bytes: usize) -> u64 {
         let own = self.with_entry(OWN_BYTES).min(self.min());
         own.max(self.with_entry(bytes))
     }
 
-    /// Upper bound of a checkpoint's body, with room for some more partitions and epochs.
+    /// Upper bound on the size of a checkpoint's body, with headroom for a few more partitions and epochs.
     pub fn checkpoint_bytes(&self) -> usize {
         checkpoint::bytes_bound(self.partitions + 16, self.producers, self.epochs + 16)
             + self.upkeep_bytes
@@ -70,9 +69,9 @@ impl<'a> SegmentSizes<'a> {
     pub fn with_entry(&self, bytes: usize) -> u64 {
         let epochs = self.epochs + 16;
         let checkpoint = self.checkpoint_bytes();
-        // The checkpoint may share its commit or fill one. An epoch start follows it. The segment
-        // holds its header, that first commit, the entry's commit, four commits with a log start
-        // for every partition, and a footer.
+        // The checkpoint may share its write group or fill one, and an epoch start follows it. The segment holds its
+        // header, that first write group, the entry's write group, four write groups with a log start for every
+        // partition, and a footer.
         let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
         let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
@@ -83,8 +82,9 @@ impl<'a> SegmentSizes<'a> {
             + blocks(footer)
     }
 
-    /// Bytes of state between two lane checkpoints on a full disk. With two such stretches per segment, a segment takes
-    /// about a sixteenth of the state's part of the reserve. Checkpoints at most double the writes.
+    /// Bytes of state batches between two lane checkpoints on a full disk. With two such intervals per segment, a
+    /// segment uses about a sixteenth of the part of the reserve that is meant for state. Checkpoints at most double
+    /// the writes.
     pub fn state_bytes_per_checkpoint(&self) -> u64 {
         let config = self.config;
         let share = config.reserve_bytes - ReserveAccess::State.kept_free(config);
@@ -92,7 +92,7 @@ impl<'a> SegmentSizes<'a> {
         bytes.max(self.checkpoint_bytes() as u64)
     }
 
-    /// Bytes of entries for which a segment of state should have room, with the lane checkpoints between them.
+    /// Bytes of entries that a segment for state batches should hold, including the lane checkpoints between them.
     pub fn state_segment_bytes(&self) -> usize {
         2 * (self.state_bytes_per_checkpoint() as usize + self.checkpoint_bytes())
     }

@@ -1,5 +1,5 @@
-//! Starts with one unreadable sector, tried at every position. A replica always starts. A lane with one copy refuses
-//! only if the sector may have contained acknowledged entries.
+//! Tests startup with one unreadable sector, at every possible position. A replica of a replicated lane always starts.
+//! A single-replica lane refuses to start only if the sector may have contained acknowledged entries.
 
 use corelog_base::io::disk::DiskOrder;
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
@@ -17,7 +17,7 @@ fn blocks(disk: &Disk) -> Vec<(String, u64)> {
     disk.segments().into_iter().flat_map(of_one).collect()
 }
 
-/// Position of the block behind the last one that is not empty.
+/// Position of the block after the last non-empty one.
 fn next_block(disk: &Disk, name: &str) -> u64 {
     let bytes = &disk.files[name].live;
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("a header") as u64 + 1;
@@ -39,14 +39,14 @@ fn replica_starts_with_any_unreadable_sector_and_reports_its_acked_bound() {
         assert!(readable <= all && bound >= all, "{name} {at}: {readable:?} {bound:?}");
         untouched += usize::from((readable, bound) == (all, all));
         if bound.end == Lsn(u64::MAX) {
-            // Only for the last commit, and for the block where the next one would begin.
+            // This happens only for the last write group, and for the block where the next one would begin.
             assert!(
                 readable.end >= Lsn(60) && at + 4096 >= next_block(&whole, &name),
                 "{name} {at}"
             );
             unbounded += 1;
         }
-        // The replica continues in a new epoch. The sector stays unreadable, and disturbs no later start.
+        // The replica continues in a new epoch. The sector stays unreadable, but does not affect any later startup.
         let disk = rig.shut_down();
         assert!(disk.unreadable.is_some() || readable < all);
         let mut rig = started_at(disk, resume(readable.end.0, 2, None));
@@ -87,8 +87,8 @@ fn lane_with_one_copy_refuses_to_start_only_if_acked_entries_may_be_lost() {
         rig.stop();
         started += 1;
     }
-    // The blocks of four commits, and those where the next one would begin: in the active segment and in the prepared
-    // one.
+    // The blocks of four write groups, plus the blocks where the next one would begin, in the active segment and in the
+    // prepared one.
     assert_eq!(refused, 6);
     assert!(started > 20, "{started}");
 }

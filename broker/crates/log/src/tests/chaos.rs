@@ -1,5 +1,5 @@
-//! Crashes one log again and again, from a seed: completions in any order, power cuts that keep any sectors, and kills
-//! that keep the device's cache. Acknowledged entries are never lost.
+//! Crashes one log repeatedly, driven by a seed: I/O completes in any order, power cuts keep any subset of sectors, and
+//! process kills keep the device's cache. Acknowledged entries are never lost.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ fn settle(rig: &mut Rig, expected: &mut Expected) {
     }
 }
 
-/// Splits the writes that no flush has covered into sectors, and keeps a random subset.
+/// Splits the writes that were not fsynced into sectors, and keeps a random subset.
 pub fn power_cut(disk: &Disk, random: &mut Random) -> Disk {
     let mut torn = disk.clone();
     for file in torn.files.values_mut() {
@@ -54,9 +54,9 @@ pub fn power_cut(disk: &Disk, random: &mut Random) -> Disk {
     torn.after_power_cut(|_, _| dice.chance(odds, 16))
 }
 
-/// Ends a log by a kill or a power cut, and returns its disk.
+/// Crashes a log with a process kill or a power cut, and returns its disk.
 pub fn crash(rig: &mut Rig, random: &mut Random) -> Disk {
-    // Writes that were ordered but not completed may have reached the medium too.
+    // Writes that were submitted but not completed may have reached the medium too.
     for (_, order) in rig.orders.drain(..).filter(|(_, order)| is_write(order)) {
         rig.disk.carry_out(&mut rig.memory, &order);
     }

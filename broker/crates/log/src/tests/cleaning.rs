@@ -1,4 +1,5 @@
-//! The cleaner: space comes back whatever shares a segment, through crashes, catch-up, truncation and corruption.
+//! Tests that the cleaner reclaims space no matter what shares a segment, across crashes, catch-up, truncation and
+//! corruption.
 
 use corelog_base::account::Account;
 use corelog_protocol::entry::{Entries, EntryKind};
@@ -10,7 +11,7 @@ use super::replica::{follow, follower_of, leader, replica, resume, started_at};
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::{Body, DedupResult, LogConfig, NewEntry, Read, Retention};
 
-/// Lets seconds pass. A replica learns after each that all its entries are committed.
+/// Advances time by `seconds`. After each second, a replica learns that all its entries are committed.
 pub fn settle(rig: &mut Rig, seconds: u32) {
     for _ in 0..seconds {
         if rig.log.config().replicated {
@@ -21,7 +22,7 @@ pub fn settle(rig: &mut Rig, seconds: u32) {
     }
 }
 
-/// Writes 100 large batches to `P`, and a small one to `Q` before every tenth: some in each segment.
+/// Writes 100 large batches to `P`, and a small one to `Q` before every tenth, so that each segment has some.
 fn fill(rig: &mut Rig) {
     for tag in 0..10 {
         rig.commit(Q, &body(1_000 + tag, 50));
@@ -73,7 +74,7 @@ fn rewritten_segments_with_old_footers_keep_their_survivors() {
     let mut disk = rig.shut_down();
     old_footers::make_footers_old(&mut disk);
 
-    // The second start reads the footers that the first one has written.
+    // The second startup reads the footers that the first one wrote.
     for _ in 0..2 {
         let mut rig = Rig::started(config(), disk);
         old_footers::assert_no_damage(&rig);
@@ -207,7 +208,7 @@ fn follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts() {
         lead.call(|log, io| log.begin_epoch(io, Epoch(epoch))).unwrap();
     }
     trim(&mut lead, 64);
-    // The entry with the log start becomes a gap as well.
+    // The entry that records the log start offset becomes a gap as well.
     lead.commit_each(Q, 1..30, 50);
     settle(&mut lead, 130);
     rig.log.accept(Epoch(4));
@@ -267,7 +268,7 @@ fn truncated_entries_stay_void_when_the_segment_that_voided_them_is_rewritten() 
     rig.commit_each(P, 0..30, 3_000);
     trim(&mut rig, 30);
     let (before, end) = (rig.read_all(Q, 0), rig.log.next_lsn().0);
-    // The footer of the first segment knows of the truncation, too.
+    // The first segment's footer also reflects the truncation.
     let mut disk = rig.shut_down();
     let first = disk.segments()[0].to_owned();
     disk.flip(&first, (64 << 10) - 1);

@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong for a while: append times, retention and searches by time recover.
+//! Tests that append times, retention and timestamp searches recover after the wall clock was temporarily wrong.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::Offset;
@@ -11,7 +11,7 @@ const TODAY: i64 = 1_800_000_000_000;
 const DAY: i64 = 24 * 3_600_000;
 const CENTURY: i64 = 36_500 * DAY;
 
-/// A log that keeps `P` for 30 s.
+/// A log that retains `P` for 30 s.
 fn started(disk: Disk, wall: i64) -> Rig {
     let mut rig = Rig::new(config(), disk);
     rig.now.wall.0 = wall;
@@ -20,7 +20,8 @@ fn started(disk: Disk, wall: i64) -> Rig {
     rig
 }
 
-/// Appends a batch, which must get the time of the clock, and lets 10 s pass. Returns the log start.
+/// Appends a batch, checks that it gets the current wall clock time, and advances time by 10 s. Returns the log start
+/// offset.
 fn write(rig: &mut Rig) -> u64 {
     assert_eq!(rig.append(P, &body(1, 100)).unwrap().append_time, rig.now.wall.0);
     settle(rig, 10);
@@ -54,7 +55,7 @@ fn clock_that_jumps_by_a_century_changes_no_age() {
 #[test]
 fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
     let mut rig = started(Disk::new(), TODAY);
-    // The batches share a commit, since a block between them would end the point.
+    // The batches share a write group, since a block between them would end the index entry.
     rig.append(P, &body(0, 100)).unwrap();
     for jump in [CENTURY + 900, -CENTURY] {
         rig.now.wall.0 += jump;
@@ -64,7 +65,7 @@ fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
     rig.now.wall.0 += 900;
     rig.commit(P, &body(2, 100));
     rig.log.open_partition(P, Retention { age_ms: Some(800), bytes: None });
-    // Deletes nothing, but has retention run at once.
+    // Deletes nothing, but triggers retention immediately.
     rig.log.delete_before(P, Offset(0));
     rig.pass_times(7, 100);
     assert!(rig.log.partition(P).unwrap().log_start <= Offset(1));
@@ -74,7 +75,7 @@ fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
 
 #[test]
 fn search_by_time_skips_records_of_a_clock_that_was_ahead_since_the_start() {
-    // The right time comes in every position of a segment.
+    // Try the clock correction at every position in a segment.
     for wrong in 1..16 {
         let mut rig = started(Disk::new(), TODAY + DAY);
         rig.commit_each(P, 0..wrong, 100);
@@ -96,7 +97,7 @@ fn search_by_time_ignores_batches_that_are_not_on_the_disk_yet() {
     config.body_bytes_max = 128 << 10;
     let mut rig = Rig::started(config, Disk::new());
     rig.commit(P, &body(1, 100));
-    // The batch behind this one gets a point in the index.
+    // The batch after this one gets an index entry.
     rig.append(P, &body(2, 70_000)).unwrap();
     rig.now.wall.0 += 1;
     rig.append(P, &body(3, 100)).unwrap();

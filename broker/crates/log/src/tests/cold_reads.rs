@@ -1,4 +1,4 @@
-//! The cost of reads from the disk, counted in blocks (I23), and the cost of a start.
+//! Tests the cost of disk reads, counted in blocks (I23), and the cost of startup.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,7 +26,7 @@ fn uncached() -> LogConfig {
     }
 }
 
-/// Writes batches of one record to random partitions, in large commits.
+/// Writes single-record batches to random partitions, in large write groups.
 fn scattered(config: LogConfig, partitions: u32, batches: u32, len: usize) -> Rig {
     let mut rig = Rig::started(config, Disk::new());
     for partition in 1..=partitions {
@@ -79,12 +79,12 @@ impl Consumer {
         }
     }
 
-    /// Returns whether a load runs.
+    /// Returns whether a load is in progress.
     fn load(&self, rig: &mut Rig) -> bool {
         !rig.call(|log, io| log.load(io, ColdSource::Disk, &self.request())).is_empty()
     }
 
-    /// Returns the offsets behind the batches that are loaded.
+    /// Returns the end offsets of the loaded batches.
     fn pass(&mut self, rig: &mut Rig) -> Vec<Offset> {
         let mut ends = Vec::new();
         for cold in &mut self.partitions {
@@ -136,7 +136,7 @@ impl Consumer {
         self.partitions.sort_by_key(|cold| cold.found_bytes > 0);
     }
 
-    /// Reads to the end, and returns the bytes that came from the disk.
+    /// Reads to the end, and returns the number of bytes read from disk.
     fn catch_up(&mut self, rig: &mut Rig) -> u64 {
         let before = rig.log.counters().reads_cold_bytes;
         while !self.partitions.is_empty() {
@@ -148,7 +148,7 @@ impl Consumer {
     }
 }
 
-/// Completes all orders, the latest first. Two gathers may share the blocks between them.
+/// Completes all disk requests, newest first. Two batched reads may share the blocks at their boundary.
 fn read_no_block_twice(rig: &mut Rig) {
     let mut seen = BTreeSet::new();
     while !rig.orders.is_empty() {
@@ -164,7 +164,7 @@ fn read_no_block_twice(rig: &mut Rig) {
 
 #[test]
 fn topic_costs_the_blocks_of_its_batches_and_all_topics_cost_the_lane_once() {
-    // The last number is the cost of the blocks that a batch touches, in percent of its bytes.
+    // The last number is the size of the blocks that a batch touches, as a percentage of the batch size.
     for (partitions, batches, len, percent) in [
         (12, 8_000, 256, 1_360),
         (1_000, 8_000, 1_056, 460),
@@ -195,7 +195,7 @@ fn topic_costs_the_blocks_of_its_batches_and_all_topics_cost_the_lane_once() {
     }
 }
 
-/// 20 pairs of small batches of `Q`, between large ones of `P`.
+/// 20 pairs of small batches in `Q`, between large batches in `P`.
 fn quiet_beside_loud(config: LogConfig) -> Rig {
     let mut rig = Rig::started(config, Disk::new());
     let loud = body(0, 300_000);
@@ -299,7 +299,7 @@ fn partitions_in_many_segments_all_make_progress() {
         }
     }
 
-    // This client always names its partitions in the same order.
+    // This client always lists its partitions in the same order.
     let mut consumer = Consumer::new(1..13, 20_000);
     for _ in 0..10 {
         consumer.fetch(&mut rig);

@@ -1,4 +1,4 @@
-//! Key compaction: which records stay, and when tombstones go.
+//! Tests key compaction: which records are kept, and when tombstones are removed.
 
 use corelog_base::planted::{self, Bug};
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};

@@ -10,7 +10,7 @@ use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::format::commit_header::CommitHeader;
 use crate::{Body, LogConfig, LogEvent, LogFailure, Lookup, NO_PARTITION, NewEntry, Read};
 
-/// Headers of all commits in a segment.
+/// Headers of all write groups in a segment.
 pub fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
     let bytes = &disk.files[name].live;
     let mut found = Vec::new();
@@ -27,7 +27,7 @@ pub fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
     found
 }
 
-/// A log with three commits that are written but not flushed. All commits before them are durable.
+/// A log with three write groups that are written but not fsynced. All earlier write groups are durable.
 fn in_flight() -> (Rig, Vec<u64>) {
     let config = LogConfig { gather_bytes: 1, ..config() };
     let mut rig = Rig::started(config, Disk::new());
@@ -83,7 +83,7 @@ fn commits_in_flight_survive_a_power_cut_up_to_the_first_missing_one() {
         assert_eq!(first.entries_corrupt, 0);
         let next = Offset(1 + u64::from(unbroken));
         assert_eq!(rig.log.partition(P).unwrap().next_offset, next);
-        // Truncated entries must not return when their offsets are used again.
+        // Truncated entries must not reappear when their offsets are reused.
         assert_eq!(rig.commit(P, &body(50, 500)), next);
         let mut rig = Rig::started(config(), rig.disk.after_power_cut(|_, _| true));
         let (found, lost) = rig.read_all(P, 0);
@@ -121,7 +121,7 @@ fn damage_below_the_durable_end_is_a_gap_and_all_other_entries_are_served() {
         assert_eq!(report(&rig).commits_truncated, 0);
         assert_eq!(rig.log.partition(P).unwrap().next_offset, Offset(6), "flip at {damaged}");
         let (found, lost) = rig.read_all(P, 0);
-        // A damaged commit header alone loses no entry, since the entries behind it still follow in order.
+        // Damage to a write group header alone loses no entries, since the entries after it still follow in order.
         let is_header = damaged == third.position + 9;
         assert_eq!(report(&rig).entries_corrupt, u64::from(!is_header));
         let expected = if is_header { vec![] } else { vec![(2, 3)] };
@@ -137,7 +137,7 @@ fn offset_of_a_lost_last_entry_is_never_reused() {
     let mut rig = Rig::fresh();
     rig.commit(P, &body(0, 500));
     rig.commit(P, &body(1, 500));
-    // The padding of an idle lane attests the last commit.
+    // The padding that an idle lane writes proves that the last write group was durable.
     rig.pass(60);
     let name = rig.disk.segments()[0].to_owned();
     let all = commits(&rig.disk, &name);
@@ -180,7 +180,7 @@ fn recovery_after_a_crash_at_any_disk_order_gives_the_same_result() {
     }
 }
 
-/// A replica may leave its broker at any moment. A file that stays open would later be taken for lost.
+/// A replica may be moved off its broker at any moment. A file left open would later be mistaken for a lost one.
 #[test]
 fn log_that_stops_at_any_disk_order_of_its_start_has_no_open_file() {
     let (rig, _) = in_flight();
@@ -250,7 +250,7 @@ fn shard_entries_are_replayed_in_order_until_a_checkpoint_replaces_them() {
     let bodies: Vec<Vec<u8>> = replayed.iter().map(|(.., body)| body.clone()).collect();
     assert_eq!(bodies, (0..30).map(|tag| body(tag, 3_000)).collect::<Vec<_>>());
     assert_eq!(replayed[20].1, EntryKind::Checkpoint.to_wire());
-    // No entry is dropped before the shard allows it. Then whole segments go.
+    // No entry is dropped until the shard allows it. Then whole segments are deleted.
     rig.pass(5_000);
     let before = rig.disk.segments().len();
     let checkpoint = replayed[20].0;

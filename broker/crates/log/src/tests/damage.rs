@@ -16,7 +16,7 @@ fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.commit_each(P, 0..160, 3_000);
     let name = rig.disk.segments()[0].to_owned();
-    // The next start attests the durability of all entries. Its footer is destroyed afterwards.
+    // The next startup records that all entries are durable. The segment's footer is destroyed afterwards.
     let mut rig = Rig::started(config.clone(), rig.disk.after_power_cut(|_, _| false));
     rig.pass(60);
     let mut disk = rig.disk.after_power_cut(|_, _| false);
@@ -41,7 +41,7 @@ fn segments_truncated_within_a_block_are_read_up_to_the_last_complete_block() {
         file.durable.truncate(file.durable.len() - 100);
     }
     let mut rig = Rig::started(rig.log.config().clone(), disk);
-    // The footer and the end of each segment are gone. The walk still finds all entries before.
+    // The footer and the end of each segment are gone, but the scan still finds all entries before that.
     assert_eq!(rig.log.partition(P).unwrap().next_offset, Offset(40));
     assert_eq!(rig.read(P, 0, 100).unwrap(), [(0, body(0, 3_000))]);
     assert_eq!(rig.commit(P, &body(40, 3_000)), Offset(40));
@@ -66,7 +66,7 @@ fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
     assert_eq!(report(&rig).entries_corrupt, 0);
     for whole_commit in [false, true] {
         let mut disk = disk.clone();
-        // Damages the body of the checkpoint, or the whole first commit.
+        // Damages the body of the checkpoint, or the whole first write group.
         disk.flip(&left[0], 8192 + 64 + 64 + 9);
         if whole_commit {
             let file = disk.files.get_mut(&left[0]).unwrap();
@@ -94,7 +94,7 @@ fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
         for forged in 0..7 {
             let mut disk = clean.clone();
             let file = disk.files.get_mut(&name).unwrap();
-            // Forges the segment header or the second commit, which has one entry.
+            // Forges the segment header or the second write group, which has one entry.
             let mut segment = SegmentHeader::decode_blocks(&file.live).unwrap();
             let mut commit = CommitHeader::decode(&file.live[12_288..]).unwrap();
             let mut entry = EntryHeader::decode(&file.live[12_352..]).unwrap();
@@ -135,7 +135,7 @@ fn misdirected_commit_does_not_hide_the_next_commit_from_recovery() {
     let mut disk = rig.disk.after_power_cut(|_, _| false);
     let (name, at) = disk.locate(&body(1, 6_000));
     let first_block = at / 4096 * 4096..at / 4096 * 4096 + 4096;
-    // The second commit has landed one block late, and the third one has overwritten its end.
+    // The second write group has landed one block late, and the third one has overwritten its end.
     let file = disk.files.get_mut(&name).unwrap();
     for bytes in [&mut file.live, &mut file.durable] {
         bytes.copy_within(first_block.clone(), first_block.end);

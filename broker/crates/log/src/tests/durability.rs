@@ -1,4 +1,4 @@
-//! When an entry becomes durable, and how the log reports it.
+//! Tests when an entry becomes durable, and how the log reports it.
 
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::time::Monotonic;

@@ -1,4 +1,4 @@
-//! I34: a client hides well-formed entries in its records, and none of them is ever taken for a real one.
+//! I34: a client hides well-formed entries in its records, and none of them is ever mistaken for a real one.
 
 use corelog_base::io::random::Random;
 use corelog_base::limits::BLOCK_BYTES;
@@ -16,7 +16,7 @@ use crate::{LaneRead, Log, LogConfig, LogEvent};
 
 /// The highest epoch that release 0.5.0 accepts in an entry.
 const HUGE_EPOCH: u64 = (1 << 62) - 1;
-/// Where the body of a commit's first entry begins.
+/// Position of the first entry's body within a write group.
 const BODY_START: usize = COMMIT_HEADER_BYTES + ENTRY_HEADER_BYTES;
 const FORGED_TAG: u32 = 666;
 
@@ -38,7 +38,7 @@ fn forged(lsn: u64, epoch: u64, offset: u64) -> Vec<u8> {
     [&header.encode()[..], &body].concat()
 }
 
-/// A body of `len` bytes that has `hidden` from byte `at` on.
+/// A body of `len` bytes that contains `hidden` starting at byte `at`.
 fn carrier(tag: u32, len: usize, at: usize, hidden: &[u8]) -> Vec<u8> {
     let mut carrier = body(tag, len);
     carrier[at..at + hidden.len()].copy_from_slice(hidden);
@@ -52,14 +52,15 @@ fn overwrite(disk: &mut Disk, name: &str, at: usize, bytes: &[u8]) {
     file.durable.clone_from(&file.live);
 }
 
-/// Wipes the header of the commit that begins with this body, and the header of that entry.
+/// Wipes the headers of the entry with this body and of the write group that it begins.
 fn wipe_headers_of(disk: &mut Disk, body: &[u8]) {
     let (name, at) = disk.locate(body);
     assert_eq!(at % BLOCK_BYTES, BODY_START);
     overwrite(disk, &name, at - BODY_START, &[0; BODY_START]);
 }
 
-/// Stops a log of three batches. An unused block of its segment then gets an old value that imitates the next entry.
+/// Stops a log with three batches, then fills an unused block of its segment with a stale value that imitates the next
+/// entry.
 fn with_old_value(mut rig: Rig) -> Disk {
     rig.commit_each(P, 0..3, 100);
     let next = forged(rig.log.next_lsn().0, HUGE_EPOCH, 0);
@@ -91,7 +92,7 @@ fn old_value_in_a_torn_commit_does_not_change_the_epoch() {
     let second = rig.append(P, &body(2, 64)).unwrap();
     rig.run();
 
-    // The power cut has kept only the first block of the commit.
+    // The power cut kept only the first block of the write group.
     let mut disk = rig.disk.after_power_cut(|_, _| false);
     let (name, at) = disk.locate(&first);
     overwrite(&mut disk, &name, at + first.len(), &forged(second.lsn.0, HUGE_EPOCH, 0));
@@ -135,7 +136,7 @@ fn commit_with_a_damaged_header_keeps_its_entries_while_its_nonce_is_recognizabl
 fn value_behind_a_destroyed_commit_header_is_neither_recovered_nor_served() {
     let mut rig = Rig::started(LogConfig { tail_cache_bytes: 1, ..config() }, Disk::new());
     rig.commit(Q, &body(0, 100));
-    // The second block of the carrier's commit imitates a commit with the carrier's own LSN.
+    // The second block of the carrier's write group imitates a write group with the carrier's own LSN.
     let hidden = forged(rig.log.next_lsn().0, 1, 1);
     let carrier = carrier(1, 6_000, BLOCK_BYTES + COMMIT_HEADER_BYTES - BODY_START, &hidden);
     rig.commit(P, &carrier);
@@ -201,7 +202,7 @@ fn entry_behind_a_destroyed_header_is_read_if_the_page_of_its_partition_locates_
     let entry = rig.entry(behind).unwrap();
     rig.commit_each(P, 2..60, 3_000);
 
-    // After a start, only the footer has the index.
+    // After a restart, the index exists only in the footer.
     let mut rig = Rig::started(config(), rig.shut_down());
     let (name, at) = rig.disk.locate(&body(0, 100));
     overwrite(&mut rig.disk, &name, at - ENTRY_HEADER_BYTES, &[0; ENTRY_HEADER_BYTES]);
@@ -225,7 +226,7 @@ fn durable_commit_whose_digest_exposes_an_old_value_counts_as_missing() {
     assert_eq!(rig.read_all(Q, 0).0, []);
 }
 
-/// A follower that has each of these bodies in a commit of its own, and has lost the headers of the first two commits.
+/// A follower that has each of these bodies in a separate write group, and has lost the first two write group headers.
 fn with_two_commits_wiped(bodies: [&[u8]; 3]) -> (Rig, Rig) {
     let mut leader = leader(1);
     leader.commit(P, &body(0, 100));
@@ -241,8 +242,8 @@ fn with_two_commits_wiped(bodies: [&[u8]; 3]) -> (Rig, Rig) {
 
 #[test]
 fn repair_takes_no_entry_from_a_value_where_a_destroyed_commit_header_has_shifted_it() {
-    // The repair puts the second entry right behind the first one. In the old bytes, the second began a block later. So
-    // an entry that seems to follow it lies in its value.
+    // The repair puts the second entry directly after the first one, but it originally began a block later. So what
+    // appears to be the next entry is really inside the second entry's value.
     let (first, len) = (body(1, 1_024), 6_000);
     let shift = BLOCK_BYTES - (BODY_START + first.len()) + COMMIT_HEADER_BYTES;
     let second = carrier(2, len, len - shift, &forged(4, 1, 0));

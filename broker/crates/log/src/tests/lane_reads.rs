@@ -1,4 +1,4 @@
-//! Reads of all the lane's entries, for a follower.
+//! Tests reading all of a lane's entries for a follower.
 
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
@@ -124,7 +124,7 @@ fn corrupt_entry_in_a_segment_with_footer_is_reported_when_read() {
         (6, LaneRead::Unreadable { lsn: Lsn(6), is_device_error: false })
     );
     assert_eq!(rig.ends(), (position(1, 6), whole));
-    // All entries behind the corrupt one are readable.
+    // All entries after the corrupt one are readable.
     assert_eq!(rig.all_copies(Lsn(7)).1, LaneRead::AtEnd);
     let mut rig = started_at(rig.shut_down(), resume(6, 1, Some(whole)));
     assert_eq!(rig.ends(), (position(1, 6), whole));

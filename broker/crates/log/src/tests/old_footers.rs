@@ -1,4 +1,4 @@
-//! Footers of version 3, which release 0.4.0 leaves in the metadata lane and in upgraded clusters.
+//! Tests version 3 footers, which release 0.4.0 leaves behind in the metadata lane and in upgraded clusters.
 
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::EntryKind;
@@ -9,7 +9,8 @@ use super::rig::{Disk, P, Rig, body, config};
 use crate::format::footer::{self, TRAILER_BYTES, Trailer};
 use crate::{Body, LogConfig, LogEvent, NO_PARTITION, NewEntry};
 
-/// Rewrites all footers in version 3: no pages, and the points in the image. Returns their number.
+/// Rewrites all footers as version 3, which has no pages and keeps the index entries in the serialized state. Returns
+/// the number of footers.
 pub fn make_footers_old(disk: &mut Disk) -> u64 {
     let mut count = 0;
     for file in disk.files.values_mut() {
@@ -37,7 +38,7 @@ pub fn make_footers_old(disk: &mut Disk) -> u64 {
     count
 }
 
-/// Repair and the health learn of damage only from these sources.
+/// Repair and the health checks learn about damage only from these sources.
 pub fn assert_no_damage(rig: &Rig) {
     let counters = rig.log.counters();
     assert_eq!(counters.corrupt_entries, 0);

@@ -1,4 +1,4 @@
-//! The state of producers is a fold over the log, so it is the same after every kind of restart.
+//! Producer state is a fold over the log, so it is the same after every kind of restart.
 
 use corelog_base::account::Account;
 use corelog_protocol::access::Principal;
@@ -119,7 +119,7 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
     for is_stopped in [false, true] {
         let mut rig = Rig::fresh();
         produce(&mut rig, P, 1, 0, 100);
-        // The next batch attests that the first one was durable.
+        // The next batch proves that the first one was durable.
         produce(&mut rig, P, 2, 0, 100);
         if is_stopped {
             rig.stop();
@@ -139,7 +139,7 @@ fn resent_first_batch_is_unknown_for_a_day_after_corruption() {
             "it never came"
         );
 
-        // Damages the body, then the header: the producer's information is lost, or the whole entry.
+        // Damages the body, which loses the producer information, and then the header, which loses the whole entry.
         for damaged in [at + 60, at - 40] {
             let mut disk = disk.clone();
             disk.flip(&name, damaged);

@@ -1,4 +1,4 @@
-//! Reads of one partition, as for consumers.
+//! Tests reading one partition, as consumers do.
 
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::memory::Memory;
@@ -98,7 +98,7 @@ fn damaged_entry_is_skipped_and_its_neighbors_are_served() {
     let mut rest = expected(0, 0..60);
     rest.remove(tag as usize);
     assert_eq!(found, rest);
-    // A damaged header costs all entries up to the end of the commit. Here that is one.
+    // A damaged header loses all entries up to the end of the write group, which is only one entry here.
     rig.disk.flip(&name, at + 2_000);
     rig.disk.flip(&name, at - 30);
     assert_eq!(rig.read_all(P, 0).1, [(u64::from(tag), u64::from(tag) + 1)]);
@@ -220,7 +220,7 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
         }
         let committed = rig.log.partition(P).unwrap().committed_end;
         assert_eq!(committed, Offset(u64::from(durable)));
-        // Some of the commits in flight are in the sealed segment.
+        // Some of the in-flight write groups are in the sealed segment.
         if rolls == [0, 0, 1] {
             is_met = true;
             let mut pieces = Vec::new();

@@ -1,4 +1,4 @@
-//! The files of expired segments are used again.
+//! Tests that the files of expired segments are reused.
 
 use super::rig::{Disk, P, Rig, body, config};
 use crate::Retention;

@@ -1,4 +1,4 @@
-//! Repairs of corrupt entries with the data of another replica.
+//! Tests repairing corrupt entries with data from another replica.
 
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -8,7 +8,7 @@ use super::rig::{Disk, P, Rig, body};
 use super::scrub::followed_with;
 use crate::{LaneRead, Log, LogEvent, Read};
 
-/// Body sizes: several entries fit a block, or one takes a block and a half.
+/// Body sizes: either several entries fit in a block, or one takes a block and a half.
 const SIZES: [usize; 2] = [500, 6_000];
 
 /// A leader with 60 batches of this size, and a follower with the same entries.
@@ -92,7 +92,7 @@ fn destroyed_block_is_restored_with_all_its_entries() {
             scrub(&mut rig);
             assert!(!rig.log.is_damaged(), "{size} {tag}: {:?} {filled:?}", rig.log.damage);
             assert_eq!(rig.log.readable_end(), leader.log.readable_end());
-            // The next start finds no damage either.
+            // The next startup finds no damage either.
             let mut rig = dormant(rig.shut_down());
             assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
             let (found, why) = rig.all_copies(Lsn(0));
@@ -171,7 +171,7 @@ fn entry_lost_on_all_replicas_costs_only_its_own_offsets() {
         assert_eq!(rig.read(P, 6, 100).unwrap(), [(6, body(6, size))]);
         scrub(&mut rig);
         assert!(!rig.log.is_damaged(), "it is no damage any more");
-        // The mark is copied like any other entry, and has the same meaning at the follower.
+        // The loss marker is replicated like any other entry, and has the same meaning on the follower.
         let mut other = follower_of(replica());
         follow(&mut other, &mut rig, 20_000);
         other.log.set_committed(Lsn(1 << 40));
@@ -211,7 +211,7 @@ fn wrong_entry_is_rejected_by_a_repair() {
     leader.stop();
 }
 
-/// The next repair finds no fewer entries than before, whatever part of this one the disk has kept.
+/// Whichever part of this repair survives on disk, the next repair finds at least as many entries as before.
 #[test]
 fn power_cut_during_a_repair_loses_nothing() {
     for size in SIZES {
@@ -271,7 +271,8 @@ fn entry_that_may_be_uncommitted_is_given_up_and_stays_in_the_acked_bound() {
     leader.stop();
 }
 
-/// Several replicas may miss the same two entries, and each may wait for another one. Each can still answer for both.
+/// Several replicas may be missing the same two entries, and each may be waiting for a different one. Each can still
+/// respond to requests for both.
 #[test]
 fn replica_waiting_for_one_entry_can_supply_its_neighbors() {
     let (mut leader, mut rig) = followed(500);
@@ -294,7 +295,7 @@ fn replica_waiting_for_one_entry_can_supply_its_neighbors() {
     leader.stop();
 }
 
-/// Only the size of the damaged entry says where the next one begins, and another replica supplies that.
+/// Only the damaged entry's size shows where the next entry begins, and another replica supplies that size.
 #[test]
 fn entries_behind_a_damaged_header_are_found_again_without_a_copy_of_them() {
     for size in SIZES {
@@ -310,7 +311,7 @@ fn entries_behind_a_damaged_header_are_found_again_without_a_copy_of_them() {
     }
 }
 
-/// The last entries of the commit are void, and no other replica has them. They may be corrupt as well.
+/// The last entries in the write group were truncated, and no other replica has them. They may be corrupt as well.
 #[test]
 fn commit_cut_by_a_truncation_is_repaired_up_to_the_cut() {
     let (mut leader, mut rig) = followed(500);
@@ -336,13 +337,14 @@ fn commit_cut_by_a_truncation_is_repaired_up_to_the_cut() {
     leader.stop();
 }
 
-/// A power cut may keep any subset of the rewritten blocks. So no intact entry may move to another block.
+/// A power cut may keep any subset of the rewritten blocks, so no intact entry may move to another block.
 #[test]
 fn repair_does_not_move_intact_entries() {
     let (mut leader, mut rig) = followed(6_000);
     let places = |rig: &Rig| (0..60).map(|tag| place_of(rig, tag, 6_000)).collect::<Vec<_>>();
     let before = places(&rig);
-    // Destroys the beginning of a commit up to its first entry. The next commit's header keeps only its nonce and magic.
+    // Destroys the beginning of a write group up to its first entry. The next write group header keeps only its nonce
+    // and magic.
     let begins = |place: &&(String, usize)| place.1 % 4096 == 64;
     let firsts: Vec<_> = before.iter().filter(begins).collect();
     let mut neighbours = firsts.windows(2).skip(2).filter(|two| two[0].0 == two[1].0);
@@ -350,7 +352,7 @@ fn repair_does_not_move_intact_entries() {
     corrupt(&mut rig, &first.0, first.1 - 64..first.1 + 64);
     corrupt(&mut rig, &second.0, second.1 - 48..second.1);
     scrub(&mut rig);
-    // The second entry is requested too. Finding it in its place proves where the following ones begin.
+    // The second entry is requested too. Finding it at the expected position proves where the following ones begin.
     assert_eq!(repair_from(&mut rig, &mut leader).len(), 2);
     assert!(is_repair_done(&rig) && !rig.log.is_damaged());
     assert_eq!(places(&rig), before);

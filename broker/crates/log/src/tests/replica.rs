@@ -1,4 +1,4 @@
-//! The log of a replica: how it starts, continues, and copies entries, and what it reports about its end.
+//! Tests a replica's log: how it starts, resumes and replicates entries, and what it reports about its end.
 
 use corelog_base::lane_log::Resume;
 use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
@@ -68,7 +68,7 @@ pub fn leader_of(config: LogConfig, epoch: u64) -> Rig {
     rig
 }
 
-/// First LSN and entries of all commits on the disk.
+/// First LSN and entries of each write group on disk.
 fn commits(disk: &Disk) -> Vec<(Lsn, Vec<u8>)> {
     let mut found = Vec::new();
     for name in disk.segments() {
@@ -88,7 +88,7 @@ pub fn follow(rig: &mut Rig, leader: &mut Rig, max: u32) {
         while !rest.is_empty() {
             match rig.copy(rest) {
                 Ok(used) => rest = &rest[used as usize..],
-                // The log reports by itself when there is room again.
+                // The log sends a notification when it has capacity again.
                 Err(CopyError::Refused(AppendError::Busy)) => assert!(!rig.orders.is_empty()),
                 Err(error) => panic!("{error:?}"),
             }
@@ -205,14 +205,14 @@ fn truncation_removes_void_entries_and_their_epochs() {
     }
 }
 
-/// A log with six entries of epoch 1, each in a commit of its own.
+/// A log with six entries from epoch 1, each in its own write group.
 fn six() -> Disk {
     let mut rig = leader(1);
     rig.commit_each(P, 0..5, 500);
     rig.disk.after_power_cut(|_, _| false)
 }
 
-/// Position in the first segment of the commit with only this LSN.
+/// Position, in the first segment, of the write group that contains only this LSN.
 fn at(disk: &Disk, lsn: u64) -> usize {
     let bytes = &disk.files[disk.segments()[0]].live;
     let is_it = |at: &usize| {
@@ -225,7 +225,7 @@ fn at(disk: &Disk, lsn: u64) -> usize {
 #[test]
 fn damaged_entry_ends_the_log_and_is_covered_by_the_acked_bound() {
     let name = six().segments()[0].to_owned();
-    // Damages a body that later commits attest as durable.
+    // Damages a body that later write groups prove was durable.
     let mut disk = six();
     let place = at(&disk, 2);
     disk.flip(&name, place + 200);
@@ -233,14 +233,14 @@ fn damaged_entry_ends_the_log_and_is_covered_by_the_acked_bound() {
     assert_eq!(rig.ends(), (position(1, 2), position(1, 6)));
     assert_eq!(rig.log.next_lsn(), Lsn(2));
     rig.stop();
-    // Damages the last commit, which may look torn.
+    // Damages the last write group, which may look torn.
     let mut disk = six();
     let place = at(&disk, 5);
     disk.flip(&name, place + 200);
     let mut rig = dormant(disk.clone());
     assert_eq!(rig.ends(), (position(1, 5), position(1, 6)));
     rig.stop();
-    // Destroys the commit's header as well. Now its end is unknown.
+    // Destroys the write group header as well, so the end of the write group is unknown.
     let bytes = disk.files.get_mut(&name).unwrap();
     bytes.live[place + 32..place + 56].fill(0xff);
     bytes.durable[place + 32..place + 56].fill(0xff);
@@ -341,7 +341,7 @@ fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     assert_eq!((rig.log.next_lsn(), rig.disk.segments().len()), (end, segments));
     leader.pass_times(5, 10_000);
     assert_eq!(leader.log.next_lsn(), end.next(), "it decides once, and waits for a quorum");
-    // The follower's segments end elsewhere than the leader's. One may have to wait for the next log start.
+    // The follower's segment boundaries differ from the leader's, so a segment may have to wait for the next log start.
     for _ in 0..4 {
         follow(&mut rig, &mut leader, 1 << 16);
         for log in [&mut rig, &mut leader] {
@@ -352,7 +352,7 @@ fn follower_drops_segments_only_after_its_leader_moves_the_log_start() {
     for log in [&rig, &leader] {
         assert!(log.log.counters().segments_dropped > 0);
     }
-    // A replica that is about to promise another epoch takes no more appends.
+    // A replica that is about to promise another epoch accepts no more appends.
     leader.log.step_down();
     assert_eq!(leader.append(P, &body(1, 10)), Err(AppendError::Recovering));
     rig.stop();

@@ -1,6 +1,6 @@
-//! Three replicas of a lane, from a seed: new epochs, leaders chosen by the reported ends of the logs, crashes at any
-//! disk order, torn writes, and truncations. Entries that were durable on a quorum are in every later leader's log,
-//! byte for byte.
+//! Randomized test of a lane's three replicas, with new epochs, leaders chosen by their reported log ends, crashes at
+//! any disk request, torn writes, and truncations. Entries that were durable on a quorum must be in every later
+//! leader's log, byte for byte.
 
 use corelog_base::io::random::Random;
 use corelog_base::lane_log::Resume;
@@ -32,7 +32,7 @@ struct World {
     random: Random,
     config: LogConfig,
     rigs: Vec<Rig>,
-    /// Per replica: copies the leader's entries, or is about to.
+    /// Whether each replica is copying the leader's entries, or is about to.
     follows: [bool; COUNT],
     committed: Stored,
     seen: Seen,
@@ -48,7 +48,7 @@ fn is_running(rig: &Rig) -> bool {
     })
 }
 
-/// LSN from which on the follower's log differs from the leader's.
+/// First LSN at which the follower's log differs from the leader's.
 fn divergence(follower: &Rig, leader: &Rig) -> Lsn {
     let mut at = follower.log.readable_end().end.min(leader.log.next_lsn());
     let epoch = |rig: &Rig, at: Lsn| rig.log.epoch_of(Lsn(at.0 - 1));
@@ -81,7 +81,7 @@ impl World {
         self.follows[at] = false;
     }
 
-    /// Chooses the leader among the replicas that answer, by the rule of the fence.
+    /// Chooses the leader among the responding replicas, using the fence's rule.
     fn chosen(&self, answers: &[usize]) -> Option<(usize, Position)> {
         let log = |at: &usize| &self.rigs[*at].log;
         let best = *answers.iter().max_by_key(|at| log(at).readable_end())?;
@@ -90,13 +90,13 @@ impl World {
         (sure >= QUORUM || answers.len() == COUNT).then_some((best, position))
     }
 
-    /// Lets a follower continue where its log equals the leader's, after a truncation if necessary.
+    /// Resumes a follower from where its log matches the leader's, truncating first if necessary.
     fn join(&mut self, at: usize, leader: usize, epoch: u64, start: Lsn) {
         let (ours, theirs) = (&self.rigs[at], &self.rigs[leader]);
         let end = divergence(ours, theirs);
         let (readable, bound) = ours.ends();
-        // The leader has all entries that this replica may have acknowledged in the current epoch. Of earlier epochs it
-        // has those below the epoch's start.
+        // The leader has all entries that this replica may have acknowledged in the current epoch. From earlier epochs,
+        // it has the entries below the epoch's start.
         let is_new = ours.log.accepted() < Epoch(epoch);
         let marked = bound.end.min(if is_new { start } else { theirs.log.next_lsn() });
         let mark = (bound > readable && marked > end).then_some(Position { end: marked, ..bound });
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Commits the entries that are durable on a quorum, if they reach into this epoch.
+    /// Commits the entries that are durable on a quorum, if they extend into this epoch.
     fn commit(&mut self, leader: usize, start: Lsn) {
         let acked = |at: usize| {
             let counts = at == leader || self.follows[at] && is_running(&self.rigs[at]);

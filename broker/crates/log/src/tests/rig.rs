@@ -1,4 +1,4 @@
-//! A log with a memory pool and a minimal disk that loses unflushed writes in a power cut.
+//! A log with a memory pool and a minimal disk that loses writes in a power cut unless they were fsynced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -27,7 +27,7 @@ use crate::{
 pub struct File {
     pub live: Vec<u8>,
     pub durable: Vec<u8>,
-    /// Writes that no flush has covered: position and bytes.
+    /// Position and bytes of each write that has not been fsynced.
     pub loose: Vec<(u64, Vec<u8>)>,
 }
 
@@ -74,7 +74,7 @@ pub fn config() -> LogConfig {
 /// Base offset and body of a batch.
 type StoredBatch = (u64, Vec<u8>);
 
-/// First lost offset, and the first one behind the range.
+/// The first lost offset, and the first offset after the range.
 type LostRange = (u64, u64);
 
 impl Disk {
@@ -82,7 +82,7 @@ impl Disk {
         Self { free_bytes: 1 << 30, ..Self::default() }
     }
 
-    /// The disk after a power cut. `keep` chooses which unflushed writes survive.
+    /// The disk after a power cut. `keep` chooses which of the writes that were not fsynced survive.
     pub fn after_power_cut(&self, mut keep: impl FnMut(&str, u64) -> bool) -> Self {
         let mut disk = Self { open: BTreeMap::new(), ..self.clone() };
         for (name, file) in &mut disk.files {
@@ -97,7 +97,7 @@ impl Disk {
         disk
     }
 
-    /// Closes all files, as when the process is killed. Unflushed writes stay readable.
+    /// Closes all files, as when the process is killed. Writes that were not fsynced stay readable.
     pub fn forget_handles(&mut self) {
         self.open.clear();
     }
@@ -301,7 +301,7 @@ impl Rig {
         result
     }
 
-    /// Completes the first disk order for which `is_it` holds.
+    /// Completes the first disk request that matches `is_it`.
     pub fn complete(&mut self, is_it: impl Fn(&DiskOrder) -> bool) -> DiskOrder {
         let at = self.orders.iter().position(|(_, order)| is_it(order));
         let at = at.unwrap_or_else(|| panic!("not among {:?}", self.orders));
@@ -311,7 +311,7 @@ impl Rig {
         order
     }
 
-    /// Runs until the log does nothing more without time or appends.
+    /// Runs the log until it can make no more progress without time passing or new appends.
     pub fn run(&mut self) {
         for _ in 0..100_000 {
             if self.log.wants_turn() {
@@ -325,7 +325,7 @@ impl Rig {
         panic!("the log does not come to rest: {:?}", self.orders);
     }
 
-    /// Lets time pass, then runs the log until it rests.
+    /// Advances time, then runs the log until it is idle.
     pub fn pass(&mut self, millis: u64) {
         self.now.monotonic = self.now.monotonic + Nanos::from_millis(millis);
         self.now.wall.0 += millis as i64;
@@ -333,7 +333,7 @@ impl Rig {
         self.run();
     }
 
-    /// Lets `millis` pass so many times.
+    /// Advances time by `millis`, `times` times.
     pub fn pass_times(&mut self, times: u32, millis: u64) {
         (0..times).for_each(|_| self.pass(millis));
     }
@@ -342,7 +342,7 @@ impl Rig {
         self.append_entry(partition, body, true, None)
     }
 
-    /// Appends a batch with a producer.
+    /// Appends a batch with producer information.
     pub fn append_of(
         &mut self,
         producer: ProducerInfo,
@@ -351,7 +351,7 @@ impl Rig {
         self.append_entry(producer.partition, batch, true, Some(producer))
     }
 
-    /// Appends a batch for which no client waits.
+    /// Appends a batch that no client is waiting for.
     pub fn append_unawaited(
         &mut self,
         partition: PartitionId,
@@ -415,7 +415,7 @@ impl Rig {
         self.events.iter().filter_map(through).collect()
     }
 
-    /// Reads a partition, and waits for the answer: the bodies with their offsets, or the reason why there are none.
+    /// Reads a partition and waits for the result: the bodies with their offsets, or the reason why there are none.
     pub fn read(
         &mut self,
         partition: PartitionId,
@@ -446,7 +446,7 @@ impl Rig {
         let all = self.memory.take_pieces(pieces);
         assert_eq!(bytes as usize, all.len());
         let mut found = Vec::new();
-        // Not `Entries`: the log serves an entry whose padding is damaged, since no checksum covers that.
+        // Does not use `Entries`, because the log serves entries with damaged padding, which no checksum covers.
         let mut rest = all.as_slice();
         while !rest.is_empty() {
             let header = EntryHeader::decode(rest).expect("only intact entries are served");
@@ -459,7 +459,7 @@ impl Rig {
         Ok(found)
     }
 
-    /// Reads entries for a follower, and waits for the answer: the entries, and the LSN behind them.
+    /// Reads entries for a follower and waits for the result: the entries, and the LSN after them.
     pub fn copies(&mut self, from: Lsn, max: u32) -> Result<(Lsn, Vec<u8>), LaneRead> {
         let mut pieces = Vec::new();
         let answer = self.call(|log, io| log.read_lane(io, from, max, &mut pieces));
@@ -471,7 +471,7 @@ impl Rig {
         self.copies(lsn, 1).map(|(_, entry)| entry)
     }
 
-    /// Waits for a read of the lane's entries. Returns its first LSN, its answer and its pieces.
+    /// Waits for a read of the lane's entries. Returns its first LSN, its result and its pieces.
     pub fn lane_read_done(&mut self, id: ReadId) -> (Lsn, LaneRead, Vec<Piece>) {
         self.run();
         let done = |it: &mut _| matches!(it, LogEvent::LaneReadDone { read, .. } if *read == id);
@@ -501,7 +501,7 @@ impl Rig {
         Ok((end, all))
     }
 
-    /// Reads all entries from an LSN on, without the local ones. Also returns the answer that ended the read.
+    /// Reads all entries starting at `from`, except local entries. Also returns the result that ended the read.
     pub fn all_copies(&mut self, from: Lsn) -> (Vec<(Lsn, Vec<u8>)>, LaneRead) {
         let (mut found, mut at) = (Vec::new(), from);
         loop {
@@ -530,12 +530,12 @@ impl Rig {
         self.copy_for(bytes, false)
     }
 
-    /// As [`Self::copy`]. `may_use_reserve`: the entries may use reserved disk space.
+    /// Like [`Self::copy`]. If `frees_space` is set, the entries may use the disk reserve.
     pub fn copy_for(&mut self, bytes: &[u8], frees_space: bool) -> Result<u32, CopyError> {
         self.lend(bytes, |log, io, piece| log.append_copy(io, piece, frees_space, false))
     }
 
-    /// Calls the log with these bytes in a buffer of the pool.
+    /// Calls the log with these bytes in a pool buffer.
     pub fn lend<T>(
         &mut self,
         bytes: &[u8],
@@ -548,7 +548,7 @@ impl Rig {
         result
     }
 
-    /// Reads a partition from an offset on. Damaged ranges are skipped, and returned as well.
+    /// Reads a partition starting at an offset. Skips damaged ranges, and returns them as well.
     pub fn read_all(
         &mut self,
         partition: PartitionId,
@@ -574,7 +574,7 @@ impl Rig {
         }
     }
 
-    /// Stops the log in an orderly way. No memory and no file may leak.
+    /// Shuts the log down cleanly, and checks that it leaks no memory or files.
     pub fn stop(&mut self) {
         self.call(|log, io| log.stop(io));
         self.run();
@@ -584,7 +584,7 @@ impl Rig {
         assert_eq!(self.disk.open, BTreeMap::new(), "files of a stopped log");
     }
 
-    /// Stops the log and cuts the power. Returns the disk, without any unflushed write.
+    /// Stops the log and cuts the power. Returns the disk with only the fsynced writes.
     pub fn shut_down(&mut self) -> Disk {
         self.stop();
         self.disk.after_power_cut(|_, _| false)

@@ -145,7 +145,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// A body that fills its block, so that the cleaner leaves its segment alone.
 const BODY_BYTES: usize = 3_900;
 
-/// A lane with one copy and 2.4 MB of entries, whose first pass begins now and takes a day.
+/// A single-replica lane with 2.4 MB of entries, whose first scrub pass begins now and takes a day.
 fn scrubbed_daily() -> Rig {
     let mut rig = Rig::fresh();
     rig.commit_each(P, 0..600, BODY_BYTES);
@@ -175,7 +175,7 @@ fn idle_log_is_read_once_per_interval_and_the_reads_have_their_own_counter() {
     assert_eq!((counters.scrub_passes, counters.reads_cold, counters.reads_cold_bytes), (1, 0, 0));
 }
 
-/// Each read ends within the second entry, so the pass reads almost twice the log.
+/// Each read ends inside its second entry, so the pass reads almost twice the size of the log.
 #[test]
 fn pass_over_large_entries_ends_within_its_interval() {
     let config = LogConfig { segment_bytes: 4 << 20, segment_bytes_first: 4 << 20, ..config() };

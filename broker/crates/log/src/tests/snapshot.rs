@@ -130,7 +130,8 @@ fn crash_during_a_rebuild_leaves_the_old_log_an_empty_one_or_the_new_one() {
             seen[at] += 1;
             let mut disk = rig.shut_down();
             if at == 1 {
-                // The log follows from the beginning, and keeps reporting which entries it may have acknowledged.
+                // The log restarts replication from the beginning, but keeps reporting which entries it may have
+                // acknowledged.
                 let bound = position(1, base.first().0);
                 for _ in 0..2 {
                     let mut rig = started_at(disk, resume(0, 1, Some(bound)));
@@ -170,7 +171,7 @@ fn snapshot_from_a_damaged_or_foreign_checkpoint_is_rejected() {
         let mut damaged = entry.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         let read = LaneSnapshot::read(LaneId(3), &damaged);
-        // The padding behind the body is not covered by a checksum.
+        // The padding after the body is not covered by a checksum.
         assert!(read.is_none() || bit / 8 >= entry.len() - 8, "bit {bit}");
         if bit / 8 < entry.len() - 8 {
             assert_eq!(LaneSnapshot::read(LaneId(3), &entry[..bit / 8]), None);

@@ -136,7 +136,7 @@ fn deleted_partitions_do_not_enlarge_later_segments() {
         rig.commit(PartitionId(first), &body(1, 100));
         assert!(rig.log.segment_sizes().min() > least + 500_000);
         all.for_each(|partition| rig.log.delete_partition(partition));
-        // The partition with data goes together with its segment.
+        // The partition that has data is removed along with its segment.
         for tag in 0..60 {
             rig.commit(P, &body(tag, 3_000));
             rig.pass(2_000);
@@ -173,7 +173,7 @@ fn segment_is_not_dropped_while_a_reader_uses_it() {
     rig.stop();
 }
 
-/// Appends batches until the disk is full. Returns their number.
+/// Appends batches until the disk is full, and returns how many were appended.
 fn fill_disk(rig: &mut Rig) -> u32 {
     let mut tag = 0;
     loop {
@@ -222,7 +222,7 @@ fn full_disk_frees_itself_by_retention_alone() {
     rig.stop();
 }
 
-/// Appends an epoch start. There must be room for it, at once or soon.
+/// Appends an epoch start. Space for it must be available, either immediately or soon.
 fn begin_epoch(rig: &mut Rig, epoch: u64) {
     if rig.call(|log, io| log.appender().append_epoch_start(io, Epoch(epoch))).is_err() {
         rig.pass(10_000);
@@ -259,7 +259,7 @@ const MIB: u64 = 1 << 20;
 const FRAME: u32 = 1 << 20;
 
 /// A leader with 1,000 producers and 600 batches of 7 KB, which its follower is missing. On the follower's disk,
-/// ordinary batches leave 64 MiB free, copied ones 22 MiB, and entries that free space 8 MiB.
+/// ordinary batches leave 64 MiB free, replicated ones 22 MiB, and entries that free space 8 MiB.
 fn leader_and_full_follower(free_bytes: u64) -> (Rig, Rig) {
     let segment_bytes = 16 * MIB;
     let mut lead =
@@ -318,7 +318,7 @@ fn copied_batches_leave_a_quarter_of_the_reserved_disk_space() {
     let lacks = |rig: &Rig| lead.log.next_lsn().0 - rig.log.next_lsn().0;
     assert!(rig.log.next_lsn() > before && lacks(&rig) > 300, "it lacks {}", lacks(&rig));
     assert!(rig.disk.free_bytes >= 22 * MIB, "{}", rig.disk.free_bytes);
-    // The log's own entries still find room.
+    // There is still space for the log's own entries.
     for epoch in 1..100 {
         begin_epoch(&mut rig, epoch);
     }
@@ -376,7 +376,7 @@ fn active_segment_is_zeroed_ahead_only_for_small_commits() {
         config.segment_bytes_first = 8 << 20;
         config.body_bytes_max = 256 << 10;
         let mut rig = Rig::started(config, Disk::new());
-        // These commits set the moving average.
+        // These write groups set the moving average.
         rig.commit_each(P, 0..40, len);
         let before = rig.log.counters().clone();
         rig.commit_each(P, 0..count, len);
@@ -416,7 +416,7 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
             rig.run();
         }
         rig.pass(10_000);
-        // No write completes any more, so commits stay in flight.
+        // Writes no longer complete, so write groups stay in flight.
         let refused = loop {
             match rig.append(P, &body(tag, 3_000)) {
                 Ok(_) if rig.log.wants_turn() => rig.call(|log, io| log.on_turn(io)),
@@ -449,7 +449,7 @@ fn is_zero(order: &DiskOrder) -> bool {
     matches!(order, DiskOrder::Zero { .. })
 }
 
-/// A log with segments of 1 MiB whose disk completes everything but a step of zeros.
+/// A log with 1 MiB segments, whose disk completes every request except one step of zero-filling.
 fn rig_with_hung_zeros() -> Rig {
     let bytes = 1 << 20;
     let config = LogConfig {
@@ -514,14 +514,14 @@ fn roll_waits_for_zeros_in_flight() {
     rig.stop();
 }
 
-/// Appends a log start while the last commits are in flight, and seals its segment before it is durable. Returns false
-/// if that did not happen with `fill` commits in front of it.
+/// Appends a log start while the last write groups are in flight, and seals its segment before the log start is
+/// durable. Returns false if that did not happen with `fill` write groups before it.
 fn log_start_reported_before_a_roll(fill: u32) -> bool {
     let config = LogConfig { gather_bytes: 1, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.log.open_partition(P, Retention { bytes: Some(20 << 10), ..Retention::default() });
     rig.commit_each(P, 0..fill, 3_000);
-    // Retention is due. Its orders stay in flight.
+    // Retention is due, and its disk requests stay in flight.
     let (rolls, next) = (rig.log.counters().rolls, rig.log.next_lsn());
     rig.now.monotonic = rig.now.monotonic + Nanos::from_secs(2);
     rig.call(|log, io| log.on_wake(io));

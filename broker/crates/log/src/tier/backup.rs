@@ -1,11 +1,7 @@
-//! Reads the backup of a lane for a restore, as far as it is intact.
+//! Reads a lane's backup for a restore, as far as it is intact.
 //!
-//! Missing offsets alone would pass for compacted ones. So each lost range becomes a *lost mark*, as after a corruption
-//! on all replicas: readers get an error that names the offsets, and can go on behind them.
-//!
-//! The *backup* has the uploaded records that are never evicted, such as compacted ones. They lie
-//! in objects called *packs*. A *catalog* indexes some packs, and the *root* lists the catalogs. An
-//! *extent* is one partition's batches in a pack.
+//! Offsets that are simply missing would look as if they had been compacted. So each lost range is marked as lost, just
+//! as after corruption on all replicas: readers get an error that names the offsets, and can continue after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,7 +24,7 @@ use crate::state::epochs::Epochs;
 /// A catalog of the backup, or the id of an unreadable one with the reason.
 pub type Listed = Result<Catalog, (ObjectId, BucketError)>;
 
-/// The batches of some consecutive LSNs: those of a pack, or of an unreadable catalog.
+/// The batches in a contiguous LSN range, which belongs to one pack or one unreadable catalog.
 #[derive(Debug, Default)]
 pub struct Stretch {
     /// Each with its body.
@@ -45,10 +41,10 @@ struct Hole {
     lsns: Range<Lsn>,
 }
 
-/// Returns the catalogs of the backup, the oldest first.
+/// Returns the backup's catalogs, oldest first.
 ///
 /// # Errors
-/// The root is unreadable and the packs do not make up for it, or the bucket fails.
+/// If the root is unreadable and the packs cannot make up for it, or the bucket fails.
 pub async fn load_catalogs(
     bucket: &Bucket,
     folder: LaneFolder,
@@ -70,9 +66,9 @@ pub async fn load_catalogs(
         return Ok(catalogs.into_iter().map(Ok).collect());
     }
 
-    // Otherwise treat neighboring unreadable catalogs as one loss, and salvage the packs in its
-    // range. Such a pack may be from an earlier backup. So batches below `tombstone_end` count as
-    // lost: the tombstones that deleted their values may be gone.
+    // Otherwise treat adjacent unreadable catalogs as one loss, and salvage the packs in its range. Such a pack may be
+    // from an earlier backup, so batches below `tombstone_end` count as lost, because the tombstones that deleted their
+    // values may be gone.
     let mut listed = listed?;
     listed.dedup_by(|next, one| next.is_err() && one.is_err());
     let tombstone_end =
@@ -129,7 +125,7 @@ fn lost_between(before: &[Listed], after: &[Listed], tier: &TierImage) -> LostCa
 
 impl Stretch {
     /// # Errors
-    /// The bucket fails.
+    /// If the bucket fails.
     pub async fn of_pack(
         bucket: &Bucket,
         folder: LaneFolder,
@@ -146,7 +142,7 @@ impl Stretch {
             Err(error) => error,
         };
 
-        // This reads the pack again, so a fault on the way loses nothing.
+        // This reads the pack again, so a fault in transit loses nothing.
         let salvaged = pack.salvage(bucket, folder, extents).await?;
         let mut stretch = Self { cause: Some((pack.object.id, error)), ..Self::default() };
         let all: Vec<_> = extents.iter().zip(salvaged).collect();
@@ -193,7 +189,7 @@ impl Stretch {
         self.batches.push((header, body));
     }
 
-    /// Forgets the losses below each partition's first wanted offset, and below an LSN.
+    /// Drops the losses that are below their partition's first wanted offset, or below the given LSN.
     pub fn trim_holes(&mut self, first_lsn: Lsn, first_wanted: impl Fn(PartitionId) -> Offset) {
         self.holes.retain_mut(|hole| {
             hole.offsets.start = hole.offsets.start.max(first_wanted(hole.partition));
@@ -202,7 +198,7 @@ impl Stretch {
         });
     }
 
-    /// `None` if no record is lost.
+    /// Returns `None` if no records are lost.
     pub fn loss(&self, lane: LaneId) -> Option<Defect> {
         let (object, error) = self.cause.clone().filter(|_| !self.holes.is_empty())?;
         let offsets: Vec<_> =
@@ -210,14 +206,14 @@ impl Stretch {
         Some(Defect { lane, object, error, partition_count: offsets.len(), offsets, is_lost: true })
     }
 
-    /// Returns the batches and the lost marks in the order of LSNs. `time`: the append time of the marks.
+    /// Returns the batches and the markers for lost offsets, in LSN order. `time` is the append time for the markers.
     pub fn into_entries(
         mut self,
         lane: LaneId,
         epochs: &Epochs,
         time: i64,
     ) -> Vec<(EntryHeader, Bytes)> {
-        // Each lost batch has left an LSN free. If the hole that ends first chooses first, every hole finds one.
+        // Each lost batch has left an LSN free. If holes pick in order of their end, every hole finds one.
         self.holes.sort_by_key(|hole| hole.lsns.end);
         let mut used: BTreeSet<Lsn> = self.batches.iter().map(|(header, _)| header.lsn).collect();
         for hole in &self.holes {
@@ -256,7 +252,7 @@ impl Hole {
         epochs: &Epochs,
         time: i64,
     ) -> Option<(EntryHeader, Bytes)> {
-        // A longer range is marked at its end, where it leads readers on to the next batch.
+        // A range that is too long is marked at its end, so that the marker leads readers to the next batch.
         let offsets = u32::try_from(self.offsets.end.0 - self.offsets.start.0).unwrap_or(u32::MAX);
         let header = EntryHeader {
             kind: EntryKind::Batch,

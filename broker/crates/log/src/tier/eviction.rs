@@ -1,12 +1,10 @@
-//! Eviction: the leader moves local starts in a lane checkpoint, and the cleaner of each replica frees the space as it
-//! does below a log start. A record leaves the disks only when a committed root lists it (I27).
+//! Evicts records from the local disks. The leader advances local starts in a lane checkpoint, and each replica's
+//! cleaner frees the space just as it does below a log start offset. A record is evicted only once a committed root
+//! lists it (I27).
 //!
-//! A partition's *local start* is its first offset on the disks. It moves past the partition's
-//! batches in a sealed segment when those are old enough, exceed the local size, or a disk is low.
-//! Consumers then read them from the bucket.
-//!
-//! The *root* is the lane's top index in the bucket, and the *image* is the part of a lane
-//! checkpoint that names it. The *history* is the uploaded records that consumers can read there.
+//! A partition's local start is its first offset on the disks. It advances past the partition's batches in a sealed
+//! segment when they are old enough, when they exceed the local size limit, or when a disk is low on space. Consumers
+//! then read them from the bucket.
 
 use std::sync::Arc;
 
@@ -20,11 +18,11 @@ use crate::format::tier::TierImage;
 use crate::state::partitions::Partition;
 use crate::step::{BucketAccess, Common, Tiering};
 
-/// The image for the leader's next lane checkpoint: with the result of an upload, and with new local starts.
+/// The tiering state for the leader's next lane checkpoint, including an upload's result and new local starts.
 #[derive(Default)]
 pub struct NextImage {
     pub image: Option<Arc<TierImage>>,
-    /// Records are due, and may leave once the uploader has seen that the root still exists.
+    /// Records are due for eviction, but must wait until the uploader has confirmed that the root still exists.
     pub awaits_root_check: bool,
 }
 
@@ -40,8 +38,8 @@ pub fn next_tier_image(
         return NextImage::default();
     };
 
-    // An upload in progress has a copy of the image, which would take the local starts back.
-    // The founder names a bucket: an image of another bucket allows no eviction.
+    // An upload in progress holds a copy of the tiering state, which would revert the local starts. The founder
+    // identifies the bucket, and tiering state from another bucket allows no eviction.
     let may_evict = |access: &&BucketAccess| {
         access.may_evict && access.founder == image.founder && !uploader.is_uploading()
     };
@@ -53,7 +51,7 @@ pub fn next_tier_image(
     for partition in log.partitions.existing() {
         let Tiering::Evicted { age_ms, bytes } = partition.tiering else { continue };
 
-        // A record may leave only if the history has it, and its transaction has ended.
+        // A record may be evicted only if it is in the remote log and its transaction has ended.
         let listed = image.partition(partition.id);
         let limit = listed.history_end.min(log.tail.transactions.stable_end(partition));
         let start = listed.local_start.max(partition.log_start);
@@ -64,9 +62,9 @@ pub fn next_tier_image(
         let cutoff = time.saturating_sub_unsigned(age_ms.unwrap_or(access.local_age_ms));
         let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
         if due > start {
-            // A store may lose its newest objects. So records leave only if the leader has recently
-            // read or written the root, and knows of no missing or damaged object. `trusts_root`
-            // has the exception for a low disk.
+            // An object store may lose its newest objects. So records are evicted only if the leader has recently read
+            // or written the root, and knows of no missing or damaged object. See `trusts_root` for the exception when
+            // disk space is low.
             if !uploader.trusts_root(common, log, now) {
                 return NextImage { image: Some(image), awaits_root_check: true };
             }
@@ -81,7 +79,7 @@ pub fn next_tier_image(
     NextImage { image: Some(image), awaits_root_check: false }
 }
 
-/// End of the partition's batches in the sealed segments that it need not keep.
+/// End of the partition's batches in the sealed segments that no longer need to be kept locally.
 fn due_for_eviction(
     log: LogView<'_>,
     partition: &Partition,
@@ -93,8 +91,8 @@ fn due_for_eviction(
     let mut end = Offset(0);
 
     for (sealed, part) in log.segments.parts_from(partition) {
-        // `part` is the partition's batches in this segment, and `rest` its live bytes in all later
-        // segments. If those alone reach the local size, the part may go.
+        // `part` is the partition's batches in this segment, and `rest` is its live bytes in all later segments. If
+        // those alone reach the local size limit, the part may be evicted.
         rest = rest.saturating_sub(part.bytes - part.expired_bytes);
         let is_due = part.time_max < cutoff
             || kept_bytes.is_some_and(|kept| rest >= kept)
@@ -107,7 +105,8 @@ fn due_for_eviction(
     end
 }
 
-/// On a low disk: the end of the oldest quarter of the segments that have records to evict. Otherwise 0.
+/// If disk space is low, returns the end of the oldest quarter of the segments that have records to evict. Otherwise
+/// returns 0.
 fn forced_eviction_end(common: &Common, log: LogView<'_>) -> Lsn {
     if !log.is_disk_low(common) {
         return Lsn(0);

@@ -1,28 +1,25 @@
-//! The lane's side of the bucket. The leader uploads committed batches, and every replica then *evicts* old ones from its
-//! disk. The log start keeps its meaning: a reader below the *local start* is served from the bucket.
+//! A lane's side of tiered storage. The leader uploads committed batches, and every replica then evicts old ones from
+//! its disk. The log start offset keeps its meaning: a read below the local start is served from the bucket.
 //!
 //! ```text
 //! scan the log ─ packs ─ catalogs ─ root ─ lane checkpoint names the root ─ a later one moves local starts ─ cleaner
 //! ```
-//! No append, election or local read waits for the bucket (I29). A deposed leader can leave only unused objects.
+//! No append, election or local read waits for the bucket (I29). The worst that a deposed leader can do is leave unused
+//! objects behind.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | pack, catalog, root | An object with batches; an index of some packs; and the list of a lane's catalogs. |
-//! | image | A [`TierImage`](crate::format::tier::TierImage): the part of a lane checkpoint that names the root, and says how far it reaches. |
-//! | history | The uploaded records of the partitions that only expire. They may be evicted, and consumers read them there. |
-//! | backup | The uploaded records of all other partitions, such as compacted ones. Only a restore reads them. |
-//! | renewal | An upload of the whole backup from the disk again. That drops the records which the cleaner has removed. |
-//! | repack | A rewrite of packs in the history, without their dead records. |
-//! | cut | The LSN at which a *restore point*, a consistent copy of the whole cluster, has this lane. |
-//! | chain | The lane's series of roots in one bucket. Its random number names their folder. |
-//! | generation | The number of the cluster's *claim*, its right to write to the bucket. |
-//! | repair | Makes a new root after a loss of objects, from the other objects and from the disk. |
+//! A lane's tiering state is the [`TierImage`](crate::format::tier::TierImage) in its lane checkpoint, which names the
+//! root and records how far it reaches. Successive roots in one bucket form a chain, whose random number names their
+//! folder.
 //!
-//! Read `uploader` first, then `scan` and `eviction`. `restore` makes segments from a restore
-//! point. Evicted records are served by `read/bucket`, and expire in `retention/bucket.rs`.
+//! Partitions whose records only ever expire are uploaded to the remote log, and all others, such as compacted ones, to
+//! the backup. To drop the records that the cleaner has removed, a renewal uploads the whole backup from the disk
+//! again. In the remote log, a repack rewrites packs without their dead records. If objects are lost, a repair builds a
+//! new root from the remaining objects and the disk.
 //!
-//! The crate `history` has the objects. `broker/docs/internals/decisions/0038` has the reasons.
+//! Read `uploader` first, then `scan` and `eviction`. `restore` builds segments from a restore point. Evicted records
+//! are served by `read/bucket`, and expire in `retention/bucket.rs`.
+//!
+//! The `history` crate defines the objects, and `broker/docs/internals/decisions/0038` gives the rationale.
 
 mod backup;
 mod evicted_times;
@@ -42,17 +39,17 @@ pub use view::LogView;
 
 use crate::read::ReadFailure;
 
-/// A lane's use of the bucket, as one replica knows it.
+/// A lane's tiered storage status, as seen by one replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierStatus {
     /// Estimate of the bytes in the log that are not uploaded yet.
     pub backlog_bytes: u64,
     pub history_bytes: u64,
     pub backup_bytes: u64,
-    /// The partitions that have live records only in the bucket.
+    /// Number of partitions with live records that exist only in the bucket.
     pub evicted_partitions: u32,
-    /// Why the leader's last upload has failed. `None` after one has succeeded.
+    /// Why the leader's last upload failed. `None` after a successful upload.
     pub upload_failure: Option<UploadFailure>,
-    /// A read that has failed within the last minute.
+    /// A read that failed within the last minute.
     pub read_failure: Option<ReadFailure>,
 }

@@ -1,12 +1,9 @@
-//! The lane's side of a repair: it says which records the history must have, and takes the new root
-//! into its image. `corelog_history::Repair` does the work.
+//! The lane's side of a repair, which builds a new root after objects were lost. This module determines which records
+//! the remote log must have, and adopts the new root into the tiering state. `corelog_history::Repair` does the actual
+//! work.
 //!
-//! Lost objects may have had records that the disks still have. The repair then moves the ends in
-//! the history back, and a renewal uploads all later batches, as after a change of a policy.
-//!
-//! A *repair* makes a new *root*, the lane's top index in the bucket, after a loss of objects. The
-//! *image* is the part of a lane checkpoint that names the root. The *history* has the uploaded
-//! partitions that only expire, and the *backup* all others. A *renewal* uploads the backup again.
+//! The lost objects may have held records that are still on the disks. The repair then moves the remote log's end
+//! offsets back, and a backup renewal uploads all later batches, as it does after a policy change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +18,7 @@ use super::view::LogView;
 use crate::format::tier::{Renewal, TierImage};
 use crate::step::RepairOrder;
 
-/// `None` if the lane has uploaded nothing.
+/// Returns `None` if the lane has uploaded nothing.
 pub fn plan(
     log: LogView<'_>,
     lane: LaneId,
@@ -75,7 +72,7 @@ pub fn plan(
     })
 }
 
-/// Returns `None` if the root stays as it is. `open`: see [`LogView::open_transactions`].
+/// Returns `None` if the root is unchanged. For `open`, see [`LogView::open_transactions`].
 pub async fn run(
     repair: Repair,
     mut upload: Upload,
@@ -97,14 +94,13 @@ pub async fn run(
             .and_modify(|listed| listed.history_end = listed.history_end.min(*end));
     }
     if needs_renewal {
-        // No restore point takes a backup of an earlier generation, so points wait for the renewal.
+        // A restore point never uses a backup from an earlier generation, so restore points wait for the renewal.
         image.backup.generation = generation - 1;
         image.begin_renewal(Renewal { position: Lsn(0), generation, erased: image.backup.erased });
     }
-    // An *erasure* removes all bytes of deleted topics, and `erased` numbers the last complete one.
-    // The repaired root lists other packs, which may have such bytes again: from an erasure in
-    // progress or, if the bucket was set back, from earlier ones. Lowering the number makes the
-    // erasure run again.
+    // `erased` is the number of the last completed erasure. The repaired root lists different packs, which may again
+    // contain data of deleted topics: from an erasure in progress or, if the bucket was rolled back, from earlier ones.
+    // Lowering the number makes the erasure run again.
     if has_other_packs {
         let erased = image.backup.erased.saturating_sub(1);
         root.owes_erasure |= image.backup.erased > 0;

@@ -1,13 +1,10 @@
-//! Makes the segments of a lane from a restore point. They look like segments that the cleaner has rewritten:
+//! Builds a lane's segments from a restore point. They look like segments that the cleaner has rewritten:
 //!
 //! ```text
 //! │ gap, batch of the backup, gap, batch of the backup, … │ batches that the restore adds │ lane checkpoint │
 //! ```
-//! The history stays in the bucket: each partition's local start is the end of its history. So an ordinary start of a
-//! lane with one copy reads the result, and groups, queues and transactions need no import.
-//!
-//! The *history* has the uploaded partitions that only expire, and the *backup* all others, such as
-//! compacted ones. The *cut* is the LSN at which the restore point has this lane.
+//! The remote log stays in the bucket, and each partition's local start is set to the end of its remote log. So the
+//! ordinary startup of a single-replica lane can read the result, and groups, queues and transactions need no import.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -41,7 +38,7 @@ use crate::step::{Body, NO_PARTITION, PartitionBounds};
 use crate::store::footer::footer_blocks;
 use crate::store::segment::{ActiveSegment, IndexLocation, POINTS_TARGET, SealedSegment};
 
-/// A segment ends with the entry that reaches this size.
+/// A segment ends with the entry that brings it to this size.
 const SEGMENT_BYTES: usize = 64 << 20;
 
 /// The data directory that a lane is restored into.
@@ -49,7 +46,7 @@ const SEGMENT_BYTES: usize = 64 << 20;
 pub struct RestoreTarget {
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// The times of the point, and of the restore.
+    /// The time of the restore point, and the time of the restore.
     pub time: Wall,
     pub now: Wall,
 }
@@ -61,7 +58,8 @@ pub struct RestoredFile {
     pub content: Vec<u8>,
 }
 
-/// The restore of one lane: [`Self::load`], [`Self::copy`], any [`Self::append`], and [`Self::finish`].
+/// Restores one lane. Call [`Self::load`], [`Self::copy`], [`Self::append`] any number of times, and then
+/// [`Self::finish`].
 #[derive(Debug)]
 pub struct LaneRestore {
     bucket: Bucket,
@@ -71,7 +69,7 @@ pub struct LaneRestore {
     tier: TierImage,
     epochs: Epochs,
     catalogs: Vec<Listed>,
-    /// The end of each partition's last batch so far, and of the last of all batches.
+    /// The end of each partition's last batch so far, and of the last batch overall.
     copied_ends: BTreeMap<PartitionId, Offset>,
     copied_end: Lsn,
     losses: Vec<Defect>,
@@ -88,10 +86,10 @@ pub struct LaneRestore {
 }
 
 impl LaneRestore {
-    /// Reads the lane's state and the catalogs of its backup. `random` gives the nonces of the segments.
+    /// Reads the lane's state and its backup catalogs. `random` supplies the segment nonces.
     ///
     /// # Errors
-    /// The state or the root is missing or damaged, or the bucket fails.
+    /// If the state or the root is missing or damaged, or the bucket fails.
     pub async fn load(
         bucket: &Bucket,
         point: &LanePoint,
@@ -104,7 +102,7 @@ impl LaneRestore {
         let mut state = checkpoint::decode(&body).ok_or_else(damaged)?;
         state.partitions.sort_by_key(|partition| partition.partition);
 
-        // The history is not copied, so all of it counts as evicted.
+        // The remote log is not copied, so all of it counts as evicted.
         let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
         let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
         for listed in tier.partitions.values_mut() {
@@ -120,10 +118,9 @@ impl LaneRestore {
         let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
         let first_lsn = Lsn(first.ok_or_else(damaged)?.first_lsn);
 
-        // Choose the append time of the entries that the restore adds. If the pause since the point
-        // counts as ordinary downtime, that is the present time, so that a gap in the offsets does
-        // not expire before the new records. Otherwise the lane will record a jump of its clock,
-        // which keeps an entry with the point's time young.
+        // Choose the append time for the entries that the restore adds. If the pause since the restore point counts as
+        // ordinary downtime, use the current time, so that an offset jump does not expire before the new records.
+        // Otherwise the lane will record a clock jump, which keeps an entry with the restore point's time from aging.
         let pause_ms = target.now.0.saturating_sub(target.time.0);
         let append_time =
             if is_downtime(pause_ms, &state.upkeep.clock_steps) { target.now } else { target.time };
@@ -171,32 +168,32 @@ impl LaneRestore {
         Position { epoch: self.epochs.last(), end: self.tier.uploaded_end }
     }
 
-    /// The live records that [`Self::copy`] has found lost, by object.
+    /// The live records that [`Self::copy`] found to be lost, by object.
     pub fn losses(&self) -> &[Defect] {
         &self.losses
     }
 
-    /// Bytes that [`Self::copy`] reads, at most.
+    /// Upper bound on the bytes that [`Self::copy`] reads.
     pub fn backup_bytes(&self) -> u64 {
         self.tier.backup.bytes
     }
 
-    /// Reads the backup. `on_batch` sees the header and body of each batch that is restored, in the order of LSNs.
-    /// `on_file` gets the segments that are complete.
+    /// Reads the backup. `on_batch` is called with the header and body of each restored batch, in LSN order. `on_file`
+    /// is called with each completed segment.
     ///
     /// # Errors
-    /// The bucket fails, its batches do not fit the lane, or `on_file` fails.
+    /// If the bucket fails, its batches do not match the lane, or `on_file` fails.
     pub async fn copy<E: From<BucketError>>(
         &mut self,
         memory: &mut dyn Memory,
         mut on_batch: impl FnMut(&EntryHeader, &[u8]),
         mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
     ) -> Result<(), E> {
-        // The aborted transactions that the lane still knew at the cut, each by its marker's
-        // offset. Batches of other aborted transactions are left out, or readers would see them.
+        // The aborted transactions that the lane still knew about at the cut, keyed by their marker's offset. Batches
+        // of other aborted transactions are left out, or readers would see them.
         let known = self.state.transactions.aborted.iter();
         let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
-        // A batch from before the first epoch lay in a segment that was dropped, so it is dead.
+        // A batch from before the first epoch was in a segment that has been dropped, so it is dead.
         let log_first = self.first_lsn;
 
         let catalogs = std::mem::take(&mut self.catalogs);
@@ -242,16 +239,16 @@ impl LaneRestore {
         Ok(())
     }
 
-    /// Notes the losses of a stretch, and returns its entries.
+    /// Records a stretch's losses, and returns its entries.
     fn entries_of(&mut self, mut stretch: Stretch) -> Vec<(EntryHeader, Bytes)> {
         stretch.trim_holes(self.copied_end, |partition| self.first_wanted(partition));
         self.losses.extend(stretch.loss(self.folder.lane));
         stretch.into_entries(self.folder.lane, &self.epochs, self.target.time.0)
     }
 
-    /// Adds an entry of the backup to the next segment.
+    /// Adds an entry from the backup to the next segment.
     fn keep(&mut self, header: EntryHeader, body: Bytes) -> Result<(), BucketError> {
-        // The object comes from outside, and the output relies on ascending LSNs in known epochs.
+        // The object is external input, and the output relies on ascending LSNs in known epochs.
         let is_in_place = (self.copied_end..self.tier.uploaded_end).contains(&header.lsn)
             && self.epochs.of(header.lsn) == Some(header.epoch);
         if !is_in_place {
@@ -281,7 +278,7 @@ impl LaneRestore {
         self.state.partitions.binary_search_by_key(&partition.0, |image| image.partition)
     }
 
-    /// Adds a batch behind the cut, as if the lane had appended it.
+    /// Adds a batch after the cut, as if the lane had appended it.
     pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) {
         let at = self.position_of(partition).unwrap_or_else(|at| {
             let new =
@@ -326,7 +323,7 @@ impl LaneRestore {
         state.upkeep.checkpoint_end = self.next_lsn.0 + 1;
         state.upkeep.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
 
-        // The backup has brought back values that the lane had purged. Their tombstones must outlast them again.
+        // The backup has brought back values that the lane had purged, so their tombstones must outlive them again.
         for point in &mut state.upkeep.compactions {
             point.tombstone_end = 0;
             point.tombstones = Tombstones::None;
@@ -342,7 +339,7 @@ impl LaneRestore {
         self.lay_out(memory, self.next_lsn, state.partitions)
     }
 
-    /// Makes a segment of the pending entries. `states`: the partitions for its footer.
+    /// Builds a segment from the pending entries. `states` lists the partitions for its footer.
     fn lay_out(
         &mut self,
         memory: &mut dyn Memory,
@@ -407,7 +404,7 @@ impl LaneRestore {
     }
 }
 
-/// Whether a batch is aborted, and the lane has dropped its range. Nothing would hide it from readers.
+/// Whether a batch was aborted and the lane has dropped its aborted range, so that nothing would hide it from readers.
 fn is_purged(
     header: &EntryHeader,
     body: &[u8],

@@ -1,16 +1,11 @@
-//! Reads a range of the log, in the order of LSNs, and stores its batches as packs. At its end it writes the catalogs and
-//! the root. Entries other than batches are left out: a checkpoint stands for them, as it does for the cleaner.
+//! Reads a range of the log in LSN order, and stores its batches as packs. At the end it writes the catalogs and the
+//! root. Entries other than batches are left out, because a checkpoint replaces them, as it does for the cleaner.
 //!
 //! ```text
 //! advance: read ─ on_read: each batch into the open pack ─ store a full pack ─ … ─ finish
 //! ```
-//! There are two open packs, one for the history and one for the backup. The scan waits for one
-//! read or one store at a time.
-//!
-//! A *pack* is an object with batches, a *catalog* indexes some packs, and the *root* lists the
-//! catalogs. The *history* has the partitions that only expire, and the *backup* all others. The
-//! history serves consumers, and the backup only restores. A *renewal* uploads the whole backup
-//! again, without what the cleaner has removed since. A *cut* is the lane's end in a restore point.
+//! There are two open packs, one for the remote log and one for the backup. The scan has one read or one store in
+//! flight at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,38 +31,38 @@ use crate::state::partitions::Partitions;
 use crate::state::transactions::Transactions;
 use crate::step::{BucketAccess, LaneRead, Pace, Priority, ReadId, Tiering};
 
-/// Size of a read, and of one that has to catch up with the producers.
+/// Size of a normal read, and of a read when the scan has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;
 const HURRIED_READ_BYTES: u32 = 1 << 20;
-/// A scan ends after so many packs, or after reading twice their bytes, unless it is for a cut.
-/// That bounds its index, and the wait of other lanes.
+/// A scan ends after this many packs, or after reading twice their size, unless it is for a cut. This bounds the size
+/// of its index and the time that other lanes wait.
 const PACKS_MAX: usize = 16;
-/// It also ends with the first pack that is stored after this time. A failure or a change of leaders costs the whole
-/// scan, so a lane that is disturbed often would otherwise never finish one.
+/// A scan also ends with the first pack that is stored after this time. A failure or a leader change loses the whole
+/// scan, so a lane that is interrupted often would otherwise never finish one.
 const DURATION_MAX: Nanos = Nanos::from_secs(5);
-/// A batch counts as old, and its upload is limited in speed, once it has this age in ms.
+/// Age in ms from which a batch counts as old, so that its upload is rate-limited.
 const OLD_MS: i64 = 15 * 60_000;
 
 #[derive(Debug)]
 pub struct Scan {
     goal: Goal,
-    /// The lane's image, with all batches that were read so far.
+    /// The lane's tiering state, including all batches read so far.
     image: TierImage,
     upload: Upload,
-    /// The entries that are not read yet.
+    /// The entries that have not been read yet.
     position: Lsn,
     end: Lsn,
     read_bytes: usize,
     began_at: Monotonic,
-    /// The first offset that was read of each partition.
+    /// The first offset read from each partition.
     first_offsets: BTreeMap<PartitionId, Offset>,
     history: Packs,
     backup: Packs,
     wait: Wait,
     pace: Pace,
-    /// The limit of the speed allows the next read at this time.
+    /// When the rate limit allows the next read.
     allowed_at: Monotonic,
-    /// A lane with one copy gives up entries up to this LSN if they are unreadable, since an earlier scan has failed there.
+    /// A single-replica lane skips unreadable entries up to this LSN, since an earlier scan already failed there.
     suspect: Option<Lsn>,
     /// The bucket has no copy of this entry, which is marked as lost.
     without_copy: Option<Lsn>,
@@ -75,11 +70,11 @@ pub struct Scan {
 
 #[derive(Debug)]
 pub enum Goal {
-    /// Uploads entries behind [`TierImage::uploaded_end`].
+    /// Uploads the entries after [`TierImage::uploaded_end`].
     Extend,
-    /// The same, exactly up to this checkpoint of the lane.
+    /// The same, but exactly up to this lane checkpoint.
     Cut(Box<CheckpointImage>),
-    /// Continues the renewal of the backup.
+    /// Continues the backup renewal.
     Renew,
 }
 
@@ -102,23 +97,23 @@ enum Wait {
     Put(Destination, Job<Result<StoredPack, BucketError>>),
     /// The log cannot read this entry.
     Unreadable(Lsn),
-    /// A renewal takes corrupt entries from the objects that it replaces.
+    /// A renewal recovers corrupt entries from the objects that it replaces.
     Copies(Corrupt, Job<Result<Vec<(EntryHeader, Bytes)>, BucketError>>),
 }
 
 /// The entries at the scan's position that the disks have lost.
 #[derive(Clone, Copy, Debug)]
 enum Corrupt {
-    /// One batch, which has kept its header.
+    /// One batch whose header survived.
     Marked(EntryHeader),
     UpTo(Lsn),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Haste {
-    /// The scan takes at most half of the time of a busy lane.
+    /// In a busy lane, the scan takes at most half of the time.
     None,
-    /// The backlog is too large for a restore point. Only the limit for old records holds.
+    /// The backlog is too large for a restore point, so only the rate limit for old records applies.
     Behind,
     DiskFull,
 }
@@ -173,7 +168,7 @@ impl Scan {
         matches!(self.goal, Goal::Renew)
     }
 
-    /// Whether this is a renewal for which neither restore points nor an erasure wait.
+    /// Whether this is a renewal that no restore point or erasure is waiting for.
     pub fn is_optional_renewal(&self) -> bool {
         let backup = self.image.backup;
         self.is_renewal()
@@ -190,11 +185,11 @@ impl Scan {
         matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at().max(self.allowed_at))
     }
 
-    /// Stores a pack that is full, or reads on. With `keeps_all`, a cut is taken but not stored yet.
-    /// Expired batches are then uploaded too, since they may have been alive at the cut.
+    /// Stores a full pack, or continues reading. `keeps_all` means that a cut was taken but is not stored yet. Expired
+    /// batches are then uploaded too, since they may have been live at the cut.
     ///
     /// # Errors
-    /// The bucket has failed.
+    /// If the bucket fails.
     pub fn advance(
         &mut self,
         reads: &mut Reads,
@@ -266,7 +261,7 @@ impl Scan {
         let backup = &self.backup.open;
         let is_memory_full = history.bytes() + backup.bytes() >= pack_bytes;
 
-        // The two packs share one limit of memory, and the larger one makes room.
+        // The two packs share one memory limit, so store the larger one to make space.
         let destination = if history.is_index_full() {
             Destination::History
         } else if backup.is_index_full() {
@@ -282,7 +277,7 @@ impl Scan {
         self.wait = Wait::Put(destination, Job::new(self.upload.put_pack(pack)));
     }
 
-    /// Takes the answer to a read, and releases its pieces.
+    /// Handles a read result, and releases its pieces.
     pub fn on_read(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -296,7 +291,7 @@ impl Scan {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
             // Only segments without live records are dropped.
             LaneRead::Gone { first } => self.position = first.min(self.end),
-            // The bytes may be intact, and eviction would destroy them if the scan went on.
+            // The bytes may be intact, and eviction would destroy them if the scan continued.
             LaneRead::Unreadable { lsn, is_device_error: true } => {
                 self.wait = Wait::Unreadable(lsn)
             }
@@ -313,9 +308,9 @@ impl Scan {
                     continue;
                 }
                 let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
-                // Stop if a search for copies in the bucket is running, or begins here. A renewal
-                // begins one for a batch that is marked as lost, since the old backup may have it
-                // intact. `without_copy` keeps it from searching for the same batch twice.
+                // Stop if a search for copies in the bucket is running, or starts here. A renewal starts one for a
+                // batch that is marked as lost, since the old backup may have it intact. `without_copy` prevents a
+                // second search for the same batch.
                 if matches!(self.wait, Wait::Copies(..))
                     || header.is_lost(body)
                         && self.without_copy != Some(header.lsn)
@@ -336,14 +331,14 @@ impl Scan {
             cx.io.memory.release(piece.slot);
         }
 
-        // Only old records are limited in speed. New ones must keep up with the producers.
+        // Only old records are rate-limited, because the upload of new ones must keep up with the producers.
         let pause = Nanos(old_bytes * 1_000_000_000 / access.bytes_per_second.max(1));
         self.allowed_at = self.allowed_at.max(cx.io.now.monotonic) + pause;
     }
 
-    /// A replicated lane waits for the entry's repair: eviction would remove the intact copies too.
-    /// A lane with one copy gets no repair, and skips the entry when a second scan fails there.
-    /// Readers of the bucket then find its offsets lost, as they do on the disk.
+    /// A replicated lane waits for the entry to be repaired, because eviction would remove the intact copies too. A
+    /// single-replica lane cannot repair it, so it skips the entry when a second scan fails there. Readers of the
+    /// bucket then see its offsets as lost, as they do on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
         // `suspect < Some(lsn)` means that no earlier scan has failed here or further on; `None` is
         // lower than any LSN.
@@ -365,7 +360,7 @@ impl Scan {
         }
     }
 
-    /// Begins to search the bucket for the entries from this LSN on. Returns false if it cannot have them.
+    /// Starts searching the bucket for the entries from this LSN on. Returns false if the bucket cannot have them.
     fn look_for_copies(&mut self, from: Lsn, corrupt: Corrupt) -> bool {
         let Some(root) = self.image.root.filter(|_| self.is_renewal()) else { return false };
         let end = match corrupt {
@@ -430,9 +425,9 @@ impl Scan {
         let history_end = self.image.partition(partition).history_end;
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
-        // Compaction may have removed the offsets in front of this batch. If they fall between two
-        // packs (the open one has nothing of the partition yet), the image notes the gap. A repair
-        // would otherwise take it for a lost pack.
+        // Compaction may have removed the offsets before this batch. If they fall between two packs (the open pack has
+        // nothing from this partition yet), the tiering state records the missing offsets. A repair would otherwise
+        // mistake them for a lost pack.
         let follows_gap = destination == Destination::History
             && header.base_offset > history_end
             && header.base_offset.0 <= cx.tail.upkeep.compacted_end(partition);
@@ -446,7 +441,8 @@ impl Scan {
         true
     }
 
-    /// Decides where an entry goes, and notes that in the image. `None`: the bucket does not need it.
+    /// Decides where an entry goes, and records that in the tiering state. Returns `None` if the bucket does not need
+    /// the entry.
     fn choose(
         &mut self,
         partitions: &Partitions,
@@ -456,7 +452,7 @@ impl Scan {
         let partition =
             partitions.get(header.partition).filter(|_| header.kind == EntryKind::Batch)?;
 
-        // A batch that is dead now may have been alive at the cut.
+        // A batch that is dead now may have been live at the cut.
         if partition.deleted && !keeps_all {
             return None;
         }
@@ -465,14 +461,14 @@ impl Scan {
         let is_renewal = self.is_renewal();
         let listed = self.image.partition(partition.id);
         let next = header.next_offset();
-        // A renewal replaces the backup, so for it only the history counts as uploaded.
+        // A renewal replaces the backup, so it counts only the remote log as uploaded.
         let uploaded_end = if is_renewal { listed.history_end } else { listed.end };
         if next <= dead_end.max(uploaded_end) {
             return None;
         }
 
-        // The history has no holes: it takes a batch only if it has all live ones before. After a change of the policy,
-        // a renewal moves those of the backup there.
+        // The remote log has no holes, so it accepts a batch only if it has all earlier live ones. After a policy
+        // change, a renewal moves the earlier batches there from the backup.
         let follows_history = if is_renewal {
             !listed.is_in_renewal
         } else {
@@ -507,8 +503,8 @@ impl Scan {
         async move {
             let mut root = self.upload.load_root(self.image.root, generation).await?;
             self.extend_catalogs(&mut root, &aborted, &starts).await?;
-            // `root.open` needs cluster version 4, as `may_repair` does. A starting broker may not know
-            // the version yet, but a root that has the field proves it.
+            // `root.open` needs cluster version 4, as `may_repair` does. A broker that is starting up may not know the
+            // version yet, but a root that has the field proves it.
             if may_repair || root.open.is_some() {
                 root.open = Some(open);
             }
@@ -537,8 +533,8 @@ impl Scan {
         }
     }
 
-    /// The ranges that this scan's batches may belong to, as far as the bucket has their markers. The lane still has them
-    /// all, since no purge ends during an upload.
+    /// The aborted ranges that this scan's batches may belong to, limited to those whose markers are in the bucket. The
+    /// lane still has all of them, since no purge completes during an upload.
     fn aborted_ranges(&self, transactions: &Transactions) -> AbortedRanges {
         let mut aborted = AbortedRanges::new();
         for (&partition, &first) in &self.first_offsets {
@@ -568,7 +564,7 @@ impl Scan {
 
         let backup = std::mem::take(&mut self.backup.stored);
         let next_backup = if self.is_renewal() {
-            // A renewal that begins again drops the catalogs of its earlier attempt.
+            // A restarted renewal drops the catalogs of its earlier attempt.
             if self.image.renewal.is_some_and(|renewal| renewal.position == Lsn(0)) {
                 root.next_backup.clear();
             }
@@ -581,7 +577,7 @@ impl Scan {
     }
 }
 
-/// Puts the new backup in the place of the old one, if it has caught up.
+/// Replaces the old backup with the new one, if the new one has caught up.
 fn complete_renewal(image: &mut TierImage, root: &mut Root, now: Wall) {
     let uploaded_end = image.uploaded_end;
     let Some(renewal) = image.renewal.take_if(|renewal| renewal.position >= uploaded_end) else {
@@ -596,7 +592,7 @@ fn complete_renewal(image: &mut TierImage, root: &mut Root, now: Wall) {
     image.backup = Backup { generation, erased, bytes, renewed_bytes: bytes, renewed_at: now };
 }
 
-/// Stores a root, and makes the image name it.
+/// Stores a root, and points the tiering state at it.
 pub async fn publish(
     upload: &mut Upload,
     image: &mut TierImage,

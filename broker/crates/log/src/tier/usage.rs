@@ -10,7 +10,7 @@ use corelog_history::usage::{self, Usage};
 use crate::format::tier::TierImage;
 use crate::step::LogConfig;
 
-/// A result must outlast the counts of the other lanes, since the operator needs all at once.
+/// A result must stay valid until the other lanes finish counting, since the operator needs all results together.
 const RESULT_LIFETIME: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub enum UsageCount {
 }
 
 impl UsageCount {
-    /// Returns a recent result, or begins a count.
+    /// Returns a recent result, or starts a count.
     pub fn request(
         &mut self,
         config: &LogConfig,
@@ -49,7 +49,7 @@ impl UsageCount {
                 Some(Ok(usage)) => {
                     *self = Self::Done { usage: usage.into(), until: now + RESULT_LIFETIME };
                 }
-                // The next request begins again.
+                // The next request starts over.
                 Some(Err(_)) => *self = Self::None,
                 None => {}
             },

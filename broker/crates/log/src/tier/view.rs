@@ -1,8 +1,5 @@
-//! The log as uploads and eviction see it, and the two measures that drive them: how much is not
-//! uploaded, and how full the disks are.
-//!
-//! The *image* is the part of a lane checkpoint that says how far the uploads reach. A *pack* is
-//! one object with batches. *Catalogs* index the packs, and one *root* lists the catalogs.
+//! The view of the log that uploads and eviction use, and the two measures that drive them: how much is not uploaded
+//! yet, and how full the disks are.
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
@@ -19,10 +16,11 @@ use crate::step::{BucketAccess, Common, Io, Lifecycle, LogConfig};
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// Packs of entries at which an upload is due. Each upload also writes a catalog and a root.
+/// An upload is due when this many packs' worth of entries have accumulated. Each upload also writes a catalog and a
+/// root.
 const DUE_PACKS: u64 = 4;
 
-/// The parts of the log that this folder reads, and never changes.
+/// The parts of the log that `tier` reads but never changes.
 #[derive(Clone, Copy)]
 pub struct LogView<'a> {
     pub lifecycle: &'a Lifecycle,
@@ -36,12 +34,12 @@ pub struct LogView<'a> {
 }
 
 impl<'a> LogView<'a> {
-    /// The image in the latest lane checkpoint. `None` if the lane has never had a bucket.
+    /// The tiering state in the latest lane checkpoint. Returns `None` if the lane has never had a bucket.
     pub fn image(&self) -> Option<&'a TierImage> {
         self.tail.upkeep.tier.as_deref()
     }
 
-    /// The epoch in which this replica leads and takes appends.
+    /// The epoch in which this replica is the leader and accepts appends.
     pub fn leadership(&self, common: &Common) -> Option<Epoch> {
         let is_running = self.lifecycle.is_running() && common.failure.is_none();
         (is_running && self.replica.is_leading()).then_some(self.tail.epoch)
@@ -55,8 +53,8 @@ impl<'a> LogView<'a> {
         self.replica.committed_end(config, self.tail)
     }
 
-    /// Estimates the bytes of the entries that are not uploaded, as if those of a segment were
-    /// equally large.
+    /// Estimates the size in bytes of the entries that are not uploaded, assuming that all entries in a segment are the
+    /// same size.
     pub fn backlog_bytes(&self) -> u64 {
         let from = self.image().map_or(Lsn(0), |image| image.uploaded_end);
         let share = |first: Lsn, end: Lsn, bytes: u64| {
@@ -76,17 +74,17 @@ impl<'a> LogView<'a> {
         in_sealed + in_active
     }
 
-    /// Whether the backlog is too large to be uploaded at short notice.
+    /// Whether the backlog is too large to be uploaded quickly.
     pub fn is_behind(&self, config: &LogConfig, access: &BucketAccess) -> bool {
         self.backlog_bytes() >= 4 * due_bytes(config, access)
     }
 
-    /// Whether this disk or a follower's has no room for another segment.
+    /// Whether this disk or a follower's has no space for another segment.
     pub fn is_disk_full(&self) -> bool {
         self.segments.preparer.is_full() || self.replica.is_follower_full()
     }
 
-    /// Whether a disk of the lane is about to fill up. All lanes of a disk then evict, the largest ones first.
+    /// Whether one of the lane's disks is about to fill up. All lanes on that disk then evict, largest first.
     pub fn is_disk_low(&self, common: &Common) -> bool {
         let config = &common.config;
         let wanted =
@@ -94,7 +92,8 @@ impl<'a> LogView<'a> {
         common.free_bytes.is_some_and(|free| free < wanted) || self.is_disk_full()
     }
 
-    /// The first offset of each partition whose transaction has no marker in this image, unless it has committed.
+    /// For each partition, the first offset of a transaction whose marker is not uploaded according to `image`,
+    /// ignoring committed transactions.
     pub fn open_transactions(&self, image: &TierImage) -> Vec<(PartitionId, Offset)> {
         let transactions = &self.tail.transactions;
         let mut open = Vec::new();
@@ -129,7 +128,7 @@ impl<'a> LogView<'a> {
     }
 }
 
-/// The backlog at which an upload is due.
+/// The backlog size at which an upload is due.
 pub fn due_bytes(config: &LogConfig, access: &BucketAccess) -> u64 {
     (DUE_PACKS * access.pack_bytes as u64).min(config.segment_bytes)
 }

@@ -1,8 +1,7 @@
-//! Appends a lane checkpoint on the leader, and applies it on a follower. Both end with the same
-//! state.
+//! Appends a lane checkpoint on the leader, and applies it on a follower. Both end up with the same state.
 //!
-//! An *image* is the lane's state in the form that a checkpoint stores. A clock *step* records a
-//! jump of the leader's wall clock, so that older records keep their true age.
+//! A lane checkpoint can also carry a clock step, which records a jump in the leader's wall clock so that older records
+//! keep their true age.
 
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_protocol::entry::{EntryKind, entry_bytes};
@@ -29,8 +28,7 @@ pub struct CheckpointHandler<'a> {
 }
 
 impl CheckpointHandler<'_> {
-    /// Appends a lane checkpoint with these decisions, and returns its LSN. `None` if the log has
-    /// no room.
+    /// Appends a lane checkpoint with these decisions, and returns its LSN. Returns `None` if the log has no space.
     pub fn append_proposal(&mut self, io: &mut Io<'_>, proposal: Proposal) -> Option<Lsn> {
         if !self.may_have_room(io) {
             return None;
@@ -42,7 +40,7 @@ impl CheckpointHandler<'_> {
         self.append(io, image, None)
     }
 
-    /// Records a jump of the wall clock, if there was one. Returns the lane's time.
+    /// Records a wall clock jump, if there was one. Returns the lane's time.
     #[inline]
     pub fn follow_clock(mut self, io: &mut Io<'_>) -> i64 {
         let time = self.appender.tail.read_clock(io.now);
@@ -62,20 +60,20 @@ impl CheckpointHandler<'_> {
         let mut image = tail.checkpoint_image(partitions, producers);
         image.shift_times(step);
 
-        // A step matters while older records exist. Those in a bucket are older than the first
+        // A clock step matters as long as older records exist, and records in a bucket are older than the first
         // segment.
         if image.upkeep.tier.is_none() {
             image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
         }
         clock::push_step(&mut image.upkeep.clock_steps, step);
-        // The append sets the lane's clock to the wall time. If the log has no room, the clock
-        // stays, and the old time is returned.
+        // The append sets the lane's clock to the wall time. If the log has no space, the clock is unchanged, and the
+        // old time is returned.
         self.append(io, image, Some(step));
         self.appender.tail.read_clock(io.now)
     }
 
-    /// False while the last refused checkpoint would be refused again. That spares building an
-    /// image of megabytes.
+    /// False while the last rejected checkpoint would be rejected again. This avoids building a snapshot of several
+    /// megabytes for nothing.
     fn may_have_room(&mut self, io: &mut Io<'_>) -> bool {
         self.schedule.refused_bytes.is_none_or(|bytes| self.make_room(io, bytes))
     }
@@ -86,7 +84,8 @@ impl CheckpointHandler<'_> {
         has_room
     }
 
-    /// Appends a lane checkpoint, if there is room, and returns its LSN. `step`: the lane's clock jumps with it.
+    /// Appends a lane checkpoint if there is space, and returns its LSN. If `step` is given, the lane's clock jumps
+    /// with this checkpoint.
     fn append(
         &mut self,
         io: &mut Io<'_>,
@@ -96,8 +95,8 @@ impl CheckpointHandler<'_> {
         image.upkeep.checkpoint_end = self.appender.tail.next_lsn.0 + 1;
         let body = checkpoint::encode(&image);
 
-        // Room is made before the clock jumps: a roll writes a local checkpoint, which must still
-        // have the old time.
+        // Make space before the clock jumps, because a roll writes a local checkpoint, which must still have the old
+        // time.
         let bytes = entry_bytes(body.len());
         if body.len() > BODY_BYTES_HARD || !self.make_room(io, bytes) {
             return None;
@@ -124,13 +123,13 @@ impl CheckpointHandler<'_> {
         Some(appended.lsn)
     }
 
-    /// Takes over the state in a leader's lane checkpoint. A follower that got no gaps has that
-    /// state already. Returns the partitions that the caller has to delete.
+    /// Installs the state from a leader's lane checkpoint. A follower that received no gaps already has that state.
+    /// Returns the partitions that the caller has to delete.
     pub fn install(&mut self, lsn: Lsn, image: CheckpointImage) -> Vec<PartitionId> {
         let Appender { partitions, producers, .. } = &mut self.appender;
         producers.load(&image.producers);
 
-        // The entries that have moved the log starts may have become gaps.
+        // The entries that moved the log start offsets may have become gaps.
         let mut log_starts = Vec::new();
         let mut deleted = Vec::new();
         for state in image.partitions.iter().filter(|state| state.next_offset > 0) {

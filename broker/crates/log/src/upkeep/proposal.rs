@@ -1,9 +1,8 @@
-//! Gathers the decisions for the leader's next lane checkpoint. A proposal changes no state, so one
-//! that is not needed, or finds no room, is simply dropped.
+//! Collects the decisions for the leader's next lane checkpoint. A proposal changes no state, so it is simply dropped
+//! if it is not needed or does not fit.
 //!
-//! The decisions are the *points*, up to which replicas may compact each partition, and the *image*
-//! of the bucket, which says what is uploaded. A segment is *uncovered* if it reaches beyond the
-//! latest lane checkpoint, and *tainted* if it may have bytes of deleted topics.
+//! The decisions are the compaction offsets, up to which replicas may compact each partition, and the tiering state,
+//! which records what is uploaded. A segment is uncovered if it extends beyond the latest lane checkpoint.
 
 use corelog_base::io::time::Monotonic;
 
@@ -16,7 +15,7 @@ use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
 
 pub struct Proposal {
     points: Vec<CompactionPoint>,
-    /// Includes the next image of the bucket.
+    /// Includes the next tiering state.
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
     time: i64,
@@ -32,15 +31,14 @@ impl Proposal {
         time: i64,
         now: Monotonic,
     ) -> Self {
-        // The bucket comes first, since compaction must keep what that still lacks.
+        // Tiering is decided first, since compaction must keep whatever the bucket still lacks.
         let config = &common.config;
         let NextImage { image, awaits_root_check } =
             next_tier_image(uploader, common, log, time, now);
         let bucket = BucketNeeds {
             image,
-            // Missing access to the bucket counts as writable: a lane that has an image then runs
-            // on outdated metadata, and uploads may resume. Access without a generation is
-            // read-only.
+            // Missing bucket access counts as writable, because a lane that has tiering state is then running on
+            // outdated metadata, and uploads may resume. Access without a generation is read-only.
             may_write: config.bucket.as_ref().is_none_or(|access| access.generation.is_some()),
             is_uploading: uploader.is_uploading(),
         };
@@ -60,19 +58,19 @@ impl Proposal {
         let mut uncovered =
             log.segments.sealed().iter().filter(|sealed| sealed.end_lsn > last.cleanable_end());
         if log.segments.preparer.is_full() {
-            // On a full disk the entry takes reserved space, so it has to free some.
+            // On a full disk the entry uses the disk reserve, so it is only worthwhile if it frees space.
             return uncovered.any(|sealed| {
                 sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes
             });
         }
 
-        // An erasure rewrites all tainted segments. Each replica seals its last one at a time of
-        // its own, and then needs a checkpoint to cover it, so the leader keeps appending them.
-        // That stops once the erasure only waits for old restore points to expire (`has_erased`).
-        // This takes days, in which the checkpoints of new restore points are enough.
+        // An erasure rewrites all segments that may contain deleted data. Each replica seals its last such segment at a
+        // different time, and then needs a checkpoint to cover it, so the leader keeps appending checkpoints. That
+        // stops once the erasure is only waiting for old restore points to expire (`has_erased`). This takes days,
+        // during which the checkpoints for new restore points are enough.
         let is_erasing =
             log.cleaner.erasure_number().is_some_and(|number| !uploader.has_erased(log, number));
-        // After a restart, a very old last entry would look like a jump of the clock.
+        // After a restart, a very old last entry would look like a clock jump.
         let is_long_idle = self.time.saturating_sub(log.tail.append_time) >= IDLE_MS_MAX;
         uncovered.next().is_some() || is_erasing || is_long_idle
     }

@@ -1,10 +1,9 @@
-//! The shard's appends, and the turn in which their commit is written. `crate::write` does the
-//! work.
+//! The shard's appends, and the turn in which their write group is written. `crate::write` does the work.
 //!
-//! The *open commit* gathers the entries for the next write. It *lingers* for more entries while no
-//! client waits for it. To *offer* it is to let followers read its entries before it is written.
-//! *State* means the batches of consumer groups and queues. They may use the *reserve*: free disk
-//! space that new records must leave.
+//! The open write group accumulates the entries for the next write. While no client is waiting for it, it lingers for
+//! more entries. It can also be offered to followers, which lets them read its entries before it is written.
+//!
+//! State batches, which belong to consumer groups and queues, may use the disk reserve.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::DiskState;
@@ -16,7 +15,7 @@ use crate::step::{AppendError, Appended, Body, Io, NewEntry, Phase};
 use crate::store::reserve::{ReserveAccess, is_reserve_spent};
 
 impl Log {
-    /// Appends an entry to the open commit, copying the body once. The shard must call `on_turn` afterwards.
+    /// Appends an entry to the open write group, copying the body once. The shard must call `on_turn` afterwards.
     pub fn append(
         &mut self,
         io: &mut Io<'_>,
@@ -24,22 +23,22 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         self.check_open()?;
         let records_max = self.common.config.records_per_entry_max;
-        // Only the empty batch with which a recovery skips offsets may cover more.
+        // Only the empty batch that a recovery uses to skip offsets may cover more.
         let is_empty =
             || matches!(entry.body, Body::Bytes(body) if body.len() == BATCH_HEADER_BYTES);
         if entry.record_count > records_max && !is_empty() {
             return Err(AppendError::TooManyRecords { records_max });
         }
 
-        // A jump of the clock is an entry of its own, and must precede the first entry with the new time.
+        // A clock jump is recorded in its own entry, which must precede the first entry with the new time.
         self.checkpoints().follow_clock(io);
         self.appender().append(io, &entry)
     }
 
-    /// Checks whether the log takes appends now.
+    /// Checks whether the log currently accepts appends.
     ///
     /// # Errors
-    /// The reason why it takes none.
+    /// The reason why it does not.
     pub fn check_open(&self) -> Result<(), AppendError> {
         match self.lifecycle.phase() {
             _ if self.common.failure.is_some() => Err(AppendError::Failed),
@@ -47,7 +46,7 @@ impl Log {
                 Err(AppendError::Recovering)
             }
             Phase::Stopping | Phase::Closing | Phase::Stopped => Err(AppendError::Stopping),
-            // A follower takes no appends either. `Recovering` also stands for "not the leader".
+            // A follower does not accept appends either. `Recovering` also means "not the leader".
             Phase::Running if self.common.config.replicated && !self.replica.is_leading() => {
                 Err(AppendError::Recovering)
             }
@@ -55,11 +54,11 @@ impl Log {
         }
     }
 
-    /// Makes room for the next [`Self::append`], with a body of at most `body_len` bytes. For callers that must know
-    /// before they decide what to append.
+    /// Makes space for the next [`Self::append`], with a body of at most `body_len` bytes. For callers that need to
+    /// know that there is space before they decide what to append.
     ///
     /// # Errors
-    /// The reason why that append would be refused.
+    /// The reason why that append would be rejected.
     pub fn make_room_for(&mut self, io: &mut Io<'_>, body_len: usize) -> Result<(), AppendError> {
         self.check_open()?;
         let bytes_max = self.common.config.body_bytes_max;
@@ -70,11 +69,11 @@ impl Log {
         self.appender().make_room(io, bytes, bytes, ReserveAccess::None)
     }
 
-    /// Checks whether the log has room for a batch of `body_len` bytes now. For callers that would otherwise repeat costly
-    /// work after a refusal. They need not append the batch.
+    /// Checks whether the log currently has space for a batch of `body_len` bytes. For callers that would otherwise
+    /// repeat costly work after a rejection. They do not have to append the batch.
     ///
     /// # Errors
-    /// The reason why that append would be refused.
+    /// The reason why that append would be rejected.
     pub fn check_room_for_batch(
         &mut self,
         io: &mut Io<'_>,
@@ -83,15 +82,16 @@ impl Log {
         self.check_open()?;
         let bytes = entry_bytes(body_len);
         self.appender().make_room(io, bytes, bytes, ReserveAccess::None)?;
-        // `make_room` may have opened a commit without entries. It is dropped again, since a log
-        // with an open commit does not count as idle.
+        // `make_room` may have opened an empty write group. Drop it again, since a log with an open write group does
+        // not count as idle.
         if self.writer.begun().is_none() {
             self.writer.drop_open(io.memory);
         }
         Ok(())
     }
 
-    /// The shard has handled the input of this round. Writes the open commit if one is due, or offers it to followers.
+    /// Called when the shard has handled this pass's input. Writes the open write group if it is due, or offers it to
+    /// followers.
     pub fn on_turn(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
             self.appender().write_commit(io);
@@ -101,37 +101,37 @@ impl Log {
         self.advance(io);
     }
 
-    /// True if `on_turn` has something to do: the shard then asks for `Effect::Turn`.
+    /// Whether `on_turn` has work to do, in which case the shard requests `Effect::Turn`.
     #[inline]
     pub fn wants_turn(&self) -> bool {
         self.common.failure.is_none()
             && (self.writer.is_offer_due() || self.writer.is_write_due(&self.common.config))
     }
 
-    /// True if `on_turn` would write a small commit, which would be the only one in flight.
+    /// Whether `on_turn` would write a small write group that would be the only one in flight.
     #[inline]
     pub fn is_small_commit_due(&self) -> bool {
         self.common.failure.is_none() && self.writer.is_small_commit_due(&self.common.config)
     }
 
-    /// Keeps the open commit open until this time, or until it is large. `None` ends the hold.
+    /// Keeps the current write group open until this time, or until it is large. `None` releases the hold.
     pub fn hold_commit(&mut self, until: Option<Monotonic>) {
         self.writer.hold_commit(until);
     }
 
-    /// A client now waits for an entry in the open commit, so the commit no longer lingers.
+    /// Called when a client starts waiting for an entry in the open write group, so that the group stops lingering.
     pub fn flush_now(&mut self) {
         self.writer.flush_now();
     }
 
-    /// An append was refused because the disk is full, and there is still no room for new records. A small entry may yet
-    /// fit the rest of the active segment.
+    /// Whether an append was rejected because the disk is full, and there is still no space for new records. A small
+    /// entry may still fit in the rest of the active segment.
     pub fn is_disk_full(&self) -> bool {
         self.refused.is_disk_full()
     }
 
-    /// Which batches the disk has room for. While it is [`DiskState::Full`], state that was refused as
-    /// [`crate::AppendError::Full`] only waits for its next segment.
+    /// Which batches the disk has space for. While it is [`DiskState::Full`], a state batch that was rejected with
+    /// [`crate::AppendError::Full`] is only waiting for the next segment.
     pub fn disk_state(&self) -> DiskState {
         if !self.is_disk_full() {
             DiskState::HasRoom
@@ -142,8 +142,8 @@ impl Log {
         }
     }
 
-    /// The leader has appended a batch of state while its own disk, or those of its followers, are full. Each replica can
-    /// clean only below a lane checkpoint, so these come sooner now.
+    /// Called when the leader has appended a state batch while its own disk or its followers' disks are full. Replicas
+    /// can clean only below a lane checkpoint, so lane checkpoints are then written sooner.
     pub fn on_state_in_reserve(&mut self, body_len: usize) {
         self.checkpoint_schedule.on_state_in_reserve(body_len);
         if self.checkpoint_schedule.is_due_for_state(&self.segment_sizes()) {

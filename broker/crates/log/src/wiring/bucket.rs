@@ -1,9 +1,5 @@
-//! Lets the bucket's answers reach uploads, retention and reads, and takes the lane's part of a
-//! restore point. `crate::tier` does the work.
-//!
-//! The *cut* is this lane's end in a restore point. The *history* is the set of batches in the
-//! bucket that consumers can read. The *root* is the object that leads to all of the lane's
-//! uploads.
+//! Routes the bucket's responses to uploads, retention and reads, and handles the lane's part of a restore point.
+//! `crate::tier` does the work.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -35,7 +31,8 @@ impl Log {
         self.replica.set_follower_full(is_full);
     }
 
-    /// The bucket has answered an order, or has a free turn or memory. Continues all work that waits for it.
+    /// Called when the bucket has responded to a request, or a permit or memory has become available. Resumes all work
+    /// that was waiting.
     pub fn on_bucket(&mut self, io: &mut Io<'_>) {
         if self.common.config.bucket.is_none() || !self.lifecycle.is_recovered() {
             return;
@@ -46,14 +43,14 @@ impl Log {
         self.uploads().advance(io);
     }
 
-    /// Runs after every event of the log, so it looks at the reads only when their deadline has come.
+    /// Runs after every log event, so it checks the reads only when their deadline has passed.
     pub(super) fn advance_tier(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         if self.bucket_reads.deadline().is_some_and(|deadline| deadline <= now) {
             self.advance_bucket_reads(now);
         }
 
-        // Drop the uploads of an earlier leadership, or of an earlier right to write to the bucket.
+        // Drop the uploads from an earlier leadership, or from an earlier claim on the bucket.
         self.uploads().follow_term();
         if self.lifecycle.is_closing() {
             self.on_bucket(io);
@@ -73,7 +70,7 @@ impl Log {
         self.bucket_expiry.advance(common.config.lane, partitions, retention);
     }
 
-    /// `None` if the lane has never had a bucket.
+    /// Returns `None` if the lane has never had a bucket.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let image = self.tail.upkeep.tier.as_ref()?;
         let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
@@ -93,13 +90,13 @@ impl Log {
         self.bucket_usage.request(&self.common.config, self.tail.upkeep.tier.as_deref(), now)
     }
 
-    /// The leader's answer to the controller.
+    /// The leader's report to the controller.
     pub fn root_report(&self) -> RootReport {
         self.uploader.report(self.common.config.lane, self.view(), self.bucket_reads.alarm())
     }
 
-    /// A read has found these offsets lost. Returns true if the history may have them, and so serves
-    /// the next read.
+    /// Called when a read finds these offsets lost. Returns true if the remote log may have them, in which case it
+    /// serves the next read.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, lost: Range<Offset>) -> bool {
         let (Some(image), Some(at)) = (&self.tail.upkeep.tier, self.partitions.find(partition))
         else {
@@ -108,8 +105,8 @@ impl Log {
         let history_end = image.partition(partition).history_end;
         let partition = &mut self.partitions.list[at as usize];
 
-        // The bucket can serve only offsets below the history's end and the last stable offset. If
-        // reads of `lost.start` go to the bucket already, another attempt would not help.
+        // The bucket can serve only offsets below both the end of the remote log and the last stable offset. If reads
+        // of `lost.start` already go to the bucket, another attempt would not help.
         let end = lost.end.min(history_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {
@@ -118,24 +115,24 @@ impl Log {
         is_new
     }
 
-    /// Uploads the backlog. Returns true once the rest can be uploaded at short notice.
+    /// Uploads the backlog. Returns true once the remainder can be uploaded quickly.
     pub fn prepare_point(&mut self, io: &mut Io<'_>, generation: u64) -> bool {
         self.uploads().prepare_point(io, generation)
     }
 
-    /// Takes the cut at the end of the log. Returns false if the point is abandoned.
+    /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
     pub fn take_cut(&mut self, io: &mut Io<'_>) -> bool {
         self.uploads().advance(io);
         let Self { uploader, tail, segments, partitions, producers, .. } = self;
         let is_taken = uploader.point_mut().take_cut(tail, segments, partitions, producers);
         if is_taken {
-            // The upload waits until the entries in front of the cut are committed.
+            // The upload waits until the entries before the cut are committed.
             self.writer.flush_now();
         }
         is_taken
     }
 
-    /// Uploads up to the cut. The caller asks again until that has ended.
+    /// Uploads up to the cut. The caller polls until the upload has finished.
     pub fn store_cut(&mut self, io: &mut Io<'_>) -> CutProgress {
         self.uploads().store_cut(io)
     }

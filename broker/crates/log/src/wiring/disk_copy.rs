@@ -1,4 +1,4 @@
-//! Starts, paces and ends the copy of the log to another disk. `crate::disk_copy` does the work.
+//! Starts, paces and finishes copying the log to another disk. `crate::disk_copy` does the work.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_protocol::ids::Epoch;
@@ -8,14 +8,15 @@ use crate::disk_copy::{CopyState, DiskCopy, Original};
 use crate::step::Io;
 
 impl Log {
-    /// Begins to copy the log to another data directory, which has no files of this lane. `epoch`: the lane's present one.
-    /// [`Self::allow_copy`] sets the pace.
+    /// Starts copying the log to another data directory, which has no files of this lane. `epoch` is the lane's current
+    /// epoch. [`Self::allow_copy`] sets the pace.
     pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         let copy = DiskCopy::new(to, epoch, &self.common, io);
         self.start_copy(io, copy);
     }
 
-    /// Like [`Self::begin_copy`] for a failed log, but copies no entries. The log there starts as one that has lost its files.
+    /// Like [`Self::begin_copy`], but for a failed log, so it copies no entries. The log in the target directory starts
+    /// up as if it had lost its files.
     pub fn begin_empty_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         assert!(self.common.failure.is_some());
         let copy = DiskCopy::new(to, epoch, &self.common, io).without_entries();
@@ -28,7 +29,8 @@ impl Log {
         self.advance_copy(io);
     }
 
-    /// Lets the copy go on by so many bytes. Unused bytes of the call before are kept, older ones are not.
+    /// Allows the copy to proceed by this many bytes. The unused allowance from the previous call carries over, but
+    /// older allowances do not.
     pub fn allow_copy(&mut self, io: &mut Io<'_>, bytes: u64) {
         if let Some(copy) = &mut self.copy {
             copy.allow(bytes);
@@ -36,7 +38,7 @@ impl Log {
         }
     }
 
-    /// Ends the copy. Its files stay where they are.
+    /// Cancels the copy, leaving its files in place.
     pub fn cancel_copy(&mut self, io: &mut Io<'_>) {
         if let Some(copy) = &mut self.copy {
             copy.cancel();
@@ -52,13 +54,14 @@ impl Log {
         self.stop(io);
     }
 
-    /// The state of the last copy that was begun, and its bytes so far. An end is reported when its files are closed.
+    /// The state of the most recently started copy, and the bytes copied so far. A final state is reported only once
+    /// the copy's files are closed.
     pub fn copy_state(&self) -> Option<(CopyState, u64)> {
         let copy = self.copy.as_ref()?;
         Some((copy.state(&self.lifecycle), copy.copied_bytes()))
     }
 
-    /// The stopping log has made its last write. True if no copy needs its files any more.
+    /// Called when the stopping log has made its last write. Returns true if no copy needs its files anymore.
     pub(super) fn finish_copy(&mut self, io: &mut Io<'_>) -> bool {
         if let Some(copy) = &mut self.copy {
             copy.on_last_write();

@@ -1,10 +1,6 @@
-//! Passes each completion of the disk to the owner that gave the order. After every event,
-//! [`Log::advance`] lets all owners start the work that has become possible. So no owner has to
-//! know which others wait for it.
-//!
-//! An *owner* here is a field of `Log`, such as the writer or the cleaner. A *tick* is a look for
-//! background work, normally once a second. A *dormant* log is recovered and readable, but takes no
-//! entries until its replica knows its role.
+//! Routes each disk completion to the component that issued the request, such as the writer or the cleaner. After every
+//! event, [`Log::advance`] lets all components start any work that has become possible, so no component has to know
+//! which others are waiting for it.
 
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_base::io::memory::Piece;
@@ -16,12 +12,12 @@ use crate::clean::RewriteContext;
 use crate::step::{Common, Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
 
 impl Log {
-    /// A disk order of this log (see [`crate::OpIds::owner`]) is complete.
+    /// Called when one of this log's disk requests (see [`crate::OpIds::owner`]) completes.
     pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
         let purpose = common.on_order_done(op, &done);
 
-        // A copy asks about its target disk, which says nothing about this one.
+        // A copy queries its target disk, which says nothing about this disk.
         if let DiskDone::Space { free_bytes } = done
             && purpose != Purpose::Copy
         {
@@ -32,7 +28,7 @@ impl Log {
         match purpose {
             Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
             Purpose::CommitFlush(_) if has_failed => common.fail(LogFailure::Flush),
-            // After a failure nothing is acknowledged, not even commits that were in flight.
+            // After a failure nothing is acknowledged, not even write groups that were in flight.
             Purpose::CommitWrite(_) | Purpose::CommitFlush(_) if common.failure.is_some() => {}
             Purpose::CommitWrite(number) => {
                 self.writer.on_write_done(number, io.now.monotonic);
@@ -84,16 +80,15 @@ impl Log {
         {
             self.common.fail(failure);
         }
-        // On a full disk, a lane with one copy starts without a segment, and serves only reads. A
-        // replicated log waits for space instead: its replica acknowledges and votes only when the
-        // log is open.
+        // On a full disk, a single-replica lane starts without a segment, and serves only reads. A replicated log waits
+        // for space instead, because its replica acknowledges and votes only when the log is open.
         let may_run = self.lifecycle.is_opening() && !self.common.config.replicated;
         if may_run && self.segments.preparer.is_full() {
             self.lifecycle.announce_recovered(&mut self.common, false);
         }
     }
 
-    /// Advances the durable end after a write or flush.
+    /// Advances the durable end after a write or fsync.
     fn advance_durable(&mut self, io: &mut Io<'_>) {
         let Self { tail, segments, partitions, .. } = self;
         self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
@@ -112,9 +107,9 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
-        // The cleaner gets work when one of three things is committed: a log start, a local start
-        // (older records stay only in the bucket), or a lane checkpoint for which a full disk
-        // waits. Further log starts may also have waited for this commit.
+        // The cleaner gets work when one of three things is committed: a log start, a local start (older records stay
+        // only in the bucket), or a lane checkpoint that a full disk is waiting for. More log starts may also have been
+        // waiting for this commit.
         let has_expired = starts.commit_log_starts(common, partitions, replica, end);
         let has_evicted = starts.commit_local_starts(partitions, end);
         let is_covered = self.checkpoint_schedule.on_committed(end);
@@ -123,8 +118,7 @@ impl Log {
         }
     }
 
-    /// Passes the answer to a read of the lane on to its reader: the cleaner, the scrub, an upload,
-    /// or the shard.
+    /// Passes the result of a lane read to its reader: the cleaner, the scrub, an upload, or the shard.
     pub(super) fn on_lane_read(
         &mut self,
         io: &mut Io<'_>,
@@ -136,8 +130,8 @@ impl Log {
         let Self { common, reads, tail, writer, segments, partitions, compactor, damage, .. } =
             self;
 
-        // A rewrite says itself whether an unreadable entry is new damage, since it may be that
-        // entry's repair.
+        // A rewrite decides for itself whether an unreadable entry is new damage, since the rewrite may be repairing
+        // that entry.
         if let Some(rewrite) = self.cleaner.reader(read) {
             let cx = &mut RewriteContext {
                 io,
@@ -162,7 +156,7 @@ impl Log {
             damage.on_corrupt(common, segments, lsn);
         }
         if damage.scrub().is_reading(read) {
-            // The read has verified the checksums, and the scrub wants no more.
+            // The read has verified the checksums, which is all that the scrub needs.
             for piece in pieces {
                 io.memory.release(piece.slot);
             }
@@ -175,12 +169,12 @@ impl Log {
         }
     }
 
-    /// The deadline of `next_deadline` may have passed. Cheap if it has not.
+    /// Called when the deadline from `next_deadline` may have passed. Cheap if it has not.
     pub fn on_wake(&mut self, io: &mut Io<'_>) {
         self.advance(io);
     }
 
-    /// When `on_wake` is due. Any call of another method may change it.
+    /// When `on_wake` is next due. Calling any other method may change it.
     pub fn next_deadline(&self) -> Option<Monotonic> {
         let is_active = self.lifecycle.is_opening() || self.lifecycle.is_running();
         if self.common.failure.is_some() {
@@ -197,8 +191,8 @@ impl Log {
         let has_data = !self.segments.sealed().is_empty()
             || self.common.config.bucket.is_some()
             || self.segments.active().is_some_and(|active| active.has_batches());
-        // A lane with one copy does its background work even while it is starting. A replica does
-        // so only once its log runs.
+        // A single-replica lane does its background work even while it is starting. A replicated log does so only once
+        // it is running.
         let is_kept_up = self.lifecycle.is_running() || !self.common.config.replicated;
         let deadlines = [
             Some(self.writer.deadline()),
@@ -209,7 +203,7 @@ impl Log {
             self.uploader.deadline(),
             self.bucket_reads.deadline(),
         ];
-        // Each step asks each lane. `flatten` and `min` would take three times the instructions.
+        // This runs for every lane in every step, and `flatten` with `min` would take three times as many instructions.
         let earliest = deadlines
             .iter()
             .fold(Monotonic::NEVER, |earliest, due| earliest.min(due.unwrap_or(Monotonic::NEVER)));
@@ -223,14 +217,14 @@ impl Log {
             self.writer.order_flushes(&mut self.common, io);
             if !self.lifecycle.is_closing() {
                 self.advance_segments(io);
-                // The manifest comes last, so that one write lists all changes of the segments.
+                // The manifest comes last, so that one write records all segment changes.
                 if self.manifest.deadline().is_some_and(|due_at| due_at <= io.now.monotonic) {
                     self.write_manifest(io);
                 }
             }
         }
 
-        // Reads go on after a failure.
+        // Reads continue after a failure.
         self.reads.expire(io.memory, io.now.monotonic);
         if self.common.config.bucket.is_some() {
             self.advance_tier(io);
@@ -239,7 +233,7 @@ impl Log {
         let is_ready = self.writer.is_ready(&self.common.config, &self.segments);
         if self.refused.take_retry(&self.common, &self.segments, is_ready) {
             self.common.events.push_back(LogEvent::Room);
-            // The log's own entry with log starts may have been among the refused ones.
+            // The log's own log start entry may have been among the rejected entries.
             if self.retention.has_wanted() {
                 self.ticks.tick_before(io.now.monotonic);
             }
@@ -258,9 +252,9 @@ impl Log {
         }
         self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
 
-        // A replicated log stops here until it runs, so it writes no footer (a sealed segment's
-        // index) before then. Recovery does not scan a segment with a footer, and would miss its
-        // unreadable entries. Once the log runs, the header of its new segment records those.
+        // A replicated log stops here until it is running, so it writes no footer before then. Recovery does not scan a
+        // segment that has a footer, and would miss its unreadable entries. Once the log is running, its new segment's
+        // header records those entries.
         if self.common.config.replicated {
             self.advance_repair(io);
             if !self.lifecycle.is_running() {
@@ -280,7 +274,7 @@ impl Log {
         }
     }
 
-    /// Another log in the same data directory has failed, so this one takes no more writes either.
+    /// Called when another log in the same data directory has failed. This log then accepts no more writes either.
     pub fn fail(&mut self) {
         self.common.fail(LogFailure::Directory);
     }

@@ -1,4 +1,4 @@
-//! Answers the questions that a replica asks of its log.
+//! Implements the queries that a replica makes on its log.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::lane_log::{DiskState, History, LaneLog};

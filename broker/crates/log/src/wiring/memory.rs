@@ -1,8 +1,6 @@
-//! The log's share of its shard's memory, and the idle memory that the shard lends to the tail
-//! cache.
+//! The log's share of its shard's memory, and the idle memory that the shard lends to the tail cache.
 //!
-//! The *tail cache* keeps the latest commits in memory for readers. Its *surplus* is the commits
-//! beyond its own limit, `tail_cache_bytes`. A *slot* is a buffer of the shard's memory pool.
+//! Write groups that the tail cache holds beyond its own limit, `tail_cache_bytes`, are its surplus.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
@@ -21,17 +19,17 @@ impl Log {
         self.writer.cache().bytes()
     }
 
-    /// Heap bytes of the lists by which readers find the cached batches.
+    /// Heap bytes of the lists that readers use to find cached batches.
     pub fn cache_list_bytes(&self) -> usize {
         self.writer.cache().list_bytes()
     }
 
-    /// The time at which the oldest commit of the tail cache was written, if that commit is surplus.
+    /// When the oldest write group in the tail cache was written, if that write group is surplus.
     pub fn oldest_cache_surplus(&self) -> Option<Monotonic> {
         self.writer.cache().oldest_surplus(self.common.config.tail_cache_bytes)
     }
 
-    /// Evicts the surplus commits that were written up to this time.
+    /// Evicts the surplus write groups that were written up to this time.
     pub fn evict_cache_surplus(&mut self, memory: &mut dyn Memory, written_until: Monotonic) {
         let limit = self.common.config.tail_cache_bytes;
         self.writer.evict(memory, &mut self.partitions, |bytes, oldest| {
@@ -39,15 +37,15 @@ impl Log {
         });
     }
 
-    /// Takes over the limits that are shares of a shard's memory and disk.
+    /// Copies the limits that are shares of a shard's memory and disk.
     ///
-    /// Memory above a lower share is not taken back, but is not used again once it is free. The bound of the producers
-    /// holds from the next epoch on.
+    /// If a share shrinks, the memory above it is not reclaimed, but is not reused once it is freed. The producer
+    /// table's limit applies from the next epoch on.
     pub fn take_shares_of(&mut self, other: &LogConfig) {
         self.common.config.take_shares_of(other);
     }
 
-    /// Bytes of pool slots that the log holds now: open commit, tail cache, reads and repair.
+    /// Bytes of pool slots that the log currently holds, for the open write group, the tail cache, reads and repair.
     pub fn memory_bytes(&self) -> usize {
         self.writer.memory_bytes() + self.reads.memory_bytes() + self.damage.memory_bytes()
     }

@@ -1,22 +1,12 @@
-//! The methods of [`Log`]. They pass each call of the shard on to the owners, in the right order.
-//! No other folder knows `Log`.
+//! The methods of [`Log`]. They forward each call from the shard to the log's components, in the right order. No other
+//! module knows `Log`.
 //!
-//! An *owner*, such as the `Writer` or the `Cleaner`, is a field of `Log`. A *handler* or *context*
-//! borrows the owners that one kind of work needs, and mutably only those that it may change. This
-//! file builds them.
+//! Each component, such as the `Writer` or the `Cleaner`, is a field of `Log`. A handler or context borrows the
+//! components that one kind of work needs, and borrows mutably only those that it may change. This file builds the
+//! handlers and contexts.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | turn | The moment at which the shard has read all ready sockets, and lets its logs write. |
-//! | tick | A look for background work, normally once a second. |
-//! | dormant | Recovered and readable, but not writing until the replica knows its role. |
-//! | promised, accepted | The epoch below which a replica obeys no leader, and the highest one whose entries it may hold. |
-//! | lane checkpoint | A replicated entry with the lane's whole state. The cleaner works only below it. |
-//! | restore point, cut | A copy of the whole cluster in the bucket, and this lane's end in it. |
-//! | erasure | An operator's order to remove all bytes of deleted topics. |
-//!
-//! Read `events` first: it has the completions of the disk, and the work that follows every event.
-//! `start`, `tick` and `stop` have the other sequences.
+//! Read `events` first: it handles disk completions and the work that follows every event. `start`, `tick` and `stop`
+//! have the other sequences.
 
 mod append;
 mod bucket;

@@ -1,6 +1,4 @@
 //! Opens and deletes partitions, and reports their bounds and sizes.
-//!
-//! The *reserve* is free disk space that new records must leave.
 
 use corelog_protocol::entry::LOCAL_PARTITION;
 use corelog_protocol::ids::PartitionId;
@@ -19,25 +17,26 @@ impl Log {
         }
     }
 
-    /// Lets the batches of a partition use the reserve, since they are the state of consumer groups. The state partitions
-    /// of queues need no such call.
+    /// Lets a partition's batches use the disk reserve, because they hold consumer group state. The state partitions of
+    /// queues do not need this call.
     pub fn set_holds_state(&mut self, partition: PartitionId) {
         self.partitions.ensure(partition).holds_state = true;
     }
 
-    /// Deletes a partition for good. The cleaner frees its space.
+    /// Deletes a partition permanently. The cleaner frees its space.
     pub fn delete_partition(&mut self, partition: PartitionId) {
         self.partitions.delete(partition);
         self.set_thinning(partition, None);
     }
 
-    /// Bounds of a partition. `None` if it is unknown, deleted, or the log failed before it was recovered.
+    /// A partition's bounds. Returns `None` if the partition is unknown or deleted, or the log failed before it was
+    /// recovered.
     pub fn partition(&self, partition: PartitionId) -> Option<PartitionBounds> {
         self.partition_at(partition, 0).map(|(_, bounds)| bounds)
     }
 
-    /// As [`Self::partition`], with the partition's index in the list. `at` is the index of an earlier call, and spares
-    /// the search if it still fits.
+    /// Like [`Self::partition`], but also returns the partition's index in the list. `at` is the index from an earlier
+    /// call, which saves the search if it is still correct.
     pub fn partition_at(&self, partition: PartitionId, at: u32) -> Option<(u32, PartitionBounds)> {
         // A failed recovery has read only some of the entries, so its offsets may be too low.
         if !self.lifecycle.is_recovered() && self.common.failure.is_some() {
@@ -53,7 +52,7 @@ impl Log {
         self.partitions.existing().map(|partition| (partition.id, partition.bounds()))
     }
 
-    /// Stored bytes of a partition on this replica. `None` if it is unknown or deleted.
+    /// A partition's stored bytes on this replica. Returns `None` if the partition is unknown or deleted.
     pub fn partition_bytes(&self, partition: PartitionId) -> Option<PartitionBytes> {
         let partition = self.partitions.get(partition).filter(|partition| !partition.deleted)?;
         let live = live_bytes(partition, &self.segments, &self.compactor);

@@ -1,9 +1,8 @@
-//! Serves the log's entries to consumers and to other replicas: from memory, the disk or the bucket.
+//! Serves the log's entries to consumers and to other replicas, from memory, the disk or the bucket.
 //!
-//! A batch is *cold* if it is not in the cache of the latest commits. A *load* brings cold batches
-//! into memory, and those from the disk wait on the *shelf* for their fetch. A *gather* is a read
-//! that is planned from the index, and may take several disk orders. A *piece* is a range of bytes
-//! in a buffer of the shard's memory pool.
+//! A batch is cold if it is not in the tail cache. A load brings cold batches into memory, and those from the disk wait
+//! in the read-ahead cache until they are fetched. A batched read is planned from the index, and may take several disk
+//! requests.
 
 use std::ops::Range;
 
@@ -52,13 +51,14 @@ impl Log {
         (&mut self.bucket_reads, cx)
     }
 
-    /// The reads, loads and searches that begin from now on belong to `requester`.
+    /// Attributes the reads, loads and searches that start from now on to `requester`.
     pub fn set_requester(&mut self, requester: Requester) {
         self.common.requester = requester;
     }
 
-    /// Reads whole batches of a partition, from the one that contains `offset`: about `bytes_max` bytes, and at least
-    /// one batch. Pieces are added to `pieces` only with [`Read::Ready`]. `partition_at`: see [`Self::partition_at`].
+    /// Reads whole batches from a partition, starting with the one that contains `offset`: about `bytes_max` bytes, and
+    /// at least one batch. Pieces are added to `pieces` only with [`Read::Ready`]. For `partition_at`, see
+    /// [`Self::partition_at`].
     pub fn read(
         &mut self,
         io: &mut Io<'_>,
@@ -81,14 +81,14 @@ impl Log {
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
-    /// Where the entry of a batch begins in its segment. The batch must have been read in this step.
-    /// `None` if it came from the bucket, or was found without the index.
+    /// Where a batch's entry begins in its segment. The batch must have been read in this step. Returns `None` if it
+    /// came from the bucket, or was found without the index.
     pub fn position_of(&self, partition: PartitionId, base: Offset) -> Option<u32> {
         self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
     }
 
-    /// Reads these positions of the segment that has an offset, without any check. The answer has one
-    /// piece, or is [`Read::Failed`]. `None` if that offset is not read from the disk.
+    /// Reads these positions, without validation, from the segment that contains the given offset. The result has one
+    /// piece, or is [`Read::Failed`]. Returns `None` if that offset is not read from the disk.
     pub fn read_extent(
         &mut self,
         io: &mut Io<'_>,
@@ -103,7 +103,8 @@ impl Log {
         Some(reads.read_extent(&mut cx, partition, offset, positions))
     }
 
-    /// The place from which a fetch must [load](Self::load) the batch with this offset. `None`: [`Self::read`] has the answer.
+    /// Where a fetch must [load](Self::load) the batch with this offset from. Returns `None` if [`Self::read`] can
+    /// serve the fetch directly.
     #[inline]
     pub fn cold_source(
         &self,
@@ -116,12 +117,13 @@ impl Log {
             return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
         }
 
-        // Only a running log has the ticks at which fetched batches leave its shelf.
+        // Only a running log has ticks, which remove fetched batches from the read-ahead cache.
         let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         (is_running && is_only_on_disk(partition, offset)).then_some(ColdSource::Disk)
     }
 
-    /// As [`Self::read`], from the batches that loads have brought. `None` if this one is not among them. Never waits.
+    /// Like [`Self::read`], but reads only from batches that are already loaded. Returns `None` if this batch is not
+    /// among them. Never waits.
     pub fn read_loaded(
         &mut self,
         io: &mut Io<'_>,
@@ -145,7 +147,8 @@ impl Log {
         }
     }
 
-    /// Notes which batches a fetch has taken, and loads the next ones. [`LogEvent::Loaded`] follows for each returned load.
+    /// Records which batches a fetch has consumed, and loads the next ones. [`LogEvent::Loaded`] follows for each
+    /// returned load.
     pub fn load(
         &mut self,
         io: &mut Io<'_>,
@@ -164,12 +167,13 @@ impl Log {
         }
     }
 
-    /// True, once, if a load from the disk has failed to bring this batch to its fetch. That then uses [`Self::read`].
+    /// Returns true, once, if a disk load failed to deliver this batch to its fetch. The fetch then falls back to
+    /// [`Self::read`].
     pub fn take_miss(&mut self, partition: PartitionId, offset: Offset) -> bool {
         self.reads.shelf_mut().take_miss(partition, offset)
     }
 
-    /// Memory of the batches from the disk that wait for a fetch, in bytes. The bucket counts its own.
+    /// Memory used by batches loaded from the disk and not yet fetched, in bytes. The bucket tracks its own.
     pub fn unread_bytes(&self) -> usize {
         self.reads.shelf().unread_bytes()
     }
@@ -179,7 +183,7 @@ impl Log {
         self.reads.loading_bytes()
     }
 
-    /// The time since which the oldest loaded batches wait for their reader.
+    /// When the oldest loaded batches started waiting for their reader.
     pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
         match source {
             ColdSource::Disk => self.reads.shelf().unread_since(),
@@ -187,7 +191,7 @@ impl Log {
         }
     }
 
-    /// Drops these oldest batches, since the shard needs their memory. Returns that in bytes.
+    /// Drops the oldest unread batches, because the shard needs their memory. Returns the bytes freed.
     pub fn drop_unread(&mut self, memory: &mut dyn Memory, source: ColdSource) -> usize {
         match source {
             ColdSource::Disk => self.reads.shelf_mut().drop_unread(memory),
@@ -200,7 +204,7 @@ impl Log {
         self.reads.shelf_mut().drop_fetched(memory, 0);
     }
 
-    /// Finds the first offset from `start` on whose append time is not earlier than `time`, in ms since the Unix epoch.
+    /// Finds the first offset from `start` on whose append time is at or after `time`, in ms since the Unix epoch.
     pub fn offset_at_time(
         &mut self,
         io: &mut Io<'_>,
@@ -216,8 +220,8 @@ impl Log {
         };
         let (bucket_reads, cx) = self.reading_bucket(io);
         let in_bucket = bucket_reads.find_time(&cx, at, start, time);
-        // The bucket has the older records, so it is asked first. The search goes on to the disk
-        // only if the bucket has no match.
+        // The bucket has the older records, so it is searched first. The search continues on the disk only if the
+        // bucket has no match.
         if in_bucket != Lookup::Found(None) {
             return in_bucket;
         }
@@ -226,8 +230,8 @@ impl Log {
         reads.find_time(&mut cx, at, start, time)
     }
 
-    /// Finds an offset below which no record passes the filter, by the index alone. The caller reads on from there, and
-    /// checks the records. `Found(None)`: no record passes.
+    /// Uses only the index to find an offset below which no record passes the filter. The caller reads from there and
+    /// checks the records. `Found(None)` means that no record passes.
     pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, mut filter: TimestampFilter) -> Lookup {
         if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return Lookup::Failed;
@@ -241,7 +245,7 @@ impl Log {
             return in_bucket;
         }
 
-        // Records below the local start leave the disk, and the bucket has had no match in them.
+        // Records below the local start are evicted from the disk, and the bucket had no match among them.
         let local_start = self.partitions.list[at as usize].local_start_announced;
         filter.offsets.start = filter.offsets.start.max(local_start);
         let (reads, _, mut cx) = self.reading(io);
@@ -249,7 +253,7 @@ impl Log {
     }
 
     /// Reads entries from LSN `from` on, for a follower: about `bytes_max` bytes, and at least one entry. Includes
-    /// commits that are not durable yet. Pieces are added to `pieces` only with [`LaneRead::Ready`].
+    /// write groups that are not durable yet. Pieces are added to `pieces` only with [`LaneRead::Ready`].
     pub fn read_lane(
         &mut self,
         io: &mut Io<'_>,
@@ -264,8 +268,8 @@ impl Log {
         reads.read_lane(&mut cx, from, bytes_max, pieces)
     }
 
-    /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind. Answers as
-    /// [`Self::read_lane`], with one entry. `from` and `end` are the first LSN of the log.
+    /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind than that.
+    /// Responds like [`Self::read_lane`], with one entry. `from` and `end` are the log's first LSN.
     pub fn read_snapshot(&mut self, io: &mut Io<'_>) -> LaneRead {
         if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return LaneRead::Failed;
@@ -279,7 +283,7 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    /// `gather_order`: number of the disk order, if the read is a gather.
+    /// `gather_order` is the number of the disk request within a batched read, if this is one.
     pub(crate) fn on_read_done(
         &mut self,
         io: &mut Io<'_>,
@@ -296,8 +300,8 @@ impl Log {
             None => reads.on_done(&mut cx, read, done),
         };
 
-        // A finished read has just queued its answer as an event for the shard. If the compactor
-        // made the read, that event is taken back and given to the scan of the compactor.
+        // A finished read has just queued its result as an event for the shard. If the compactor issued the read, take
+        // that event back and give it to the compactor's scan.
         let is_answer = |event: &mut LogEvent| matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read);
         if let Some(scan) = compactor.reader(read)
             && let Some(LogEvent::ReadDone { answer, pieces, .. }) =
@@ -329,7 +333,7 @@ impl Log {
         self.partitions.get(partition).map(|partition| partition.disk_start())
     }
 
-    /// Whether only the bucket has the record at this offset. `partition_at`: see [`Self::partition_at`].
+    /// Whether only the bucket has the record at this offset. For `partition_at`, see [`Self::partition_at`].
     #[inline]
     pub fn is_in_bucket(
         &self,
@@ -344,7 +348,8 @@ impl Log {
         }
     }
 
-    /// The aborted transaction to which a batch belongs. The batch must have been read in this step. `head`: its beginning.
+    /// The aborted transaction that a batch belongs to. The batch must have been read in this step, and `head` is its
+    /// beginning.
     pub fn aborted_range(
         &self,
         partition: PartitionId,
@@ -369,8 +374,8 @@ impl Log {
 fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
     for event in &mut cx.common.events {
         let LogEvent::ReadDone { read, answer, pieces } = event else { continue };
-        // A batch below the announced local start is evicted: the latest lane checkpoint leaves it
-        // to the bucket.
+        // A batch below the announced local start counts as evicted, because the latest lane checkpoint has moved it to
+        // the bucket.
         let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
             let partition = cx.partitions.get(header.partition);
             BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()

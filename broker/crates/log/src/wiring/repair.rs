@@ -1,10 +1,7 @@
-//! The shard's side of a repair: it asks which entry is missing, and brings another replica's copy.
+//! The repair interface for the shard, which asks which entry is missing and supplies another replica's copy.
 //!
-//! Two owners may wait for such a copy. `crate::repair` writes it in place. If the replicas have
-//! cleaned the entry differently, the cleaner rewrites the whole segment with it instead.
-//!
-//! The *scrub* reads sealed segments in the background, and verifies their checksums. A *dormant*
-//! log is recovered and readable, but takes no entries until its replica knows its role.
+//! Two components may be waiting for such a copy. Normally `crate::repair` writes it in place. If the replicas have
+//! cleaned the entry differently, the cleaner instead rewrites the whole segment with it.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
@@ -19,7 +16,7 @@ use crate::step::{Io, Phase};
 use crate::store::segment::{IndexLocation, SealedSegment};
 
 impl Log {
-    /// Orders the next read of the scrub if it is time.
+    /// Issues the scrub's next read if it is due.
     pub(super) fn advance_scrub(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         let due = self.damage.scrub().deadline(&self.common, &self.segments);
@@ -32,24 +29,25 @@ impl Log {
         self.damage.advance_scrub(&mut self.reads, cx);
     }
 
-    /// True while the log searches for a corrupt entry that a reader has met.
+    /// Whether the log is searching for a corrupt entry that a reader hit.
     pub fn is_locating_damage(&self) -> bool {
         self.damage.scrub().is_searching()
     }
 
-    /// True if a durable entry was found to be unreadable since the start.
+    /// Whether a durable entry was found to be unreadable since startup.
     pub fn is_damaged(&self) -> bool {
         self.damage.first_corrupt().is_some()
     }
 
-    /// Lanes with one copy: recovery has found durable entries missing or corrupt in a segment that still exists.
+    /// Single-replica lanes only: whether recovery found durable entries missing or corrupt in a segment that still
+    /// exists.
     pub fn has_incomplete_segment(&self) -> bool {
         let is_incomplete =
             |sealed: &SealedSegment| matches!(sealed.index_location, IndexLocation::Incomplete);
         self.segments.sealed().iter().any(is_incomplete)
     }
 
-    /// `None` if the entry is not known to be corrupt. Else whether a repair may still succeed.
+    /// Returns whether a repair may still succeed, or `None` if the entry is not known to be corrupt.
     pub fn corruption_at(&self, lsn: Lsn) -> Option<bool> {
         self.damage.is_repairable(lsn)
     }
@@ -58,8 +56,8 @@ impl Log {
     pub fn is_repairing(&self) -> bool {
         let has_corrupt = self.damage.next_repairable().is_some();
         match self.lifecycle.phase() {
-            // A gap is a range of durable entries that recovery found missing. A running log has
-            // continued without them, so only a dormant log repairs a gap.
+            // Recovery may have found a range of durable entries missing. A running log has continued without them, so
+            // only a dormant log repairs a missing range.
             Phase::Dormant => self.damage.has_gap() || has_corrupt,
             Phase::Running => has_corrupt,
             _ => false,
@@ -72,8 +70,8 @@ impl Log {
         in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair()?.missing_entry())
     }
 
-    /// An entry of the commit that is being rebuilt, which readers cannot reach yet: the whole entry, or only its header
-    /// if the body is lost.
+    /// An entry from the write group that is being rebuilt, which readers cannot reach yet. Returns the whole entry, or
+    /// only its header if the body is lost.
     pub fn salvaged_entry(
         &self,
         memory: &dyn Memory,
@@ -82,14 +80,14 @@ impl Log {
         self.damage.repair()?.salvaged_entry(memory, lsn)
     }
 
-    /// Path of the segment that is being repaired, below the data directory.
+    /// Path of the segment that is being repaired, relative to the data directory.
     pub fn repair_file(&self) -> Option<Box<str>> {
         let in_place = self.damage.repair().map(|repair| repair.target().sequence);
         let by_rewrite = self.damage.needs_rewrite().map(|(lsn, _)| self.segments.sequence_of(lsn));
         Some(self.file_name(in_place.or(by_rewrite)?))
     }
 
-    /// Path of a segment file, below the data directory.
+    /// Path of a segment file, relative to the data directory.
     pub fn file_name(&self, sequence: u64) -> Box<str> {
         name::segment(self.common.config.directory, self.common.config.lane, sequence).path
     }
@@ -129,8 +127,8 @@ impl Log {
         is_filled
     }
 
-    /// Supplies the header of the missing entry, from a replica that has lost its body. This log may have the body
-    /// behind a destroyed header, and can locate it now.
+    /// Supplies the missing entry's header, from a replica that has lost the body. This log may have an intact body
+    /// after a destroyed header, and can now locate it.
     pub fn offer_missing_header(&mut self, io: &mut Io<'_>, header: &EntryHeader) {
         if self.lifecycle.is_closing() {
             return;
@@ -140,8 +138,8 @@ impl Log {
         self.advance(io);
     }
 
-    /// Marks the missing entry as lost, since no replica has it. `header`: its header, if another replica still has
-    /// that. Returns false if the mark has no room or no header is known: then the range stays as it is.
+    /// Marks the missing entry as lost, since no replica has it. `header` is its header, if another replica still has
+    /// that. Returns false, leaving the range unchanged, if the marker does not fit or no header is known.
     pub fn mark_lost(&mut self, io: &mut Io<'_>, header: Option<EntryHeader>) -> bool {
         if self.lifecycle.is_closing() {
             return false;
@@ -161,7 +159,8 @@ impl Log {
         is_marked
     }
 
-    /// Gives up the missing entry, which may never have been committed, or which other replicas have in another version.
+    /// Abandons the missing entry, because it may never have been committed, or other replicas have a different version
+    /// of it.
     pub fn give_up_missing(&mut self, io: &mut Io<'_>) {
         if let Some(rewrite) = self.cleaner.waiting_repair() {
             rewrite.discard();
@@ -173,8 +172,8 @@ impl Log {
         } else {
             self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up())
         };
-        // No repair in place was waiting for an entry, or the log may not write any more. A repair
-        // with a disk order in flight then ends with that order.
+        // No in-place repair was waiting for an entry, or the log may no longer write. A repair with a disk request in
+        // flight then ends when that request completes.
         if given_up.is_none() {
             self.damage.abandon_repair(io.memory);
         }

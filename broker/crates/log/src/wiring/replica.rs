@@ -1,17 +1,17 @@
-//! The log of a replica in a lane with several replicas (`LogConfig::replicated`). It differs from the log of a lane
-//! with one copy:
+//! The log of a replica in a replicated lane (`LogConfig::replicated`). It differs from the log of a single-replica
+//! lane in these ways:
 //!
-//! - A start ends **dormant**. The log serves all entries up to the first gap, and writes nothing.
-//!   [`Log::readable_end`] and [`Log::acked_bound`] say where it ends. Entries above the gap are neither served nor
-//!   voided.
+//! - After startup the log is **dormant**: it serves all entries up to the first missing range, and writes nothing.
+//!   [`Log::readable_end`] and [`Log::acked_bound`] report where it ends. Entries after the missing range are neither
+//!   served nor truncated.
 //! - [`Log::resume`] begins a new segment; [`Log::start_at`] does so after a truncation. The segment's header is the
-//!   one durable record of the truncation, the accepted epoch, and the upper bound of acknowledged entries that are not
-//!   replaced yet.
+//!   only durable record of the truncation, the accepted epoch, and the upper bound of acknowledged entries that are
+//!   not replaced yet.
 //! - A follower copies entries from its leader ([`Log::append_copy`]). A leader appends them, after
 //!   [`Log::begin_epoch`].
-//! - An entry that is durable here is not yet committed. [`Log::set_committed`] says up to where entries are.
+//! - An entry that is durable here is not yet committed. [`Log::set_committed`] sets the commit index.
 //!
-//! The epoch, the leader and the point of truncation are decided by the replica (`corelog_replica`), by the rules in
+//! The replica (`corelog_replica`) decides the epoch, the leader and the truncation point, following the rules in
 //! `broker/testing/model/README.md`.
 
 use corelog_base::io::memory::Piece;
@@ -23,15 +23,16 @@ use crate::format::{checkpoint, log_start};
 use crate::step::{AppendError, Appended, CopyError, Io};
 
 impl Log {
-    /// Every entry below `end` is durable on a quorum. `end` may be above this log's durable end, or even above its
-    /// last entry.
+    /// Records that every entry below `end` is durable on a quorum. `end` may be above this log's durable end, or even
+    /// above its last entry.
     pub fn set_committed(&mut self, end: Lsn) {
         assert!(self.common.config.replicated);
         self.replica.on_committed(end);
         self.advance_committed();
     }
 
-    /// Begins to collect the partitions with newly committed entries: a consumer waits for records at this follower.
+    /// Starts collecting the partitions with newly committed entries, because a consumer is waiting for records on this
+    /// follower.
     pub fn watch_commits(&mut self) {
         self.replica.watch_commits();
     }
@@ -47,24 +48,23 @@ impl Log {
         self.replica.committed_end(&self.common.config, &self.tail)
     }
 
-    /// Number of entries that wait to be committed.
+    /// Number of entries that are not committed yet.
     pub fn uncommitted(&self) -> usize {
         self.replica.uncommitted_count()
     }
 
-    /// Makes this log the leader's: appends the epoch start. From now on the log takes appends, which belong to this
-    /// epoch, and no more copies.
+    /// Makes this the leader's log by appending the epoch start. From now on the log accepts appends, which belong to
+    /// this epoch, and no longer accepts copied entries.
     ///
     /// # Errors
     /// The reason why the epoch start was not appended.
     ///
     /// # Panics
-    /// If another epoch was accepted, or this one already has entries. An epoch has one log.
+    /// If another epoch was accepted, or this one already has entries, because each epoch has exactly one log.
     pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
-            // `check_open` reports a running follower as `Recovering`. Only such a log can begin to
-            // lead.
+            // `check_open` reports a running follower as `Recovering`. Only such a log can become the leader.
             Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
             Err(error) => return Err(error),
             Ok(()) => unreachable!("an epoch is begun once"),
@@ -73,13 +73,13 @@ impl Log {
         let before = self.tail.epochs.last();
         assert!(before < epoch);
 
-        // Requests to move log starts, and the followers' progress in compaction, date from an
-        // earlier leadership. The new leader starts without them.
+        // Pending log start requests and the followers' compaction progress date from an earlier leadership, so the new
+        // leader starts without them.
         self.retention.clear_wanted();
         self.compactor.set_purged_by_followers(Lsn(0));
 
-        // The epoch start must carry the new epoch. If it is refused, the log keeps the epoch that
-        // it had as a follower. This epoch only labels new entries: the accepted one never falls.
+        // The epoch start must carry the new epoch. If it is rejected, the log keeps the epoch that it had as a
+        // follower. This epoch only labels new entries; the accepted epoch never decreases.
         let follower = std::mem::replace(&mut self.tail.epoch, epoch);
         let appended = self.appender().append_epoch_start(io, before);
         if appended.is_err() {
@@ -88,9 +88,8 @@ impl Log {
         appended
     }
 
-    /// Up to this position the log is durable and readable without a gap. During a truncation,
-    /// until [`crate::LogEvent::Resumed`] or [`crate::LogEvent::Recovered`], this must not be used
-    /// to answer a fence.
+    /// The position up to which the log is durable and readable, with no missing entries. During a truncation, until
+    /// [`crate::LogEvent::Resumed`] or [`crate::LogEvent::Recovered`], this must not be used to respond to a fence.
     pub fn readable_end(&self) -> Position {
         self.tail.epochs.position_at(self.durable_from(Lsn(0)))
     }
@@ -104,54 +103,54 @@ impl Log {
     /// Upper bound of the entries that this replica has ever acknowledged. Equal to [`Self::readable_end`] if no entry
     /// is damaged or missing. `end` is `u64::MAX` if the bound is unknown.
     pub fn acked_bound(&self) -> Position {
-        // Acknowledged entries can lie beyond the readable end in two ways. They were lost before
-        // this start, and are not copied again yet (`unreplaced`). Or they lie behind a corrupt
-        // entry, up to the durable end (`damaged`).
+        // Acknowledged entries can be beyond the readable end in two ways. Either they were lost before this startup
+        // and have not been copied again yet (`unreplaced`), or they follow a corrupt entry, up to the durable end
+        // (`damaged`).
         let unreplaced = self.replica.unreplaced().unwrap_or_default();
         let durable = || self.tail.epochs.position_at(self.tail.durable_end);
         let damaged = self.damage.first_corrupt().map(|_| durable()).unwrap_or_default();
         self.readable_end().max(unreplaced).max(damaged)
     }
 
-    /// Upper bound of the entries that are unreadable, or lost and not replaced yet. `None`: there are none.
-    /// `u64::MAX`: the bound is unknown.
+    /// Upper bound of the entries that are unreadable, or lost and not replaced yet. Returns `None` if there are none,
+    /// and `u64::MAX` if the bound is unknown.
     pub fn unreadable_end(&self) -> Option<Lsn> {
         let unreplaced = self.replica.unreplaced().map(|bound| bound.end);
         unreplaced.max(self.damage.first_corrupt().map(|_| self.tail.durable_end))
     }
 
-    /// Raises the accepted epoch of a running log, without a truncation. The caller has made the epoch durable
-    /// elsewhere. If this log was a leader's, it takes no more appends.
+    /// Raises the accepted epoch of a running log, without a truncation. The caller must have made the epoch durable
+    /// elsewhere. If this was a leader's log, it stops accepting appends.
     pub fn accept(&mut self, epoch: Epoch) {
         self.replica.accept(epoch);
     }
 
-    /// Takes no more appends: this replica is about to promise or accept another epoch.
+    /// Stops accepting appends, because this replica is about to promise or accept another epoch.
     pub fn step_down(&mut self) {
-        // The answer to the fence waits for this flush.
+        // The response to the fence waits for this fsync.
         self.writer.flush_now();
         self.replica.step_down();
     }
 
-    /// A client waits for the followers to have the last entry in memory. They may get it at the next turn, even if its
-    /// commit stays open.
+    /// Called when a client is waiting for the followers to have the last entry in memory. The entry may then be sent
+    /// at the next turn, even if its write group stays open.
     pub fn replicate_early(&mut self) {
         if let Some(open) = self.writer.open_mut() {
             open.request_offer();
         }
     }
 
-    /// End of the entries that [`Self::read_lane`] hands out.
+    /// End of the entries that [`Self::read_lane`] returns.
     pub fn sendable_end(&self) -> Lsn {
         self.writer.sendable_end(&self.tail)
     }
 
-    /// True if the entry is in a commit whose flush no client waits for.
+    /// Whether the entry is in a write group whose fsync no client is waiting for.
     pub fn is_lingering(&self, lsn: Lsn) -> bool {
         self.writer.begun().is_some_and(|open| lsn >= open.first_lsn && open.linger_until.is_some())
     }
 
-    /// True if the log is recovered but has begun no segment since the start.
+    /// Whether the log is recovered but has not begun a segment since startup.
     pub fn is_dormant(&self) -> bool {
         self.lifecycle.is_dormant()
     }
@@ -167,18 +166,19 @@ impl Log {
         self.tail.epochs.list()
     }
 
-    /// Epoch of an entry. `None` if the log has no such entry.
+    /// The epoch of an entry. Returns `None` if the log has no such entry.
     pub fn epoch_of(&self, lsn: Lsn) -> Option<Epoch> {
         self.tail.epochs.of(lsn).filter(|_| lsn < self.tail.next_lsn)
     }
 
-    /// Appends the complete entries at the beginning of `bytes`, as many as fit. Returns the number of bytes taken. If
-    /// these are not all, the next call returns the reason. `may_use_reserve`: the leader takes no new records, so these
-    /// entries may use reserved disk space. `may_linger`: no client waits for their flush.
-    /// The shard must call `on_turn` afterwards.
+    /// Appends as many complete entries from the beginning of `bytes` as fit, and returns the number of bytes consumed.
+    /// If some are left over, the next call returns the reason. The shard must call `on_turn` afterwards.
+    ///
+    /// `may_use_reserve` means that the leader is not accepting new records, so these entries may use the disk reserve.
+    /// `may_linger` means that no client is waiting for their fsync.
     ///
     /// # Errors
-    /// Nothing was taken.
+    /// If no entry was appended.
     pub fn append_copy(
         &mut self,
         io: &mut Io<'_>,
@@ -188,8 +188,8 @@ impl Log {
     ) -> Result<u32, CopyError> {
         assert!(self.common.config.replicated);
 
-        // A log that takes appends leads. A follower's log runs without an epoch start of its own, which `check_open`
-        // reports as `Recovering`.
+        // A log that accepts appends is the leader's. A follower's log runs without its own epoch start, which
+        // `check_open` reports as `Recovering`.
         match self.check_open() {
             Ok(()) => return Err(CopyError::Leading),
             Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
@@ -210,8 +210,8 @@ impl Log {
                 self.follow_decision(&header, io.memory.piece(rest));
             }
 
-            // A copied entry lets a new commit linger: wait for more entries before its write. If a
-            // client waits, `flush_now` below ends that.
+            // A copied entry lets a new write group linger for more entries before it is written. If a client is
+            // waiting, `flush_now` below cancels that.
             if let Some(open) = self.writer.open_mut()
                 && open.entry_count > entries
             {

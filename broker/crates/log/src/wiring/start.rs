@@ -1,14 +1,13 @@
-//! The start of a log.
+//! Log startup.
 //!
 //! ```text
-//! read the manifest ─ recover ─ [dormant] ─ prepare a segment ─ first commit and manifest durable
+//! read the manifest ─ recover ─ [dormant] ─ prepare a segment ─ first write group and manifest durable
 //! ```
-//! A replicated log waits dormant until its replica says where it continues, unless the start has
-//! said so already.
+//! A replicated log stays dormant (readable, but accepting no entries) until its replica says where to continue, unless
+//! that was already specified at startup.
 //!
-//! A *dormant* log is recovered and readable, but takes no entries. *Void* entries are truncated,
-//! but still in their file. `unreplaced` is an upper bound of the entries that this replica may
-//! have acknowledged, has lost, and has not copied again.
+//! `unreplaced` is an upper bound on the entries that this replica may have acknowledged, has lost, and has not copied
+//! again.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::time::Monotonic;
@@ -22,12 +21,12 @@ use crate::state::tail::Tail;
 use crate::step::{Io, LogEvent, LogFailure, Phase};
 
 impl Log {
-    /// Begins recovery. [`LogEvent::Recovered`] or [`LogEvent::Failed`] ends it.
+    /// Starts recovery, which ends with [`LogEvent::Recovered`] or [`LogEvent::Failed`].
     pub fn start(&mut self, io: &mut Io<'_>) {
         self.begin_recovery(io, None, None);
     }
 
-    /// As [`Self::start`], but entries from LSN `resume.at` on are void, and the log continues there.
+    /// Like [`Self::start`], but truncates the entries from LSN `resume.at` on, and continues the log there.
     /// [`LogEvent::Recovered`] is sent when everything in `resume` is durable. If the log is not readable that far, or
     /// has accepted a later epoch, it stays dormant, and the report says so.
     pub fn start_at(&mut self, io: &mut Io<'_>, resume: Resume) {
@@ -35,7 +34,7 @@ impl Log {
         self.begin_recovery(io, Some(resume), None);
     }
 
-    /// As [`Self::start_at`], but the log begins with `snapshot` instead of the entries on disk. Their space is freed
+    /// Like [`Self::start_at`], but the log begins with `snapshot` instead of the entries on disk. Their space is freed
     /// once the first segment of the new log is durable.
     ///
     /// # Panics
@@ -46,7 +45,7 @@ impl Log {
         self.begin_recovery(io, Some(resume), Some(Box::new(snapshot)));
     }
 
-    /// `resume`: where the log has to continue. `snapshot`: replaces everything on disk.
+    /// `resume` is where the log has to continue, and `snapshot` replaces everything on disk.
     fn begin_recovery(
         &mut self,
         io: &mut Io<'_>,
@@ -91,7 +90,7 @@ impl Log {
         }
 
         self.manifest.on_compared(recovery.lost_file());
-        // A reopening is a second recovery in this process, and the first has reported any loss.
+        // Reopening is a second recovery in this process, and the first one has already reported any loss.
         if !recovery.is_reopening() {
             cx.common.events.extend(self.manifest.lost_file().map(LogEvent::FileLost));
         }
@@ -104,7 +103,7 @@ impl Log {
         }
     }
 
-    /// Takes over the result of recovery. A replicated log may now wait for its role; any other prepares its first
+    /// Applies the result of recovery. A replicated log may now wait for its role; any other log prepares its first
     /// segment.
     fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
         self.partitions.count_gone();
@@ -146,7 +145,8 @@ impl Log {
         }
     }
 
-    /// Recovery is done. The log stays dormant, or prepares its first segment if it was told where to continue.
+    /// Called when recovery is done. The log stays dormant, or prepares its first segment if it knows where to
+    /// continue.
     fn on_replica_recovered(&mut self, resume: Option<Resume>) {
         self.replica.on_recovered(&mut self.partitions, self.tail.next_lsn);
         if let Some(resume) = resume {
@@ -177,20 +177,20 @@ impl Log {
 
     fn continue_at(&mut self, resume: Resume) {
         self.lifecycle.become_resuming();
-        // A bound at or below the log's end names no missing entry, so it is dropped.
+        // A bound at or below the log's end covers no missing entries, so it is dropped.
         let unreplaced = resume.unreplaced.filter(|bound| bound.end > resume.at);
         self.replica.set_accepted(resume.accepted, unreplaced);
         self.appender().begin_preparation();
     }
 
-    /// Ends a start, once the first commit of its segment is durable and the manifest lists that segment.
+    /// Completes startup, once the new segment's first write group is durable and the manifest lists that segment.
     pub(super) fn complete_start(&mut self) {
         if !self.manifest.lists_current_segments() {
             return;
         }
         if self.common.config.replicated {
-            // A replica's first commit has only its own checkpoint, which takes no LSN. So the
-            // durable file position, and not the durable LSN, shows that the commit is flushed.
+            // A replica's first write group holds only its own checkpoint, which has no LSN. So it is the durable file
+            // position, not the durable LSN, that shows that the write group is fsynced.
             let active = self.segments.active();
             let is_begun = active.is_some_and(|active| active.durable_position > COMMITS_START);
             if self.lifecycle.phase() == Phase::Resuming && is_begun {

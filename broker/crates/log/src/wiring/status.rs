@@ -1,5 +1,4 @@
-//! Questions that change nothing: where the log ends, how much space it takes, and which work may
-//! delay its appends.
+//! Read-only queries: where the log ends, how much space it uses, and which work may delay its appends.
 
 use corelog_base::io::disk::OpId;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -35,7 +34,7 @@ impl Log {
         self.tail.next_lsn
     }
 
-    /// LSN of the first entry in the open commit. `None` if it has no entries.
+    /// LSN of the first entry in the open write group. Returns `None` if the group is empty.
     pub fn open_commit_first_lsn(&self) -> Option<Lsn> {
         self.writer.begun().map(|commit| commit.first_lsn)
     }
@@ -55,7 +54,7 @@ impl Log {
         self.segments.stored_bytes()
     }
 
-    /// Disk space of this log, by cause. Takes time in proportion to partitions and segments.
+    /// This log's disk usage, by category. Takes time proportional to the number of partitions and segments.
     pub fn space(&self) -> LogSpace {
         self.space_with(self.live_partitions(0).map(|(_, bytes)| bytes).sum())
     }
@@ -65,14 +64,14 @@ impl Log {
         self.cleaner.space(&self.segments, live)
     }
 
-    /// The disk order in flight that delays the next segment, if a refused append waits for that segment.
+    /// The in-flight disk request that is delaying the next segment, if a rejected append is waiting for that segment.
     pub fn awaited_segment(&self) -> Option<OpId> {
-        // `preparation` is the order that prepares the next file, or that writes zeros into the
-        // active one. A change of segments waits for either.
+        // `preparation` is the request that prepares the next file, or that writes zeros into the active one. A roll
+        // waits for either.
         self.common.preparation().filter(|_| self.refused.needs_segment())
     }
 
-    /// Whether appends wait for the next segment.
+    /// Whether appends are waiting for the next segment.
     pub fn is_roll_waiting(&self) -> bool {
         self.segments.needs_roll() && self.refused.needs_segment()
     }
@@ -82,7 +81,7 @@ impl Log {
         self.writer.is_zero_filling()
     }
 
-    /// Whether a disk order of the cleaner or the compactor is in flight.
+    /// Whether the cleaner or the compactor has a disk request in flight.
     pub fn is_cleaning(&self) -> bool {
         self.common.purposes().any(|purpose| match purpose {
             Purpose::Rewrite | Purpose::Removal => true,

@@ -1,23 +1,23 @@
-//! The stop of a log.
+//! Log shutdown.
 //!
 //! ```text
-//! flush the last entries ─ [tiny last segment] ─ manifest ─ [rest of a disk copy] ─ close the files
+//! fsync the last entries ─ [tiny last segment] ─ manifest ─ [rest of a disk copy] ─ close the files
 //! ```
-//! A log that has failed, or was never recovered, writes nothing, and only closes its files.
+//! A log that has failed, or was never recovered, writes nothing and only closes its files.
 
 use crate::Log;
 use crate::step::{Io, Phase};
 use crate::write::last_segment::LastSegment;
 
 impl Log {
-    /// Takes no more entries, makes the appended ones durable and closes the files.
-    /// [`crate::LogEvent::Stopped`] follows.
+    /// Stops accepting entries, makes the appended ones durable and closes the files. [`crate::LogEvent::Stopped`]
+    /// follows.
     pub fn stop(&mut self, io: &mut Io<'_>) {
         self.lifecycle.become_stopping();
         self.advance(io);
     }
 
-    /// As [`Self::stop`], with a few more disk orders that make the next start short.
+    /// Like [`Self::stop`], but issues a few more disk requests to make the next startup fast.
     pub fn stop_for_restart(&mut self, io: &mut Io<'_>) {
         let first_bytes = self.segment_sizes().min();
         let has_grown =
@@ -26,8 +26,8 @@ impl Log {
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
         if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
         {
-            // A tiny last segment lets the large one be sealed with its index (the footer). The
-            // next start then need not scan it.
+            // A tiny last segment lets the large one be sealed with its footer, so that the next startup does not have
+            // to scan it.
             self.last_segment = LastSegment::Prepare;
         }
         self.stop(io);
@@ -36,8 +36,8 @@ impl Log {
     pub(super) fn advance_stop(&mut self, io: &mut Io<'_>) {
         if self.lifecycle.phase() == Phase::Stopping {
             let can_write = self.common.failure.is_none() && self.lifecycle.is_recovered();
-            // `write_rest` writes the last entries, and returns false until they are durable. The
-            // next disk completion leads here again.
+            // `write_rest` writes the last entries, and returns false until they are durable. The next disk completion
+            // brings us back here.
             if can_write && self.segments.active().is_some() && !self.appender().write_rest(io) {
                 return;
             }
@@ -48,7 +48,7 @@ impl Log {
                 }
             }
 
-            // An order in flight still uses its file and its memory.
+            // A request in flight still uses its file and its memory.
             if self.common.has_orders() || !self.finish_copy(io) {
                 return;
             }

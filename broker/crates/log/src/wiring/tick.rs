@@ -1,13 +1,11 @@
-//! The order of the background work that gives space back.
+//! Sequences the background work that reclaims space. On each tick, normally once a second:
 //!
-//! 1. Each replica counts its expired bytes, and takes over the findings of a compaction scan.
+//! 1. Each replica counts its expired bytes, and picks up the results of a compaction scan, which are the records that
+//!    may be removed.
 //! 2. The leader appends new log starts, and a lane checkpoint.
 //! 3. Each replica chooses segments to drop or to rewrite.
 //!
-//! A tick only starts work. Scans and rewrites then go on after every event, at their own pace.
-//!
-//! A *tick* is a look for such work, normally once a second. The *findings* of a scan are the
-//! records that compaction may remove.
+//! A tick only starts work. Scans and rewrites then advance after every event, at their own pace.
 
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::entry::EntryKind;
@@ -49,14 +47,14 @@ impl Log {
     fn tick(&mut self, io: &mut Io<'_>) {
         self.on_bucket(io);
 
-        // Segments that were prepared but never used go first. The count of expired bytes needs the
-        // list of segments in order, and the unused ones break that order.
+        // Segments that were prepared but never used are removed first. Counting expired bytes needs the segment list
+        // in order, and the unused ones break that order.
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
 
-        // A rewrite reads its segments twice, and both passes must see the same findings. So the
-        // compactor gets no tick during a rewrite.
+        // A rewrite reads its segments twice, and both passes must see the same scan results, so the compactor gets no
+        // tick during a rewrite.
         let config = &self.common.config;
         let is_committed = self.replica.is_checkpoint_committed(config, &self.tail);
         if self.cleaner.rewrite().is_none() {
@@ -79,7 +77,7 @@ impl Log {
         // checkpoint, so that one must be committed.
         let may_decide = self.replica.may_decide() && self.lifecycle.is_running() && is_committed;
         if may_decide && self.common.config.has_topics() {
-            // Log starts go first: they need little room, and do not wait for the time of the next checkpoint.
+            // Log starts go first, because they need little space and do not wait for the next checkpoint to be due.
             let time = self.checkpoints().follow_clock(io);
             if self.append_log_starts(io, time).is_ok() {
                 self.append_lane_checkpoint(io, time);
@@ -90,11 +88,11 @@ impl Log {
         cleaner.on_tick(&mut cx);
     }
 
-    /// Appends the log starts that are due, if there are any. `time`: the lane's time.
+    /// Appends the log starts that are due, if any. `time` is the lane's time.
     fn append_log_starts(&mut self, io: &mut Io<'_>, time: i64) -> Result<(), AppendError> {
         let Self { retention, common, segments, partitions, tail, .. } = self;
-        // The lane's time stays ahead of the wall clock until a jump back is recorded. The other
-        // brokers confirm only the wall clock, so retention uses the earlier of the two.
+        // The lane's time stays ahead of the wall clock until a backward jump is recorded. The other brokers confirm
+        // only the wall clock, so retention uses the earlier of the two.
         let time = LaneTime { now: time.min(io.now.wall.0), steps: &tail.upkeep.clock_steps };
         retention.find_expired(common, io, segments, partitions, time);
         let Some(starts) = retention.due(&self.starts) else { return Ok(()) };
@@ -111,24 +109,23 @@ impl Log {
     fn append_lane_checkpoint(&mut self, io: &mut Io<'_>, time: i64) {
         let now = io.now.monotonic;
         self.uploads().yield_to_purges(now);
-        // Lane checkpoints normally keep a pause between them. Two cases cannot wait: the state of
-        // groups and queues is using up the disk's reserve, or a restore point or a low disk waits
-        // for an upload. An upload counts only once a lane checkpoint names it.
+        // There is normally a pause between lane checkpoints, but two cases cannot wait: group and queue state is using
+        // up the disk reserve, or a restore point or a nearly full disk is waiting for an upload. An upload takes
+        // effect only once a lane checkpoint names it.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
             || self.uploader.is_root_urgent(&self.common, self.view());
         if self.checkpoint_schedule.is_paused(now) && !is_urgent {
             return;
         }
 
-        // A half-full table of transactions starts a purge: a compaction of aborted records.
-        // Aborted ranges that have expired are dropped first, so that they cause no purge.
+        // A half-full transaction table starts a purge, which compacts away aborted records. Expired aborted ranges are
+        // dropped first, so that they do not trigger a purge.
         if self.tail.transactions.is_crowded(&self.common.config) {
             self.tail.transactions.drop_expired(&self.partitions);
         }
 
         let proposal = Proposal::new(&self.common, self.view(), &self.uploader, time, now);
-        // Records may leave the disk only after a check that the bucket still has the lane's root,
-        // the object that leads to all its uploads.
+        // Records may be evicted only after a check that the bucket still has the lane's root.
         if proposal.awaits_root_check {
             self.uploader.ask_for_root_check(now);
         }

@@ -1,7 +1,4 @@
-//! Idempotent producers and transactions: gives the shard their tables, and appends their entries.
-//!
-//! A *pair* holds the sequences of one producer id in one partition, and belongs to an account, its
-//! *owner*. The *reserve* is free disk space that new records must leave.
+//! Idempotent producers and transactions: exposes their tables to the shard, and appends their entries.
 
 use corelog_base::account::Account;
 use corelog_base::producer::ProducerEpoch;
@@ -40,7 +37,7 @@ impl Log {
         })
     }
 
-    /// Makes sure that this batch will create or continue a pair of `sender`.
+    /// Ensures that this batch will create or continue a producer entry owned by `sender`.
     ///
     /// # Errors
     /// The reason why nothing was appended. The batch must not be appended either.
@@ -50,8 +47,8 @@ impl Log {
         batch: &ProducerInfo,
         sender: &Account,
     ) -> Result<(), AppendError> {
-        // A stored batch has no field for its sender. So the leader names the sender in an entry in
-        // front of the batch, unless the table of producers needs no such announcement.
+        // A stored batch has no field for its sender, so the leader names the sender in an entry before the batch,
+        // unless the producer table needs no such announcement.
         let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
         else {
             return Ok(());
@@ -108,8 +105,8 @@ impl Log {
         self.append_for_transaction(io, entry)
     }
 
-    /// These entries may use the reserve like the state of groups. Otherwise an open transaction on a full disk would block
-    /// the compaction that frees it.
+    /// Like group state, these entries may use the disk reserve. Otherwise an open transaction on a full disk would
+    /// block the compaction that frees space.
     fn append_for_transaction(
         &mut self,
         io: &mut Io<'_>,

@@ -1,8 +1,7 @@
-//! The shard's controls of retention, compaction and the cleaner. The work itself begins in `tick`.
+//! The shard's controls for retention, compaction and the cleaner. The work itself starts in `tick`.
 //!
-//! To *thin* a partition is to remove records from its middle: old values of keys, finished jobs,
-//! or aborted records. A *round* is one such compaction, which the leader begins for all replicas.
-//! A *tick* is a look for background work, normally once a second.
+//! Compaction removes records from the middle of a partition: superseded values of keys, finished jobs, or aborted
+//! records. The leader starts each compaction cycle for all replicas.
 
 use corelog_base::io::time::{Monotonic, Now, Wall};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -14,19 +13,20 @@ use crate::state::starts;
 use crate::step::{Io, Thinning};
 
 impl Log {
-    /// Thins a partition from now on, or no longer.
+    /// Sets which records the cleaner removes from the middle of a partition. `None` turns this off.
     pub fn set_thinning(&mut self, partition: PartitionId, policy: Option<Thinning>) {
         self.compactor.set_policy(partition, policy);
     }
 
-    /// The leader has listed so many further records of a partition as removed jobs. A round begins when that repays its scan.
+    /// Called when the leader has listed this many more of a partition's records as removed jobs. A compaction cycle
+    /// starts once it is worth the cost of the scan.
     pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
         self.compactor.on_jobs_removed(partition, records);
     }
 
-    /// Moves a partition's log start to `offset`, at most to the high watermark.
-    /// [`crate::LogEvent::LogStartMoved`] follows when that is committed. The request is forgotten
-    /// if this replica stops leading.
+    /// Advances a partition's log start offset to `offset`, capped at the high watermark.
+    /// [`crate::LogEvent::LogStartMoved`] follows when that is committed. The request is dropped if this replica loses
+    /// leadership.
     pub fn delete_before(&mut self, partition: PartitionId, offset: Offset) {
         if self.replica.is_leading() && self.partitions.get(partition).is_some() {
             self.delete_before_at_next_tick(partition, offset);
@@ -34,7 +34,7 @@ impl Log {
         }
     }
 
-    /// Like [`Self::delete_before`], for frequent calls: one entry serves all those of a tick.
+    /// Like [`Self::delete_before`], but for frequent calls: all calls within a tick share one entry.
     pub fn delete_before_at_next_tick(&mut self, partition: PartitionId, offset: Offset) {
         if let Some(partition) =
             self.partitions.get(partition).filter(|_| self.replica.is_leading())
@@ -43,7 +43,8 @@ impl Log {
         }
     }
 
-    /// The log starts of a leader that serves, for [`Self::adopt_log_starts`]. With a bucket, its local starts follow.
+    /// A serving leader's log starts, for [`Self::adopt_log_starts`]. With a bucket, they are followed by its local
+    /// starts.
     pub fn committed_log_starts(&self) -> Vec<u8> {
         starts::encode_committed(&self.partitions, self.tail.upkeep.tier.is_some())
     }
@@ -55,8 +56,8 @@ impl Log {
         starts::adopt_committed(&mut self.partitions, body);
     }
 
-    /// A follower keeps its leader's time, so that it notices a different clock of its own when it takes over.
-    /// `appended_at`: when the leader appended the last entry, if that is known.
+    /// Keeps a follower on its leader's time, so that it notices if its own clock differs when it takes over.
+    /// `appended_at` is when the leader appended the last entry, if known.
     pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
         // The lane's clock pairs the last entry's append time, which the leader chose, with this
         // broker's monotonic time of that append.
@@ -92,8 +93,8 @@ impl Log {
         self.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
     }
 
-    /// The round of compaction up to which deleted values have left this disk. A round is named by the end LSN of its
-    /// lane checkpoint. `None`: no tombstone waits for the answer.
+    /// The compaction cycle up to which deleted values have been removed from this disk. A cycle is identified by the
+    /// end LSN of its lane checkpoint. Returns `None` if no tombstone depends on the result.
     pub fn purged_round(&self) -> Option<Lsn> {
         self.compactor.purged_round(&self.tail.upkeep)
     }
@@ -103,13 +104,13 @@ impl Log {
         self.compactor.set_purged_by_followers(round);
     }
 
-    /// The shard no longer needs to replay entries below this LSN: a durable checkpoint replaces them. Until the first
-    /// call, retention keeps all entries that the shard replays.
+    /// Records that the shard no longer needs to replay entries below this LSN, because a durable checkpoint replaces
+    /// them. Until the first call, retention keeps all entries that the shard replays.
     pub fn set_needed_from(&mut self, lsn: Lsn) {
         self.cleaner.set_needed_from(lsn);
     }
 
-    /// Begins, goes on with, or ends (`None`) an erasure. The deleted partitions must be known to the log by then.
+    /// Starts, continues, or ends (`None`) an erasure. The log must already know about the deleted partitions.
     pub fn set_erasure(&mut self, io: &mut Io<'_>, number: Option<u64>, bytes_per_second: u64) {
         let Self { cleaner, segments, common, tail, .. } = self;
         let Some(number) = number else { return cleaner.end_erasure() };
@@ -124,7 +125,7 @@ impl Log {
         }
     }
 
-    /// `None` without an erasure, and if the log has failed.
+    /// Returns `None` if there is no erasure, or the log has failed.
     pub fn erasure_state(&self) -> Option<ErasureState> {
         self.cleaner.erasure_state(&self.common, &self.segments, &self.partitions, &self.tail)
     }

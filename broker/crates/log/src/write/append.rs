@@ -1,7 +1,7 @@
-//! Appends. An entry gets its LSN and offset, and its body is copied once, into the open commit. The commit is written,
-//! and it is durable when a flush has covered it and all commits before it.
+//! The append path. An entry gets its LSN and offset, and its body is copied once, into the open write group. The write
+//! group is then written, and is durable once an fsync has covered it and all earlier write groups.
 //!
-//! No allocation per append or commit in steady state: slots come from the pool, and lists are reused.
+//! In steady state, appends and write groups allocate nothing, because slots come from the pool and lists are reused.
 
 use corelog_base::invariant;
 use corelog_base::io::memory::Memory;
@@ -29,12 +29,12 @@ use crate::store::segment::Indexed;
 pub struct EntrySpec<'a> {
     pub kind: EntryKind,
     pub partition: PartitionId,
-    /// Where the partition probably is in the list.
+    /// A hint for the partition's index in the list.
     pub partition_at: u32,
     pub record_count: u32,
     pub body: Body<'a>,
     pub crc_checked: bool,
-    /// Batches with the state of groups and queues get more access than is named here.
+    /// Batches that hold group or queue state get more access than is given here.
     pub access: ReserveAccess,
 }
 
@@ -64,7 +64,7 @@ impl<'a> EntrySpec<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends an entry of the shard, and remembers its producer.
+    /// Appends an entry from the shard, and records its producer.
     #[inline]
     pub fn append(
         &mut self,
@@ -84,7 +84,7 @@ impl Appender<'_> {
         Ok(appended)
     }
 
-    /// Gives an entry its LSN, offset and time, and copies it into the open commit.
+    /// Assigns an entry its LSN, offset and time, and copies it into the open write group.
     pub fn append_entry(
         &mut self,
         io: &mut Io<'_>,
@@ -99,7 +99,7 @@ impl Appender<'_> {
         // Only the log's own entries, such as checkpoints, have `ReserveAccess::All`. They are
         // exempt from the size limit.
         if body_len > bytes_max as usize && entry.access != ReserveAccess::All {
-            // The limit of a batch is its topic's, which the shard has checked.
+            // A batch is limited by its topic's setting, which the shard has already checked.
             let bytes_max =
                 if kind == EntryKind::Batch { BODY_BYTES_HARD as u32 } else { bytes_max };
             if body_len > bytes_max as usize {
@@ -120,9 +120,7 @@ impl Appender<'_> {
                 if partition.deleted {
                     return Err(AppendError::UnknownPartition);
                 }
-                // The state of groups and queues may use the reserve: free disk space that new
-                // records must leave. That ends when only the cleaner's part of the reserve is
-                // left.
+                // Group and queue state may use the disk reserve, until only the cleaner's part of it is left.
                 if partition.holds_state && !self.is_reserve_spent() {
                     access = ReserveAccess::State;
                 }
@@ -133,7 +131,7 @@ impl Appender<'_> {
 
         let mut bytes_expected = bytes;
         if access == ReserveAccess::State {
-            // More state will follow, and should fit the same segment.
+            // More state will follow, and should fit in the same segment.
             bytes_expected += self.segment_sizes().state_segment_bytes();
         }
         self.make_room(io, bytes, bytes_expected, access)?;
@@ -142,12 +140,12 @@ impl Appender<'_> {
             self.common.counters.commits_regrown += 1;
         }
 
-        // The copy checks the body, and is the last step that can refuse it. A refused entry takes no LSN and no
+        // Copying verifies the body, and is the last step that can reject it. A rejected entry uses no LSN and no
         // offset.
         let mut body_crc =
             commit.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
 
-        // Local entries have the time of the entry before them: a follower's clock does not count.
+        // Local entries reuse the previous entry's time, because a follower's clock must not affect the lane's time.
         if kind != EntryKind::Padding && partition != LOCAL_PARTITION {
             self.tail.advance_time(io.now);
         }
@@ -181,8 +179,8 @@ impl Appender<'_> {
         Ok(Appended { lsn, partition_at, base_offset, epoch, append_time })
     }
 
-    /// Adds an entry, which starts at `start` in the open commit, to the index, the tail cache and its partition. `at`:
-    /// the partition's index, if the entry is a batch.
+    /// Adds an entry, which starts at `start` in the open write group, to the index, the tail cache and its partition.
+    /// `at` is the partition's index, if the entry is a batch.
     pub fn register_entry(
         &mut self,
         memory: &dyn Memory,
@@ -233,14 +231,14 @@ impl Appender<'_> {
         }
     }
 
-    /// Writes a commit without entries for readers. Only the durable end in its header matters.
+    /// Writes a padding write group, which has no entries for readers. Only the durable end in its header matters.
     pub fn write_padding(&mut self, io: &mut Io<'_>) {
         let body = crc32c(&[]).to_be_bytes();
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
-        // One attempt is enough. If there is no room, the next commit records the same.
+        // One attempt is enough. If there is no space, the next write group records the same information.
         self.writer.cancel_padding();
-        // In a segment made of reserved disk space, padding is written only behind batches, whose
-        // durability it must record. Otherwise the few blocks there are saved.
+        // In a segment allocated from the disk reserve, padding is written only after batches, whose durability it must
+        // record. Otherwise the segment's few blocks are saved.
         let has_batches = self.segments.active().is_some_and(|active| active.has_batches());
         let access =
             if has_batches { ReserveAccess::ActiveSegmentOnly } else { ReserveAccess::None };
@@ -271,14 +269,14 @@ impl Appender<'_> {
         Ok(appended)
     }
 
-    /// Writes the last entries before a stop. Returns true once all of them are durable.
+    /// Writes the last entries before shutdown. Returns true once all of them are durable.
     pub fn write_rest(&mut self, io: &mut Io<'_>) -> bool {
         if self.writer.begun().is_some() && self.writer.has_room(&self.common.config) {
             self.write_commit(io);
         }
 
-        // A last, empty commit records that the entries before it were flushed. So recovery takes damage in them for
-        // corruption, not for a torn write.
+        // A final, empty write group records that the entries before it were fsynced, so that recovery treats damage in
+        // them as corruption rather than a torn write.
         if self.writer.is_idle() && self.writer.has_unattested() {
             self.write_padding(io);
         }

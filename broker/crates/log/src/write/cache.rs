@@ -1,9 +1,9 @@
-//! The tail cache keeps the slots of recent commits, so that consumers near the end need no read from the disk. A
-//! commit enters when it is written. The oldest one leaves once it is durable and the cache is over its limit. The
-//! limit counts the capacity of the slots, not the bytes in them.
+//! The tail cache keeps the slots of recent write groups, so that consumers near the end of the log need no disk reads.
+//! A write group is added when it is written. The oldest one is evicted once it is durable and the cache is over its
+//! limit. The limit counts the capacity of the slots, not the bytes in them.
 //!
-//! The shard may lend the cache idle memory. Durable commits beyond the limit then stay as *surplus*, until the shard
-//! evicts them. The surplus begins with a commit that has records for consumers.
+//! The shard may lend idle memory to the cache. Durable write groups beyond the limit then stay as surplus until the
+//! shard evicts them. The surplus begins with a write group that has records for consumers.
 
 use std::collections::VecDeque;
 
@@ -14,20 +14,20 @@ use corelog_protocol::ids::{Lsn, Offset};
 
 use crate::state::partitions::CachedEntry;
 
-/// Emptied lists that are kept for reuse. The shard seldom evicts more commits at once.
+/// Maximum number of emptied lists kept for reuse. The shard rarely evicts more write groups at a time.
 const SPARE_LISTS_MAX: usize = 64;
 
-/// New end of a partition after a batch of the commit.
+/// A partition's new end after one of the write group's batches.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionEnd {
     /// Index of the partition in the log's list.
     pub at: u32,
     pub next: Offset,
-    /// The batch is state of groups or queues, which no consumer reads.
+    /// Whether the batch holds group or queue state, which no consumer reads.
     pub is_state: bool,
 }
 
-/// A commit in the cache, which holds a reference to its slot.
+/// A write group in the cache. Holds a reference to its slot.
 #[derive(Debug)]
 pub struct CachedCommit {
     pub slot: Slot,
@@ -38,9 +38,9 @@ pub struct CachedCommit {
     pub end_lsn: Lsn,
     /// One per batch.
     pub partition_ends: Vec<PartitionEnd>,
-    /// File position behind the commit.
+    /// File position just after the write group.
     pub end_position: u64,
-    /// The segment that holds the commit.
+    /// The segment that holds the write group.
     pub sequence: u64,
     pub written_at: Monotonic,
     pub durable: bool,
@@ -56,7 +56,7 @@ impl CachedCommit {
 #[derive(Debug, Default)]
 pub struct TailCache {
     commits: VecDeque<CachedCommit>,
-    /// Number of the oldest commit.
+    /// Number of the oldest write group.
     first: u64,
     bytes: usize,
     batches: usize,
@@ -69,18 +69,18 @@ impl TailCache {
         self.bytes
     }
 
-    /// Heap bytes of the lists by which readers find the cached batches.
+    /// Heap bytes of the lists that readers use to find cached batches.
     pub fn list_bytes(&self) -> usize {
         self.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
     }
 
-    /// The time at which the oldest commit was written, if that commit is surplus under this limit.
+    /// When the oldest write group was written, if it is surplus under this limit.
     pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
         let oldest = self.commits.front()?;
         (oldest.durable && self.bytes > bytes_max).then_some(oldest.written_at)
     }
 
-    /// Number of the next commit.
+    /// Number of the next write group.
     pub fn next_number(&self) -> u64 {
         self.first + self.commits.len() as u64
     }
@@ -100,7 +100,8 @@ impl TailCache {
         self.commits.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// All commits from the one that holds this entry. `None` if that one is not in the cache.
+    /// All write groups, starting with the one that holds this entry. Returns `None` if that write group is not in the
+    /// cache.
     pub fn commits_from(&self, lsn: Lsn) -> Option<impl Iterator<Item = &CachedCommit>> {
         let at = self.commits.partition_point(|commit| commit.end_lsn <= lsn);
         let has_it = self.commits.get(at).is_some_and(|commit| commit.first_lsn <= lsn);
@@ -111,7 +112,8 @@ impl TailCache {
         self.commits.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Removes the oldest commit if it is durable and `is_due`, which also gets the bytes of the cache.
+    /// Removes the oldest write group if it is durable and `is_due` returns true. `is_due` is also passed the cache's
+    /// size in bytes.
     pub fn evict_if(
         &mut self,
         is_due: impl Fn(usize, &CachedCommit) -> bool,

@@ -1,6 +1,6 @@
-//! The open commit: a slot of memory into which entries are copied back to back, behind room for the commit header.
-//! Direct I/O writes whole blocks, and a block with durable bytes is never written again. So each commit is padded to
-//! the end of its last block. This module knows nothing of files.
+//! The open write group: a memory slot into which entries are copied back to back, after the space for the write group
+//! header. Direct I/O writes whole blocks, and a block with durable bytes is never rewritten, so each write group is
+//! padded to the end of its last block. This module knows nothing about files.
 
 use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
@@ -16,10 +16,11 @@ use super::cache::PartitionEnd;
 use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use crate::step::Body;
 
-/// New bytes at which the leader writes a commit instead of offering it. An offer costs a copy for each follower.
+/// Number of new bytes at which the leader writes a write group instead of offering it to followers. An offer costs one
+/// copy per follower.
 const OFFER_BYTES_MAX: usize = 64 << 10;
 
-/// A commit that still takes entries.
+/// A write group that still accepts entries.
 #[derive(Debug)]
 pub struct OpenCommit {
     pub slot: Slot,
@@ -31,11 +32,11 @@ pub struct OpenCommit {
     pub position: u64,
     pub first_lsn: Lsn,
     pub entry_count: u32,
-    /// LSNs that the entries take.
+    /// Number of LSNs that the entries use.
     lsn_count: u32,
-    /// Deadline of the write while no client waits for any entry. `None`: write as soon as possible.
+    /// Deadline for the write while no client is waiting for any entry. `None` means write as soon as possible.
     pub linger_until: Option<Monotonic>,
-    /// The disk has a queue, so a small commit stays open until then, although a client may wait for it.
+    /// While the disk has a queue, a small write group stays open until this time, even if a client is waiting for it.
     pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
@@ -44,20 +45,20 @@ pub struct OpenCommit {
     offer: Offer,
 }
 
-/// The entries of an open commit that followers may get before it is written.
+/// The entries of an open write group that may be sent to followers before it is written.
 #[derive(Debug)]
 struct Offer {
     end: OfferEnd,
     /// The end before the last extension. A follower that keeps up continues there.
     previous_end: OfferEnd,
-    /// A client waits for the followers to have an entry beyond the end.
+    /// Whether a client is waiting for the followers to have an entry beyond the offer's end.
     is_due: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct OfferEnd {
     lsn: Lsn,
-    /// In the commit's slot.
+    /// Position in the write group's slot.
     position: usize,
 }
 
@@ -89,11 +90,11 @@ impl OpenCommit {
         }
     }
 
-    /// True if an entry of this size still fits the target size. An entry that is larger than the target has a commit
-    /// of its own.
+    /// Whether an entry of this size still fits within the target size. An entry that is larger than the target gets
+    /// its own write group.
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
-        // The commit header counts LSNs in 32 bits. The next entry may be a gap, which stands for
-        // up to `GAP_LSNS_MAX` entries that the cleaner has removed.
+        // The write group header counts LSNs in 32 bits. The next entry may be a gap, which stands for up to
+        // `GAP_LSNS_MAX` entries that the cleaner has removed.
         let has_lsns_left = u64::from(self.lsn_count) + GAP_LSNS_MAX <= u64::from(u32::MAX);
         self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET && has_lsns_left
     }
@@ -104,7 +105,7 @@ impl OpenCommit {
         if need <= self.capacity {
             return false;
         }
-        // Four times the size, so that a burst is copied a few times at most. Not beyond the target.
+        // Quadruple the size, up to the target, so that a burst is copied only a few times.
         let generous = slot_bytes(self.capacity * 4).min(COMMIT_BYTES_TARGET);
         let larger = memory.allocate(need.max(generous));
         let (source, target) = memory.pair(self.slot, larger);
@@ -115,8 +116,8 @@ impl OpenCommit {
         self.entry_count > 0
     }
 
-    /// Copies the body behind room for its header, and returns the body's CRC. `None` if the body does not match its
-    /// CRC: then nothing has changed. Call `make_room` before and `push` after.
+    /// Copies the body into the slot, leaving space for its header, and returns the body's CRC. Returns `None` and
+    /// changes nothing if the body does not match its CRC. Call `make_room` before and `push` after.
     pub fn copy_body(
         &mut self,
         memory: &mut dyn Memory,
@@ -181,8 +182,8 @@ impl OpenCommit {
         &memory.bytes(self.slot)[start + ENTRY_HEADER_BYTES..][..header.body_len as usize]
     }
 
-    /// Called after `push`. `awaited`: a client waits for the entry, so the commit must not linger. Otherwise a new
-    /// commit lingers until the given time.
+    /// Called after `push`. If `awaited` is set, a client is waiting for the entry, so the write group must not linger.
+    /// Otherwise a new write group lingers until the given time.
     pub fn set_linger(&mut self, awaited: bool, until: Monotonic) {
         if awaited {
             self.linger_until = None;
@@ -191,7 +192,8 @@ impl OpenCommit {
         }
     }
 
-    /// A client waits for the followers to have the last entry. A large commit is written soon, and then sent without a copy.
+    /// Called when a client is waiting for the followers to have the last entry. A large write group is not offered,
+    /// because it will soon be written and then sent without a copy.
     pub fn request_offer(&mut self) {
         self.offer.is_due = self.len - self.offer.end.position < OFFER_BYTES_MAX;
         if !self.offer.is_due {
@@ -203,7 +205,7 @@ impl OpenCommit {
         self.offer.is_due
     }
 
-    /// Offers all entries so far to the followers, if a client waits for that.
+    /// Offers all entries so far to the followers, if a client is waiting for that.
     pub fn extend_offer(&mut self) {
         if self.offer.is_due {
             let end = OfferEnd { lsn: self.end_lsn(), position: self.len };
@@ -222,7 +224,7 @@ impl OpenCommit {
         Piece::new(self.slot, start, self.offer.end.position - start)
     }
 
-    /// LSN behind the last entry.
+    /// LSN after the last entry.
     pub fn end_lsn(&self) -> Lsn {
         Lsn(self.first_lsn.0 + u64::from(self.lsn_count))
     }
@@ -255,12 +257,12 @@ impl OpenCommit {
     }
 }
 
-/// Predicts the size of the next commit, so that a small commit does not pin a large slot.
+/// Predicts the size of the next write group, so that a small one does not pin a large slot.
 #[derive(Debug)]
 pub struct SizeForecast {
-    /// Size to expect. Rises at once, falls slowly.
+    /// Expected size. Rises immediately, but falls slowly.
     bytes: usize,
-    /// Moving average over about 16 commits, in bytes.
+    /// Moving average over about 16 write groups, in bytes.
     average: usize,
 }
 
@@ -276,7 +278,7 @@ impl SizeForecast {
         self.average = (self.average * 15 + commit_bytes) / 16;
     }
 
-    /// Bytes to allocate for the next commit.
+    /// Bytes to allocate for the next write group.
     pub fn slot_bytes(&self) -> usize {
         slot_bytes(self.bytes).min(COMMIT_BYTES_TARGET)
     }

@@ -1,9 +1,9 @@
-//! The flush rule: which commits a flush covers, and when the durable LSN may advance. This module knows neither slots
-//! nor disks, so that its tests can prove the rule.
+//! The fsync rule: which write groups an fsync covers, and when the durable LSN may advance. This module knows nothing
+//! about slots or disks, so that its tests can prove the rule.
 //!
-//! A commit goes `Writing → Written → Flushing → Durable`. A flush of a file covers the commits of that file that were
-//! `Written` when it was ordered, and no other commits. Commits leave in order: the durable LSN advances over a
-//! contiguous prefix, also when the segment rolls and two files flush.
+//! A write group goes through `Writing → Written → Flushing → Durable`. An fsync of a file covers exactly those write
+//! groups in the file that were `Written` when it was issued. Write groups complete in order: the durable LSN advances
+//! over a contiguous prefix, even when the segment rolls and two files are being fsynced.
 
 use std::collections::VecDeque;
 
@@ -13,33 +13,33 @@ use corelog_base::limits::COMMITS_IN_FLIGHT_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-/// Flushes that may run at the same time. Each covers the writes that completed since the last one was ordered. With a
-/// limit of two, large commits waited for flushes that could not cover them.
+/// Maximum number of concurrent fsyncs. Each covers the writes that completed since the previous one was issued. With a
+/// limit of two, large write groups waited for fsyncs that could not cover them.
 const FLUSHES_IN_FLIGHT_MAX: usize = COMMITS_IN_FLIGHT_MAX;
 
-/// Progress of a commit.
+/// Progress of a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Writing,
     Written,
-    /// Number of the flush that covers the commit.
+    /// Number of the fsync that covers the write group.
     Flushing(u64),
     Durable,
 }
 
-/// A commit in the pipeline.
+/// A write group in the pipeline.
 #[derive(Clone, Copy, Debug)]
 struct Flight {
     number: u64,
     file: FileId,
-    /// LSN behind the last entry.
+    /// LSN after the last entry.
     end_lsn: Lsn,
     stage: Stage,
     write_ordered_at: Monotonic,
     write_done_at: Monotonic,
 }
 
-/// A commit that is durable, together with all commits before it.
+/// A write group that is durable, as are all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Durable {
     pub number: u64,
@@ -48,11 +48,11 @@ pub struct Durable {
     pub write_done_at: Monotonic,
 }
 
-/// The commits that are not yet durable, oldest first, and the flushes in flight.
+/// The write groups that are not yet durable, oldest first, and the fsyncs in flight.
 #[derive(Debug, Default)]
 pub struct Pipeline {
     flights: VecDeque<Flight>,
-    /// Numbers of the flushes in flight.
+    /// Numbers of the fsyncs in flight.
     flushes: Vec<u64>,
     flushes_ordered: u64,
 }
@@ -74,12 +74,12 @@ impl Pipeline {
         self.flights.is_empty()
     }
 
-    /// The write of a commit was ordered.
+    /// Called when a write group's write has been submitted.
     pub fn on_write_ordered(&mut self, number: u64, file: FileId, end_lsn: Lsn, at: Monotonic) {
         assert!(self.flights.len() < COMMITS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
-            // Equal if the commit has only local entries.
+            // Equal if the write group has only local entries.
             assert!(last.end_lsn <= end_lsn);
         }
         let write_done_at = Monotonic(0);
@@ -104,12 +104,12 @@ impl Pipeline {
         }
     }
 
-    /// True if a commit to this file is not yet durable.
+    /// Whether any write group in this file is not yet durable.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.flights.iter().any(|flight| flight.file == file)
     }
 
-    /// The flush to order now, if any. It must cover the oldest commit that no flush covers yet.
+    /// The fsync to issue now, if any. It must cover the oldest write group that no fsync covers yet.
     pub fn next_flush(&mut self) -> Option<(u64, FileId)> {
         if self.flushes.len() == FLUSHES_IN_FLIGHT_MAX {
             return None;
@@ -141,7 +141,7 @@ impl Pipeline {
         }
     }
 
-    /// The oldest commit, once it is durable.
+    /// Pops the oldest write group, once it is durable.
     pub fn pop_durable(&mut self) -> Option<Durable> {
         let flight = self.flights.pop_front_if(|flight| flight.stage == Stage::Durable)?;
         Some(Durable {

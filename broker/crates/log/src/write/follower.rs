@@ -1,8 +1,6 @@
-//! A follower's append: copies an entry of the leader unchanged, with its LSN, offset, epoch and
-//! time.
+//! A follower's append path: copies a leader's entry unchanged, with its LSN, offset, epoch and time.
 //!
-//! The bytes come from the network. So the entry must prove that it is intact, and that it
-//! continues this log.
+//! The bytes come from the network, so each entry is checked to be intact and to continue this log.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
@@ -17,8 +15,8 @@ use crate::format::{epoch_start, is_possible};
 use crate::step::{AppendError, Body, CopyError, Io, ProducerInfo};
 use crate::store::reserve::ReserveAccess;
 
-/// Bytes of the leader's records that may go into reserved disk space. That covers what a leader had appended before it
-/// learned that the follower's disk is full. A follower that misses more leaves the reserve to other lanes.
+/// Bytes of the leader's records that may go into the disk reserve. This covers what a leader had appended before it
+/// learned that the follower's disk is full. A follower that is further behind leaves the reserve to other lanes.
 const COPIES_RESERVED_BYTES_MAX: u64 = 2 * REPLICATION_WINDOW_BYTES as u64;
 
 impl Appender<'_> {
@@ -54,8 +52,8 @@ impl Appender<'_> {
         };
         let is_marker =
             || BatchFlags::of(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..]).is_control();
-        // "State" means the batches of consumer groups and queues. They may use more of a full disk
-        // than records, and so may transaction markers.
+        // Batches that hold consumer group or queue state may use more of a full disk than records, and so may
+        // transaction markers.
         let is_state =
             at.is_some_and(|at| self.partitions.list[at as usize].holds_state || is_marker());
         let (access, bytes_expected) =
@@ -74,8 +72,8 @@ impl Appender<'_> {
         let len = header.body_len as usize;
         let body = Body::Piece(Piece::new(piece.slot, start, len));
         let body_crc = commit.copy_body(io.memory, body, false);
-        // When no replica can read an entry, a repair replaces its body with a mark. That body
-        // matches its own CRC, but not the original one in the header.
+        // When no replica can read an entry, a repair replaces its body with a placeholder. That body matches its own
+        // CRC, but not the original CRC in the header.
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
             && header.is_lost(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..][..len]);
         let is_sound = body_crc == Some(header.body_crc) || is_lost;
@@ -127,10 +125,10 @@ impl Appender<'_> {
         }
     }
 
-    /// How much of the reserve a leader's entry may use, and the bytes for which a new segment there should have room.
+    /// How much of the reserve a leader's entry may use, and how many bytes a new segment in the reserve should hold.
     ///
-    /// All entries of the frame should share a segment. One made for a single batch would contain little but its own
-    /// checkpoint.
+    /// All entries in the frame should share a segment, because a segment created for a single batch would contain
+    /// little but its own checkpoint.
     fn access_of_copy(
         &self,
         header: &EntryHeader,
@@ -148,7 +146,7 @@ impl Appender<'_> {
             ),
             EntryKind::Batch if has_enough => (ReserveAccess::ActiveSegmentOnly, bytes),
             EntryKind::Batch => (ReserveAccess::FollowerBatch, frame_bytes),
-            // Entries other than batches may free disk space, so they may use all of the reserve, as at the leader.
+            // Entries other than batches may free disk space, so they may use all of the reserve, as on the leader.
             _ if may_use_reserve && !has_enough => (ReserveAccess::All, frame_bytes),
             _ => (ReserveAccess::All, bytes),
         }
@@ -177,16 +175,16 @@ impl Appender<'_> {
         Ok(())
     }
 
-    /// Index of the batch's partition, which is added if it is new here.
+    /// Returns the index of the batch's partition, adding the partition if it is new here.
     fn place_of_copy(&mut self, header: &EntryHeader) -> Result<u32, CopyError> {
         let partition = header.partition;
         let found = header.base_offset;
         let at = self.partitions.ensure_at(partition);
         let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;
-        // Offsets may jump forward only behind a gap entry, which replaces removed batches. Either
-        // this log has copied a gap since its start, or the partition has no cached batch, so that
-        // a gap from before the start cannot be ruled out.
+        // Offsets may jump forward only after a gap entry, which replaces removed batches. So either this log has
+        // copied a gap since startup, or the partition has no cached batch, in which case a gap from before startup
+        // cannot be ruled out.
         let may_jump = state.cached.is_empty() || self.common.counters.gaps_copied > 0;
         let is_next = found == expected || found > expected && may_jump;
         if !is_next {

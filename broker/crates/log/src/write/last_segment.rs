@@ -1,10 +1,11 @@
-//! A start walks every segment without a footer: the active one twice, and the prepared one, each to the end of its file.
-//! So a log that stops for a restart first changes to a tiny last segment, and writes the missing footers.
+//! Speeds up the next startup. Startup scans every segment without a footer to the end of its file: the active one
+//! twice, and the prepared one. So a log that stops for a restart first rolls to a tiny last segment, and writes the
+//! missing footers.
 //!
 //! ```text
 //! replace the prepared segment with a tiny one ─ roll ─ write its checkpoint ─ write the footers
 //! ```
-//! These are the steps of an ordinary roll, so a crash may interrupt them anywhere. On a full disk they are left out.
+//! These are the steps of an ordinary roll, so it is safe to crash at any point. They are skipped on a full disk.
 
 use corelog_base::io::time::Monotonic;
 
@@ -22,7 +23,8 @@ pub enum LastSegment {
 }
 
 impl LastSegment {
-    /// Takes the next step, once all entries are durable. The stop goes on when this leaves no disk order in flight.
+    /// Takes the next step, once all entries are durable. Shutdown continues when this leaves no disk request in
+    /// flight.
     pub fn advance(self, appender: &mut Appender<'_>, io: &mut Io<'_>) -> Self {
         match self {
             Self::NotWanted => {}
@@ -30,11 +32,11 @@ impl LastSegment {
                 let Appender { common, segments, writer, tail, .. } = appender;
                 segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
             }
-            // A stop never waits for free space.
+            // Shutdown never waits for free space.
             _ if appender.segments.preparer.is_full() => {}
             _ if !appender.is_next_segment_ready() => appender.advance_preparer(io),
             Self::Prepare => {
-                // The preparer would reuse a large spare file, instead of creating a tiny one.
+                // Otherwise the preparer would reuse a large spare file instead of creating a tiny one.
                 appender.segments.preparer.discard_spares(appender.common, io, Monotonic::NEVER);
                 let bytes = appender.segment_sizes().reserved(0);
                 appender.segments.preparer.replace_ready(bytes);

@@ -1,48 +1,47 @@
-//! Appends that were refused, and when their callers may try again. The log keeps no refused entry.
-//! It only remembers to send [`crate::LogEvent::Room`].
+//! Tracks rejected appends, and when their callers may retry. The log does not keep a rejected entry; it only remembers
+//! to send [`crate::LogEvent::Room`].
 //!
-//! | error | cause | the caller | is told when |
+//! | error | cause | the caller | is notified when |
 //! | --- | --- | --- | --- |
-//! | `Busy` | writes are in flight, or the next segment is being prepared | holds the request back | that is over, even if the disk turns out full |
-//! | `Full` | the disk has no space for the next segment | reports the error | a segment can take the entry |
+//! | `Busy` | writes are in flight, or the next segment is being prepared | holds the request back | that is over, even if the disk turns out to be full |
+//! | `Full` | the disk has no space for the next segment | reports the error | a segment can hold the entry |
 //!
-//! The *reserve* is free disk space that new records must leave. Other entries may use it, such as
-//! the state of consumer groups.
+//! New records must leave the disk reserve free, but other entries, such as consumer group state, may use it.
 
 use crate::step::{AppendError, Common};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segments::Segments;
 
-/// Condition for which refused appends wait. [`crate::LogEvent::Room`] then tells the caller to try
-/// again.
+/// The condition that rejected appends are waiting for. When it is met, [`crate::LogEvent::Room`] tells the caller to
+/// retry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum WaitingFor {
-    /// No append waits.
+    /// No append is waiting.
     #[default]
     Nothing,
-    /// An append was refused as `Busy`. A full disk ends this wait as well: the next attempt is refused as `Full`.
+    /// An append was rejected with `Busy`. A full disk also ends this wait, and the next attempt is then rejected with
+    /// `Full`.
     Writer,
-    /// Every waiting append was refused as `Full`. Only a segment with room ends this wait.
+    /// Every waiting append was rejected with `Full`. Only a segment with free space ends this wait.
     DiskSpace,
 }
 
 #[derive(Debug, Default)]
 pub struct RefusedAppends {
     waiting_for: WaitingFor,
-    /// One of the refused appends may use reserved disk space.
+    /// Whether one of the rejected appends may use the disk reserve.
     uses_reserve: bool,
     shortage: Shortage,
 }
 
-/// Which appends the disk has refused since it last had room for a regular segment.
+/// Which appends were rejected for lack of disk space since there was last enough for a regular segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 enum Shortage {
     #[default]
     None,
-    /// Only the state of groups and queues, or padding. These may use the reserve, so no producer
-    /// is affected yet.
+    /// Only group and queue state, or padding. These may use the reserve, so no producer is affected yet.
     State,
-    /// Other entries too, such as the records of producers.
+    /// Other entries too, such as producers' records.
     Records,
 }
 
@@ -55,13 +54,13 @@ impl RefusedAppends {
         self.shortage == Shortage::Records
     }
 
-    /// True if an append waits for the next segment.
+    /// Whether an append is waiting for the next segment.
     pub fn needs_segment(&self) -> bool {
         self.is_disk_full() || self.waiting_for != WaitingFor::Nothing
     }
 
-    /// Remembers that an append was refused, and returns the reason: `Full` or `Busy`.
-    /// `is_writer_ready`: another commit may be written.
+    /// Records that an append was rejected, and returns the reason: `Full` or `Busy`. `is_writer_ready` means that
+    /// another write group may be written.
     pub fn refuse(
         &mut self,
         common: &mut Common,
@@ -77,7 +76,7 @@ impl RefusedAppends {
                 matches!(access, ReserveAccess::State | ReserveAccess::ActiveSegmentOnly);
             self.shortage =
                 self.shortage.max(if is_state { Shortage::State } else { Shortage::Records });
-            // If an earlier append was refused as `Busy`, its caller still has to learn that the disk is full.
+            // If an earlier append was rejected with `Busy`, its caller still has to learn that the disk is full.
             if self.waiting_for == WaitingFor::Nothing {
                 self.waiting_for = WaitingFor::DiskSpace;
             }
@@ -88,15 +87,16 @@ impl RefusedAppends {
         AppendError::Busy
     }
 
-    /// A segment is in use. The disk still counts as full if that was made of reserved space.
+    /// Called when a segment becomes active. The disk still counts as full if the segment was allocated from the
+    /// reserve.
     pub fn on_activated(&mut self, is_reserved: bool) {
         if !is_reserved {
             self.shortage = Shortage::None;
         }
     }
 
-    /// True if the refused appends may be tried again now. They will succeed, or fail for another reason, which their
-    /// callers must learn. `is_writer_ready`: another commit may be written.
+    /// Whether the rejected appends may be retried now. They will either succeed, or fail for another reason that their
+    /// callers need to learn. `is_writer_ready` means that another write group may be written.
     pub fn take_retry(
         &mut self,
         common: &Common,
@@ -108,7 +108,7 @@ impl RefusedAppends {
         }
         let may_retry = match self.waiting_for {
             WaitingFor::Nothing => false,
-            // The next attempt tells the callers of the failure.
+            // The retry reports the failure to the callers.
             _ if common.failure.is_some() => true,
             WaitingFor::Writer => {
                 is_writer_ready && (self.has_segment(segments) || segments.preparer.is_full())
@@ -122,12 +122,11 @@ impl RefusedAppends {
         may_retry
     }
 
-    /// True if a segment can take the refused entries now.
+    /// Whether a segment can hold the rejected entries now.
     fn has_segment(&self, segments: &Segments) -> bool {
         segments.active().is_some_and(|active| {
-            // An active segment made of the reserve takes new records only once a regular next
-            // segment is ready (`has_next`). If the active segment is full, a prepared one is
-            // needed.
+            // An active segment in the reserve accepts new records only once a regular next segment is ready
+            // (`has_next`). If the active segment is full, a prepared one is needed.
             let is_usable =
                 self.uses_reserve || !active.is_reserved || segments.preparer.has_next();
             is_usable && (!segments.needs_roll() || segments.preparer.is_ready())

@@ -1,6 +1,5 @@
-//! The change of segments: the active one is sealed, the prepared one becomes active, and its first
-//! entry is a checkpoint. This needs no disk order of its own, since `store/prepare.rs` has made
-//! the file ahead of time.
+//! Rolls to the next segment: the active one is sealed, and the prepared one becomes active with a checkpoint as its
+//! first entry. The roll needs no disk request of its own, since `store/prepare.rs` has created the file ahead of time.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::entry::{EntryKind, LOCAL_PARTITION};
@@ -18,10 +17,9 @@ use crate::store::sizes::SegmentSizes;
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
 
 impl Appender<'_> {
-    /// Begins the first segment after a start. A lane with one copy also starts its epoch there.
+    /// Begins the first segment after startup. A single-replica lane also starts its epoch there.
     pub fn begin_first_segment(&mut self, io: &mut Io<'_>) {
-        // Only a log with an active segment can free space. So the first segment may use the
-        // reserve: free disk space that new records must leave.
+        // Only a log with an active segment can free space, so the first segment may use the disk reserve.
         let bytes = self.segment_sizes().reserved(0);
         self.segments.preparer.demand(bytes, bytes);
         self.segments.preparer.request_reserve(ReserveRequest::of(bytes));
@@ -36,8 +34,8 @@ impl Appender<'_> {
         self.write_commit(io);
     }
 
-    /// Changes to the prepared segment if it is ready and has room for an entry of `bytes`. The other arguments are
-    /// those of [`Self::make_room`].
+    /// Rolls to the prepared segment if it is ready and has space for an entry of `bytes`. The other arguments are the
+    /// same as for [`Self::make_room`].
     pub fn roll(
         &mut self,
         io: &mut Io<'_>,
@@ -47,8 +45,8 @@ impl Appender<'_> {
     ) -> bool {
         let waits_already = self.segments.needs_roll();
         self.segments.request_roll();
-        // The writer fills the active segment with zeros ahead of its commits. The disk may reorder
-        // writes, so zeros in flight could overwrite the footer that sealing adds.
+        // The writer fills the active segment with zeros ahead of its write groups. The disk may reorder writes, so
+        // zeros in flight could overwrite the footer that sealing adds.
         if self.writer.is_zero_filling() {
             self.common.counters.rolls_waited += u64::from(!waits_already);
             return false;
@@ -56,11 +54,11 @@ impl Appender<'_> {
 
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
-        // `size` is the least size of a regular segment. On a full disk, a segment of reserved
-        // space is tried with the size `preferred`, and then with the size `reserved`.
+        // `size` is the minimum size of a regular segment. On a full disk, a segment in the reserve is tried first with
+        // size `preferred`, and then with size `reserved`.
         let size = sizes.with_entry(bytes);
         let preferred = sizes.with_entry(bytes_expected);
-        // Ordinary batches cannot use a segment in reserved disk space, so it only has to suit this entry.
+        // Ordinary batches cannot use a segment in the disk reserve, so it only has to fit this entry.
         let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
         self.segments.preparer.demand(size, reserved);
 
@@ -73,12 +71,12 @@ impl Appender<'_> {
                     access,
                 });
             }
-            // A prepared segment that is too small is discarded now. No other event may come that would do it.
+            // Discard a prepared segment that is too small now, since there may be no later event to do it.
             self.advance_preparer(io);
             return false;
         };
 
-        // An empty open commit still has its position in the old segment.
+        // An empty open write group still has its position in the old segment.
         self.writer.drop_open(io.memory);
         self.segments.seal_active(self.partitions, self.tail);
         self.common.counters.rolls += 1;
@@ -86,7 +84,7 @@ impl Appender<'_> {
         true
     }
 
-    /// Whether a roll to a regular segment need not wait.
+    /// Whether a roll to a regular segment can happen without waiting.
     pub fn is_next_segment_ready(&self) -> bool {
         self.segments.preparer.has_next() && !self.writer.is_zero_filling()
     }
@@ -108,11 +106,11 @@ impl Appender<'_> {
         self.writer.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
         self.manifest.on_segments_changed();
-        // There is one segment more, so the oldest may have expired by size, once the new checkpoint is durable.
+        // With one more segment, the oldest may expire by size once the new checkpoint is durable.
         self.ticks.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
         self.common.events.push_back(LogEvent::Rolled { first_lsn: self.tail.next_lsn });
 
-        // With this checkpoint, recovery needs no entry of an older segment for the lane's state.
+        // With this checkpoint, recovery can rebuild the lane's state without any entry from an older segment.
         let body = checkpoint::encode(&self.tail.checkpoint_image(self.partitions, self.producers));
         let entry = EntrySpec::own(EntryKind::Checkpoint, LOCAL_PARTITION, &body);
         self.append_entry(io, entry).expect("a prepared segment has room for its checkpoint");

@@ -1,5 +1,5 @@
-//! Finds room for the next entry: in the open commit, in a new commit, or in the next segment. An
-//! entry without room is refused, and never queued.
+//! Finds space for the next entry: in the open write group, in a new write group, or in the next segment. If there is
+//! none, the entry is rejected, never queued.
 
 use corelog_protocol::entry::entry_bytes;
 
@@ -11,9 +11,9 @@ use crate::store::reserve::{ReserveAccess, is_reserve_spent};
 use crate::store::sizes::SegmentSizes;
 
 impl Appender<'_> {
-    /// Makes room in the open commit for an entry of `bytes`. Closes the commit or changes the
-    /// segment if necessary. `bytes_expected`: bytes of this entry and of those that are expected
-    /// behind it. A new segment of reserved space should hold them all.
+    /// Makes space in the open write group for an entry of `bytes`, closing the write group or rolling the segment if
+    /// necessary. `bytes_expected` is the size of this entry plus those expected to follow it. A new segment in the
+    /// disk reserve should hold them all.
     pub fn make_room(
         &mut self,
         io: &mut Io<'_>,
@@ -21,14 +21,14 @@ impl Appender<'_> {
         bytes_expected: usize,
         access: ReserveAccess,
     ) -> Result<(), AppendError> {
-        // At most three passes change something: close a full commit, change the segment, close the commit that the
-        // checkpoint has filled.
+        // At most three iterations change anything: close a full write group, roll the segment, and close the write
+        // group that the checkpoint has filled.
         for _ in 0..4 {
             let Some(active) = self.segments.active() else { break };
             let has_next = self.segments.preparer.has_next();
 
-            // The reserve is free disk space that new records must leave. A segment made of it is
-            // closed to them until a regular next segment shows that the disk has room again.
+            // A segment in the disk reserve is closed to new records until a regular next segment shows that the disk
+            // has space again.
             let is_closed = access == ReserveAccess::None && active.is_reserved;
             if is_closed && !has_next {
                 break;
@@ -43,21 +43,21 @@ impl Appender<'_> {
                 continue;
             }
 
-            // The segment must keep room for its footer. While no next segment is ready, it also keeps room for the log
-            // starts that free a full disk.
+            // The segment must keep space for its footer. While no next segment is ready, it also keeps space for the
+            // log start entries that free up a full disk.
             let len = begun.map_or(COMMIT_HEADER_BYTES, |commit| commit.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
             let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
             let end = active.position + blocks(len as u64) + kept_for_log_starts + blocks(footer);
-            // The entry fits the file. A full index ends the segment early, but only if the next
-            // segment is ready: appends never wait because of the index.
+            // The entry fits in the file. A full index ends the segment early, but only if the next segment is ready,
+            // so appends never wait because of the index.
             if end <= active.file_bytes && !(has_next && active.is_index_full()) {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());
             }
 
-            // The segment is full. Its last commit is written first, and the next pass rolls.
+            // The segment is full. Write its last write group first, and roll in the next iteration.
             if begun.is_some() {
                 if !self.writer.has_room(&self.common.config) {
                     break;
@@ -72,15 +72,15 @@ impl Appender<'_> {
         Err(self.refused.refuse(self.common, self.segments, has_room, access))
     }
 
-    /// Bytes that stay free at the end of a segment while no other one is ready. They are for log start entries: a full
-    /// disk can only free itself by retention, which has to append one.
+    /// Bytes kept free at the end of a segment while no other segment is ready. They are for log start entries, because
+    /// a full disk can be freed only by retention, which has to append one.
     fn log_start_reserve_bytes(&self) -> u64 {
         let parts = self.segments.sealed().front().map_or(0, |oldest| oldest.parts.len());
         let entry = entry_bytes(log_start::body_bytes(parts)) + COMMIT_HEADER_BYTES;
         2 * blocks(entry as u64)
     }
 
-    /// Writes the open commit. The writer must have room.
+    /// Writes the open write group. The writer must have capacity for it.
     pub fn write_commit(&mut self, io: &mut Io<'_>) {
         self.writer.write(self.common, io, self.tail, self.segments);
     }

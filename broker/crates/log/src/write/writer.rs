@@ -1,10 +1,11 @@
-//! Writes commits. The open commit gathers entries until it is written. A written commit stays in the pipeline until a
-//! flush has made it durable, and in the tail cache for readers.
+//! Writes write groups to disk. The open write group accumulates entries until it is written. It then stays in the
+//! pipeline until an fsync has made it durable, and in the tail cache for readers.
 //!
-//! A commit's header *attests* the durable end: recovery takes damage below it for corruption, not
-//! for a torn write. An idle lane writes a *padding commit* only for that. An open commit *lingers*
-//! while no client waits for its flush. Its *offer* is the entries that followers may get before it
-//! is written.
+//! Each write group header attests the current durable end, so that recovery treats damage below it as corruption
+//! rather than a torn write. An idle lane writes a padding write group just for that purpose.
+//!
+//! While no client is waiting for its fsync, the open write group lingers for more entries. Its entries can also be
+//! offered to followers before it is written.
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
@@ -23,16 +24,16 @@ use crate::store::segment::SealedSegment;
 use crate::store::segments::Segments;
 
 pub struct Writer {
-    /// The commit that takes entries now. It is not written yet.
+    /// The write group that is accepting entries, and is not written yet.
     open: Option<OpenCommit>,
-    /// Commits from their write until they are durable.
+    /// Write groups from the time they are written until they are durable.
     pipeline: Pipeline,
     cache: TailCache,
     forecast: SizeForecast,
     zero_fill: ZeroFill,
-    /// There are entries whose durability no commit header on disk attests yet.
+    /// Whether there are entries whose durability is not yet recorded in any write group header on disk.
     unattested: bool,
-    /// When to write a padding commit that attests it.
+    /// When to write a padding write group that records their durability.
     padding_due: Option<Monotonic>,
 }
 
@@ -53,7 +54,7 @@ impl Writer {
         &self.cache
     }
 
-    /// The open commit, if it has entries.
+    /// The open write group, if it has entries.
     pub fn begun(&self) -> Option<&OpenCommit> {
         self.open.as_ref().filter(|commit| commit.entry_count > 0)
     }
@@ -62,7 +63,7 @@ impl Writer {
         self.open.as_mut()
     }
 
-    /// Whether no commit is open or in flight.
+    /// Whether no write group is open or in flight.
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.pipeline.is_empty()
     }
@@ -71,13 +72,13 @@ impl Writer {
         !self.pipeline.is_empty()
     }
 
-    /// Whether a commit to this file is not durable yet.
+    /// Whether any write group in this file is not durable yet.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.pipeline.is_in_flight(file)
     }
 
-    /// Whether all commits of a segment are durable. Its LSNs alone do not tell, since local
-    /// entries take none.
+    /// Whether all of a segment's write groups are durable. Its LSNs alone cannot show this, since local entries have
+    /// none.
     pub fn has_flushed(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
         sealed.end_lsn <= tail.durable_end && !self.is_in_flight(sealed.file)
     }
@@ -86,7 +87,7 @@ impl Writer {
         self.zero_fill.is_in_flight()
     }
 
-    /// When a padding commit is due, or the open commit stops waiting. [`Monotonic::NEVER`] if
+    /// When a padding write group is due, or the open write group stops waiting. Returns [`Monotonic::NEVER`] if
     /// neither will happen.
     #[inline]
     pub fn deadline(&self) -> Monotonic {
@@ -96,48 +97,49 @@ impl Writer {
         padding.min(or_never(commit.linger_until)).min(or_never(commit.held_until))
     }
 
-    /// End of the entries that followers may get.
+    /// End of the entries that may be sent to followers.
     pub fn sendable_end(&self, tail: &Tail) -> Lsn {
         self.begun().map_or(tail.next_lsn, OpenCommit::offered_end)
     }
 
-    /// True if another commit may be written now.
+    /// Whether another write group may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
-        // A commit must not reach zeros in flight, which the disk might write after it.
+        // A write group must not overlap zeros in flight, which the disk might write after it.
         let end = self.begun().map_or(0, |commit| commit.position + commit.disk_bytes() as u64);
         self.pipeline.len() < config.commits_in_flight_max && self.zero_fill.allows_write_until(end)
     }
 
-    /// False while an append may have to wait for commits or zeros in flight.
+    /// False while an append may have to wait for write groups or zeros in flight.
     pub fn is_ready(&self, config: &LogConfig, segments: &Segments) -> bool {
         self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
     }
 
-    /// True if the open commit should be written now. That is at once if no commit is in flight, unless its entries may
-    /// linger. Else it gathers entries until it is large enough to join those in flight.
+    /// Whether the open write group should be written now. If no write group is in flight, it is due immediately,
+    /// unless its entries may linger. Otherwise it accumulates entries until it is large enough to join those in
+    /// flight.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
         self.begun().is_some_and(|commit| {
-            // The shard holds a small commit back while the disk has a queue.
+            // The shard holds back a small write group while the disk has a queue.
             if commit.held_until.is_some() && commit.len < config.gather_bytes {
                 return false;
             }
             let lingers = commit.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
             let gathers = commit.len < self.gather_bytes(config).max(linger_bytes);
-            // A commit that is large enough is due. A smaller one is due only if it does not
-            // linger, and no other commit is in flight.
+            // A write group that is large enough is due. A smaller one is due only if it is not lingering, and no other
+            // write group is in flight.
             (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
         })
     }
 
-    /// Bytes that the open commit must gather before it joins the commits in flight. The more of these, the larger it
-    /// must be: each write and flush costs an exit to the hypervisor or a trip to the device. Without this rule, large
-    /// batches would be committed one by one.
+    /// Bytes that the open write group must accumulate before it joins those in flight. The threshold grows with their
+    /// number, because each write and fsync costs a hypervisor exit or a round trip to the device. Without this rule,
+    /// each large batch would get its own write group.
     fn gather_bytes(&self, config: &LogConfig) -> usize {
         config.gather_bytes * self.pipeline.len()
     }
 
-    /// Whether a small commit is due, which would be the only one in flight.
+    /// Whether a small write group is due and would be the only one in flight.
     #[inline]
     pub fn is_small_commit_due(&self, config: &LogConfig) -> bool {
         self.pipeline.is_empty()
@@ -162,14 +164,14 @@ impl Writer {
         }
     }
 
-    /// Ends the lingering of the open commit.
+    /// Stops the open write group from lingering.
     pub fn flush_now(&mut self) {
         if let Some(commit) = &mut self.open {
             commit.linger_until = None;
         }
     }
 
-    /// Ends the lingering and the hold of the open commit when their time is over.
+    /// Clears the open write group's linger and hold deadlines once they have passed.
     pub fn advance_linger(&mut self, now: Monotonic) {
         if let Some(commit) = &mut self.open {
             commit.linger_until.take_if(|until| *until <= now);
@@ -177,7 +179,7 @@ impl Writer {
         }
     }
 
-    /// Opens a commit at this position, if none is open.
+    /// Opens a write group at this position, if none is open.
     pub fn ensure_open(&mut self, io: &mut Io<'_>, position: u64, first_lsn: Lsn) {
         if self.open.is_none() {
             let number = self.cache.next_number();
@@ -188,7 +190,7 @@ impl Writer {
         }
     }
 
-    /// Writes the open commit to the active segment. [`Self::has_room`] must be true.
+    /// Writes the open write group to the active segment. [`Self::has_room`] must be true.
     pub fn write(
         &mut self,
         common: &mut Common,
@@ -204,7 +206,7 @@ impl Writer {
         invariant!(tail.durable_end <= commit.first_lsn, "no entry is durable before its write");
         invariant!(commit.end_lsn() == tail.next_lsn, "the open commit ends the log");
 
-        // The header records the durable end. Recovery tells corruption from a torn tail by it.
+        // The header records the durable end, which lets recovery distinguish corruption from a torn tail.
         commit.finish(io.memory, active.nonce, active.commits, tail.durable_end);
 
         let disk_bytes = commit.disk_bytes();
@@ -234,13 +236,13 @@ impl Writer {
             durable: false,
         });
 
-        // The disk order takes one reference to the slot, and the cache keeps the other.
+        // The disk request takes one reference to the slot, and the cache keeps the other.
         io.memory.retain(slot);
         let order = DiskOrder::Write { file, position, slot, len: disk_bytes as u32 };
         common.order(io, Purpose::CommitWrite(commit.number), order);
     }
 
-    /// Writes zeros ahead of small commits, between two of them.
+    /// Writes zeros ahead of small write groups, in the time between two of them.
     pub fn advance_zero_fill(&mut self, common: &mut Common, io: &mut Io<'_>, segments: &Segments) {
         if let Some(active) = segments.active()
             && self.pipeline.is_empty()
@@ -256,7 +258,7 @@ impl Writer {
         self.zero_fill.on_done(common, done);
     }
 
-    /// Another segment has become the active one. Its first `written_bytes` need no zeros.
+    /// Called when another segment becomes active. Its first `written_bytes` need no zero-filling.
     pub fn on_activated(&mut self, written_bytes: u64) {
         self.zero_fill.on_activated(written_bytes);
     }
@@ -269,7 +271,7 @@ impl Writer {
         self.pipeline.on_flush_done(flush);
     }
 
-    /// Orders the flushes that are due.
+    /// Issues the fsyncs that are due.
     pub fn order_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
         while let Some((flush, file)) = self.pipeline.next_flush() {
             common.counters.flushes += 1;
@@ -277,8 +279,8 @@ impl Writer {
         }
     }
 
-    /// Advances the durable end over all commits that the flushes have covered. Then evicts old commits from the tail
-    /// cache.
+    /// Advances the durable end over all write groups that the fsyncs have covered, then evicts old write groups from
+    /// the tail cache.
     pub fn advance_durable(
         &mut self,
         common: &mut Common,
@@ -307,7 +309,7 @@ impl Writer {
                 active.durable_position = active.durable_position.max(commit.end_position);
             }
 
-            // With one copy, this disk is the whole quorum.
+            // With a single replica, this disk is the whole quorum.
             if !common.config.replicated {
                 for end in &commit.partition_ends {
                     let partition = &mut partitions.list[end.at as usize];
@@ -326,9 +328,9 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        // The cache may exceed its limit with idle memory of the shard, for consumers that are
-        // behind. Only a commit with records stays as such surplus. A busy queue would otherwise
-        // keep a block for each lease and each answer of the last seconds.
+        // The cache may exceed its limit by using the shard's idle memory, for consumers that are behind. Only a write
+        // group with records stays as surplus. Otherwise a busy queue would keep a block for each lease and each
+        // response of the last few seconds.
         let config = &common.config;
         self.evict(io.memory, partitions, |bytes, oldest| {
             let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();
@@ -336,7 +338,7 @@ impl Writer {
         });
     }
 
-    /// Removes the oldest commits from the tail cache, as [`TailCache::evict_if`] does.
+    /// Removes the oldest write groups from the tail cache, as [`TailCache::evict_if`] does.
     pub fn evict(
         &mut self,
         memory: &mut dyn Memory,
@@ -357,7 +359,8 @@ impl Writer {
         }
     }
 
-    /// An entry was appended. `needs_attestation`: a later commit header has to record that it is durable.
+    /// Called when an entry was appended. `needs_attestation` means that a later write group header has to record that
+    /// the entry is durable.
     pub fn on_appended(&mut self, common: &Common, now: Monotonic, needs_attestation: bool) {
         self.unattested |= needs_attestation;
         self.delay_padding(common, now);
@@ -367,7 +370,7 @@ impl Writer {
         self.unattested
     }
 
-    /// The entries so far need no further padding commit.
+    /// Records that the entries so far need no more padding write groups.
     pub fn cancel_padding(&mut self) {
         self.unattested = false;
         self.cancel_padding_timer();
@@ -377,12 +380,13 @@ impl Writer {
         self.padding_due = None;
     }
 
-    /// Moves the time of the next padding commit.
+    /// Postpones the next padding write group.
     fn delay_padding(&mut self, common: &Common, now: Monotonic) {
         self.padding_due = Some(now + common.config.idle_padding_after);
     }
 
-    /// True if the lane has been idle for a while, and a padding commit should record that the last entries are durable.
+    /// Whether the lane has been idle for a while, so that a padding write group should record that the last entries
+    /// are durable.
     pub fn is_padding_due(&mut self, common: &Common, now: Monotonic) -> bool {
         if !self.unattested {
             self.padding_due = None;
@@ -392,13 +396,13 @@ impl Writer {
         }
         let is_idle = self.is_idle();
         if !is_idle {
-            // The lane is slow, not idle. The deadline moves, so that it does not stay in the past.
+            // The lane is slow, not idle. Move the deadline, so that it does not stay in the past.
             self.delay_padding(common, now);
         }
         is_idle
     }
 
-    /// Drops the open commit if it has no entries. It belongs to a segment that is being sealed.
+    /// Drops the open write group if it is empty, because it belongs to a segment that is being sealed.
     pub fn drop_open(&mut self, memory: &mut dyn Memory) {
         if let Some(commit) = self.open.take() {
             assert_eq!(commit.entry_count, 0);
@@ -415,7 +419,7 @@ impl Writer {
         self.cache.clear(memory);
     }
 
-    /// Bytes of pool slots of the open commit and the tail cache.
+    /// Bytes of pool slots held by the open write group and the tail cache.
     pub fn memory_bytes(&self) -> usize {
         self.cache.bytes() + self.open.as_ref().map_or(0, |commit| commit.capacity)
     }

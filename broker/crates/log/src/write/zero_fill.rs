@@ -1,15 +1,14 @@
-//! Fills the active segment with zeros a little ahead of its commits, in *fills* of one write each.
-//! The writer asks for that only while its commits are small.
+//! Fills the active segment with zeros slightly ahead of its write groups, one write at a time. The writer does this
+//! only while its write groups are small.
 //!
 //! ```text
-//! │ commits │ zeros, or room for a small commit │ fill in flight │ only allocated │
+//! │ write groups │ zeros, or space for a small write group │ fill in flight │ only allocated │
 //! ```
-//! A commit into zeros only overwrites (69 µs). A commit into space that is only allocated also
-//! makes the file system update its metadata (157 µs). `broker/docs/internals/decisions/0002` has
-//! the measurements.
+//! Writing a write group over zeros is a plain overwrite (69 µs). Writing it into space that is only allocated also
+//! makes the file system update its metadata (157 µs). `broker/docs/internals/decisions/0002` has the measurements.
 //!
-//! The disk may reorder writes in flight. So a commit that reaches the fill waits for it, and so
-//! does a roll.
+//! The disk may reorder writes in flight, so a write group that would overlap the fill waits for it, and so does a
+//! roll.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
 
@@ -17,10 +16,10 @@ use crate::format::blocks;
 use crate::step::{Common, Io, LogFailure, Purpose};
 use crate::store::segment::ActiveSegment;
 
-/// Bytes of zeros written at once, but at most a quarter of the segment. All records that arrive
-/// during a fill wait for it, so a fill takes only about as long as a commit.
+/// Bytes of zeros per write, but at most a quarter of the segment. All records that arrive during a fill wait for it,
+/// so a fill is sized to take only about as long as a write group.
 const FILL_BYTES: u64 = 128 << 10;
-/// The next fill begins when fewer bytes of zeros are left.
+/// The next fill starts when fewer than this many bytes of zeros are left.
 const AHEAD_BYTES_MIN: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -32,13 +31,13 @@ pub struct ZeroFill {
 }
 
 impl ZeroFill {
-    /// Another segment has become the active one. Its first `written_bytes` need no zeros.
+    /// Called when another segment becomes active. Its first `written_bytes` need no zero-filling.
     pub fn on_activated(&mut self, written_bytes: u64) {
         assert!(!self.is_in_flight());
         self.end = written_bytes;
     }
 
-    /// Orders the next fill, if it is due. `open_bytes`: size of the open commit.
+    /// Issues the next fill, if it is due. `open_bytes` is the size of the open write group.
     pub fn advance(
         &mut self,
         common: &mut Common,
@@ -46,9 +45,9 @@ impl ZeroFill {
         active: &ActiveSegment,
         open_bytes: usize,
     ) {
-        // A fill begins behind the next small commit, which therefore need not wait. Also, a power
-        // cut may tear a sector of the fill, and recovery takes a torn sector right behind the last
-        // commit for a lost commit.
+        // A fill starts after the space for the next small write group, which therefore does not have to wait. Also, a
+        // power failure may tear a sector of the fill, and recovery would mistake a torn sector right after the last
+        // write group for a lost write group.
         let gap_bytes = blocks((open_bytes + common.config.fill_commit_bytes_max + 1) as u64);
         let position = self.end.max(active.position + gap_bytes);
         // No fill is due while one is in flight, or while the zeros reach far enough ahead or to
@@ -73,7 +72,7 @@ impl ZeroFill {
         self.fill_start.is_some()
     }
 
-    /// Whether a commit that ends at this file position may be written now.
+    /// Whether a write group that ends at this file position may be written now.
     pub fn allows_write_until(&self, end: u64) -> bool {
         self.fill_start.is_none_or(|start| end <= start)
     }
@@ -81,8 +80,8 @@ impl ZeroFill {
     pub fn on_done(&mut self, common: &mut Common, done: &DiskDone) {
         self.fill_start = None;
         match done {
-            // The rest of the segment gets no zeros. They only make commits faster: the space
-            // itself is allocated.
+            // Skip zero-filling for the rest of the segment. The zeros only make writes faster; the space itself is
+            // already allocated.
             DiskDone::Failed(DiskError::Full) => self.end = u64::MAX,
             DiskDone::Failed(_) => common.fail(LogFailure::Write),
             _ => {}

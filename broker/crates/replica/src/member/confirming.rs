@@ -1,4 +1,4 @@
-//! Steps by which a leader learns whether it still leads. `confirmation.rs` explains the rounds.
+//! How a leader learns whether it is still the leader. `confirmation.rs` explains the rounds.
 
 use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch};
@@ -9,8 +9,8 @@ use crate::message::LaneMessage;
 use crate::order::Order;
 
 impl Replica {
-    /// Asks the followers whether this replica still leads. [`Order::Confirmed`] reports each complete round. `None` if
-    /// this replica does not serve as leader.
+    /// Asks the followers whether this replica is still the leader. [`Order::Confirmed`] reports each completed round.
+    /// Returns `None` if this replica is not serving as leader.
     pub fn confirm_leadership(&mut self, log: &impl LaneLog) -> Option<ConfirmationTicket> {
         let leader = self.leader_mut().filter(|leader| leader.is_serving())?;
         let ticket =
@@ -25,7 +25,7 @@ impl Replica {
         leader.is_some_and(|leader| leader.confirmation.is_complete(ticket.round))
     }
 
-    /// Completes the open round if possible, and begins the next one if a request waits for it.
+    /// Completes the open round if possible, and starts the next one if a request is waiting for it.
     pub(super) fn advance_confirmation(&mut self, log: &impl LaneLog) {
         while let ReplicaRole::Leading(leader) = &mut self.role {
             if leader.confirmation.open_round().is_some() {
@@ -57,7 +57,7 @@ impl Replica {
         }
     }
 
-    /// A leader asks whether it still leads.
+    /// Handles a leader's request to confirm its leadership.
     pub(super) fn on_confirm_leader(&mut self, from: BrokerId, epoch: Epoch, round: u64) {
         if self
             .follower()
@@ -86,7 +86,7 @@ impl Replica {
     }
 
     /// Tells the leader of an older epoch that it is deposed. It may be cut off from the controller and from its
-    /// successor, and its idle consumers would then wait for ever.
+    /// successor, and its idle consumers would then wait forever.
     pub(super) fn tell_if_deposed(&mut self, leader: BrokerId, epoch: Epoch) {
         let promised = self.vote.promised;
         if epoch < promised && self.pending_vote.is_none() && !self.is_failed() {
@@ -98,7 +98,7 @@ impl Replica {
         }
     }
 
-    /// Another replica has promised this epoch.
+    /// Called when another replica reports that it has promised this epoch.
     pub(super) fn on_deposed(&mut self, promised: Epoch) {
         if self.leader().is_some_and(|leader| leader.epoch < promised && !leader.has_stepped_down())
         {

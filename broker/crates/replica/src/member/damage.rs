@@ -1,8 +1,8 @@
-//! Damage and stalls of a replica's own disk. A leader steps down in favor of a follower that has every committed
-//! entry. A follower truncates its log and fetches the entries again.
+//! Handles damage and stalls on a replica's own disk. A leader steps down in favor of a follower that has every
+//! committed entry. A follower truncates its log and fetches the entries again.
 //!
-//! The other case in which a replica drops entries is here as well: its leader's log starts above its end, so it
-//! installs the leader's snapshot. Entries that can be repaired in place never get here: see
+//! This file also covers the other case in which a replica drops entries: the leader's log starts beyond the replica's
+//! end, so the replica installs the leader's snapshot. Entries that can be repaired in place never get here; see
 //! `shard/src/lanes/replication/repair.rs`.
 
 use corelog_base::io::time::Monotonic;
@@ -14,18 +14,18 @@ use crate::log_match::LeaderAnnounce;
 use crate::order::Order;
 
 impl Replica {
-    /// Whether this replica leads and a follower has flushed every committed entry.
+    /// Whether this replica is the leader and a follower has fsynced every committed entry.
     pub fn has_complete_follower(&self) -> bool {
         self.leader().is_some_and(|leader| {
             leader.voting_followers().any(|other| other.durable >= leader.committed)
         })
     }
 
-    /// Reacts to an entry that was durable and is unreadable now. A leader steps down if a follower has every committed
+    /// Handles an entry that was durable and is now unreadable. A leader steps down if a follower has every committed
     /// entry. A follower truncates its log there and fetches the entries again. Until they are durable, it still
-    /// reports them as perhaps acknowledged.
+    /// reports them as possibly acknowledged.
     ///
-    /// True if one of these happens.
+    /// Returns true if either of these happens.
     pub fn on_damaged(&mut self, log: &impl LaneLog, now: Monotonic) -> bool {
         let Some(unreadable_end) = log.unreadable_end() else { return false };
         match &self.role {
@@ -50,12 +50,12 @@ impl Replica {
         }
     }
 
-    /// The leader has sent a snapshot, since its log starts above this one's end. True if this log lacks entries below
-    /// the start: it is dropped then, and starts again from the snapshot. `first` and `end` are the
-    /// bounds of the leader's log.
+    /// Called when the leader sends a snapshot because its log starts beyond this log's end. Returns true if this log
+    /// lacks entries below the leader's start, in which case it is dropped and restarted from the snapshot. `first` and
+    /// `end` are the bounds of the leader's log.
     ///
-    /// That loses nothing. Entries that the leader's log no longer has were committed, as was every entry that this
-    /// replica acknowledged below the start. The snapshot stands for them all.
+    /// Nothing is lost by this. Entries that the leader's log no longer has were committed, as was every entry that
+    /// this replica acknowledged below the start, and the snapshot replaces them all.
     pub fn on_snapshot(
         &mut self,
         from: BrokerId,
@@ -82,7 +82,8 @@ impl Replica {
         self.reopen(reopen);
     }
 
-    /// The disk of this log is stalled and a follower's is not: steps down if a follower has every committed entry.
+    /// Called when this log's disk is stalled and a follower's is not. Steps down if a follower has every committed
+    /// entry.
     pub fn on_disk_stalled(&mut self) {
         let is_leading = self.leader().is_some_and(|leader| !leader.has_stepped_down());
         if is_leading && self.has_complete_follower() {

@@ -1,4 +1,4 @@
-//! Steps of a replica that follows: it accepts entries from its leader, acknowledges them, and may serve consumers.
+//! A follower's steps: it accepts entries from its leader, acknowledges them, and may serve consumers.
 
 use corelog_base::invariant;
 use corelog_base::io::time::Monotonic;
@@ -25,8 +25,8 @@ impl Replica {
         self.orders.push_back(Order::Send { to, epoch, message });
     }
 
-    /// Whether the entries of this message may be appended now. If entries before them are missing, asks the leader to
-    /// send those.
+    /// Whether this message's entries may be appended now. If earlier entries are missing, asks the leader to send
+    /// them.
     pub fn accepts_entries(
         &mut self,
         from: BrokerId,
@@ -41,7 +41,7 @@ impl Replica {
             {
                 follower
             }
-            // The leader may not know that this replica has restarted. The answer makes it announce itself again.
+            // The leader may not know that this replica has restarted. This response makes it announce itself again.
             ReplicaRole::Fenced if epoch >= self.vote.promised && self.announced.is_none() => {
                 self.orders.push_back(Order::Send {
                     to: from,
@@ -56,7 +56,7 @@ impl Replica {
             }
         };
 
-        // These two hold even if the entries do not fit.
+        // These two apply even if the entries do not continue this log.
         follower.wants_memory_acks = append.wants_memory_acks;
         follower.on_committed(append.committed, now);
 
@@ -65,15 +65,15 @@ impl Replica {
             return true;
         }
 
-        // The other messages in flight will not fit either. One request is enough for all of them.
+        // The other messages in flight will not continue this log either, so one request is enough for all of them.
         if follower.requested_from != Some(next) {
             self.request_entries(log);
         }
         false
     }
 
-    /// Takes only the committed LSN from a message whose entries have to wait. A follower with a full disk needs it to
-    /// free space.
+    /// Takes only the commit index from a message whose entries have to wait. A follower with a full disk needs the
+    /// commit index to free space.
     pub fn on_entries_held(&mut self, from: BrokerId, epoch: Epoch, committed: Lsn) {
         if let ReplicaRole::Following(follower) = &mut self.role
             && (follower.leader, follower.epoch) == (from, epoch)
@@ -82,26 +82,27 @@ impl Replica {
         }
     }
 
-    /// Entries of the leader were appended to the log.
+    /// Called when entries from the leader were appended to the log.
     pub fn on_entries_appended(&mut self) {
         if let ReplicaRole::Following(follower) = &mut self.role {
             follower.requested_from = None;
         }
     }
 
-    /// The leader has sent a gap in place of entries that its cleaner has removed.
+    /// Called when the leader has sent a gap in place of entries that its cleaner removed.
     pub fn on_gap_appended(&mut self, now: Monotonic) {
         if let ReplicaRole::Following(follower) = &mut self.role {
             follower.on_gap(now);
         }
     }
 
-    /// Entries of the leader were dropped for lack of space, and there is space now: asks for them again.
+    /// Called when there is disk space again after entries from the leader were dropped for lack of it. Requests them
+    /// again.
     pub fn on_disk_room(&mut self, log: &impl LaneLog) {
         self.request_entries(log);
     }
 
-    /// The acknowledgment that this follower owes its leader. `None` if nothing has changed since the last one.
+    /// The acknowledgment to send to the leader. Returns `None` if nothing has changed since the last one.
     pub fn poll_ack(&mut self, log: &impl LaneLog) -> Option<(BrokerId, Epoch, LaneMessage)> {
         let ReplicaRole::Following(follower) = &mut self.role else { return None };
         invariant!(follower.epoch == self.vote.promised);
@@ -122,15 +123,15 @@ impl Replica {
         Some((follower.leader, follower.epoch, message))
     }
 
-    /// Committed entries below `end` are readable on this replica.
+    /// Called when the committed entries below `end` are readable on this replica.
     pub fn on_readable(&mut self, end: Lsn) {
         if let ReplicaRole::Following(follower) = &mut self.role {
             follower.on_readable(end);
         }
     }
 
-    /// Whether consumers that accept any replica are served here by a follower. It must follow in the latest epoch, so
-    /// that its log equals the leader's, and its committed LSN must be recent.
+    /// Whether this replica, as a follower, serves consumers that accept any replica. It must be following in the
+    /// latest epoch, so that its log matches the leader's, and its commit index must be recent.
     pub fn serves_as_follower(&self, now: Monotonic) -> bool {
         match &self.role {
             ReplicaRole::Following(follower) => {

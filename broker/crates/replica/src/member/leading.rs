@@ -1,4 +1,4 @@
-//! Steps of a replica that leads: it announces itself, commits, and stops serving without a quorum. The entries are
+//! A leader's steps: it announces itself, commits entries, and stops serving when it loses its quorum. The entries are
 //! sent by `shard/src/lanes/replication/sending.rs`.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use crate::report::LaneReport;
 const NO_QUORUM: &str = "no quorum of replicas in contact";
 
 impl Replica {
-    /// The epoch-start entry was appended at this LSN.
+    /// Called when the epoch-start entry was appended at this LSN.
     pub fn on_epoch_started(&mut self, start: Lsn, log: &impl LaneLog, now: Monotonic) {
         if let Some(leader) = self.leader_mut() {
             leader.epoch_start = Some(start);
@@ -45,7 +45,8 @@ impl Replica {
         }
     }
 
-    /// The `Append` message for a follower, with entries from `first` on or with none. Assumes that it is sent.
+    /// The `Append` message for a follower, with entries from `first` on or with none. Assumes that the caller sends
+    /// it.
     pub fn append_message(
         &mut self,
         to: BrokerId,
@@ -65,7 +66,7 @@ impl Replica {
         ))
     }
 
-    /// Commits the entries that a quorum has flushed. Starts to serve with the first commit of the epoch.
+    /// Commits the entries that a quorum has fsynced. Starts serving with the epoch's first commit.
     pub(super) fn advance_commit(&mut self, log: &impl LaneLog) {
         let obeyed_epoch = self.obeyed_epoch();
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
@@ -101,7 +102,7 @@ impl Replica {
         }
     }
 
-    /// The tick of a leader: checks its disk and its quorum, and repeats messages and reports that may have been lost.
+    /// A leader's tick: checks its disk and its quorum, and resends messages and reports that may have been lost.
     pub(super) fn on_leader_tick(&mut self, log: &impl LaneLog, now: Monotonic) {
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
         let durable = log.durable_from(leader.committed);
@@ -116,7 +117,7 @@ impl Replica {
             self.orders.push_back(Order::StartServing(leader.epoch));
         }
 
-        // Entries or their acknowledgments may have been lost. A probe finds out where the follower stands.
+        // Entries or their acknowledgments may have been lost, so probe for the follower's position.
         for follower in &mut leader.followers {
             if follower.is_stalled(Nanos(REPLICATION_STALL_NS), now) {
                 follower.become_probing();
@@ -133,7 +134,7 @@ impl Replica {
         self.report_progress(log, now);
     }
 
-    /// Steps down as leader, and asks the controller for another one. `reason`: for the log.
+    /// Steps down as leader, and asks the controller for a new one. `reason` is for logging.
     pub fn step_down(&mut self, reason: &'static str) {
         if let ReplicaRole::Leading(leader) = &mut self.role {
             let was_serving = leader.step_down();

@@ -1,5 +1,5 @@
-//! Progress reports of a leader to the controller: once a second, and at once when a follower catches up or falls
-//! behind.
+//! A leader's progress reports to the controller, sent once a second, and immediately when a follower catches up or
+//! falls behind.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::LaneLog;

@@ -1,17 +1,18 @@
 //! Leadership transfer and replica reassignment, from the leader's side.
 //!
-//! For a transfer the leader stops taking batches, waits until the target has flushed its whole log, and reports that
-//! to the controller, which enters the next epoch. A leader also proposes transfers itself: if its broker is draining or unfit,
-//! if its disk is full, or if the preferred leader has caught up.
+//! For a transfer, the leader stops accepting batches, waits until the target has fsynced the whole log, and reports
+//! that to the controller, which starts the next epoch. A leader also proposes transfers itself if its broker is
+//! draining or unfit, if its disk is full, or if the preferred leader has caught up.
 //!
-//! A reassignment is a transfer from the leader to itself, with other replicas from the next epoch on. The new ones are
-//! learners before that: they get all entries and count towards no quorum, while the lane stays in service.
+//! A reassignment is a transfer from the leader to itself, with a different replica set from the next epoch on. Until
+//! then the new replicas are learners, which receive all entries but do not count towards a quorum, and the lane stays
+//! in service.
 //!
 //! ```text
 //! A, B, C → A, C, D     D learns │ D has caught up: appends pause │ D has all, and so has a quorum of A, C, D: next epoch
 //! ```
-//! So the lane tolerates as many lost replicas after the change as before it, and also at the moment of the change:
-//! every entry is on a quorum of the new set, and on each new replica. The two sets may differ in size.
+//! So the lane tolerates as many lost replicas after the change as before it, and also at the moment of the change,
+//! because every entry is on a quorum of the new set and on each new replica. The two sets may differ in size.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::LaneLog;
@@ -26,14 +27,14 @@ use crate::report::LaneReport;
 impl Replica {
     /// Whether appends are accepted: this replica serves as leader, and no transfer has paused them.
     pub fn accepts_batches(&self) -> bool {
-        // A lane that has shrunk to one replica takes batches again when it has reopened with one copy.
+        // A lane that has shrunk to one replica accepts batches again once it has reopened as a single-replica lane.
         let has_shrunk_to_one = self.view.previous_set_counts && self.view.members.len() == 1;
         self.serving_epoch()
             .is_some_and(|epoch| self.transfer_in(epoch).is_none() || self.is_awaiting_learners())
             && !has_shrunk_to_one
     }
 
-    /// A reassignment is in progress, and its new replicas are still catching up.
+    /// Whether a reassignment is in progress and its new replicas are still catching up.
     fn is_awaiting_learners(&self) -> bool {
         !self.view.target_replicas.is_empty()
             && self.leader().is_some_and(|leader| !leader.append_pause.is_active())
@@ -53,7 +54,8 @@ impl Replica {
         }
     }
 
-    /// Sets whether this replica waits to pause for a move to another disk. If so, it offers its leadership to followers.
+    /// Sets whether this replica is waiting to pause for a move to another disk. If so, it offers its leadership to
+    /// followers.
     pub fn set_switching_disk(&mut self, is_switching_disk: bool) {
         self.is_switching_disk = is_switching_disk;
     }
@@ -63,8 +65,8 @@ impl Replica {
         brokers.clone_into(&mut self.unfit);
     }
 
-    /// On a tick: sets the learners of a reassignment, pauses appends for it, and repeats the report that a transfer is
-    /// ready.
+    /// Called on each tick. Sets a reassignment's learners, pauses appends for it, and resends the report that a
+    /// transfer is ready.
     pub(super) fn advance_transfer(&mut self, log: &impl LaneLog, now: Monotonic) {
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
         let is_joining = |id: &BrokerId| !self.view.members.contains(id);
@@ -91,8 +93,8 @@ impl Replica {
         }
     }
 
-    /// Whether `condition` is true for every new replica of a reassignment, and for a quorum of the new set. This
-    /// leader counts as one.
+    /// Whether `condition` holds for every new replica in a reassignment, and for a quorum of the new set. This leader
+    /// counts towards that quorum.
     fn target_replicas_meet(&self, condition: impl Fn(&Progress) -> bool) -> bool {
         let ReplicaRole::Leading(leader) = &self.role else { return false };
         let LaneView { target_replicas, members, .. } = &self.view;
@@ -104,7 +106,7 @@ impl Replica {
         !target_replicas.is_empty() && joining.all(meets) && count > target_replicas.len() / 2
     }
 
-    /// Reports a transfer as ready, once the target has flushed the whole log and every entry is committed.
+    /// Reports a transfer as ready, once the target has fsynced the whole log and every entry is committed.
     pub(super) fn report_transfer_ready(&mut self, log: &impl LaneLog) {
         let ReplicaRole::Leading(leader) = &self.role else { return };
         let Some(Transfer { to, number }) = self.transfer_in(leader.epoch) else { return };

@@ -1,5 +1,5 @@
-//! Random runs of three replicas: crashes, torn writes, one corrupt entry and late messages, from many seeds. Then all
-//! faults end, and the lane must commit entries again.
+//! Randomized runs of three replicas over many seeds, with crashes, torn writes, one corrupt entry and late messages.
+//! Then all faults are healed, and the lane must commit entries again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,4 @@
-//! A simulated disk of one replica: its vote, and a log whose entries are written, durable or unreadable.
+//! One replica's simulated disk: its vote, and a log whose entries are written, durable or unreadable.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::io::random::Random;
@@ -7,7 +7,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use crate::Vote;
 
-/// Identity of an entry besides its LSN. The checks compare nothing else.
+/// Identifies an entry, together with its LSN. The checks compare nothing else.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub epoch: Epoch,
@@ -18,7 +18,7 @@ pub struct Entry {
 enum State {
     Written,
     Durable,
-    /// Damaged by a crash before its flush: it was never durable.
+    /// Damaged by a crash before it was fsynced, so it was never durable.
     Torn,
     /// Unreadable, but was durable.
     Corrupt,
@@ -40,7 +40,7 @@ pub struct Disk {
     is_dormant: bool,
     history: Vec<(Epoch, Lsn)>,
     pub vote: Vote,
-    /// Ordered, and not durable yet.
+    /// The vote that has been submitted but is not durable yet.
     pub storing: Option<Vote>,
     pub opening: Option<Resume>,
 }
@@ -69,7 +69,7 @@ impl Disk {
         self.index();
     }
 
-    /// Flushes a random number of the written entries, in order. False if there were none.
+    /// Fsyncs a random number of the written entries, in order. Returns false if there were none.
     pub fn flush(&mut self, random: &mut Random) -> bool {
         let written = self.slots.iter().filter(|(_, state)| *state == State::Written).count();
         if written == 0 {
@@ -95,7 +95,7 @@ impl Disk {
         let resume = self.opening.take().expect("ordered");
         self.slots.truncate(resume.at.0 as usize);
         assert!(self.readable() == self.slots.len(), "goes on above something bad");
-        // A reopened log flushes the entries that it keeps.
+        // A reopened log fsyncs the entries that it keeps.
         for (_, state) in &mut self.slots {
             *state = State::Durable;
         }
@@ -105,9 +105,10 @@ impl Disk {
         self.index();
     }
 
-    /// A crash, and the recovery after it. `tears`: entries that were not flushed may be left unreadable.
+    /// Simulates a crash and the subsequent recovery. If `tears` is set, entries that were not fsynced may be left
+    /// unreadable.
     pub fn crash(&mut self, random: &mut Random, tears: bool) {
-        // An order in flight was completed, or had no effect.
+        // An in-flight request either completed or had no effect.
         if self.storing.is_some() && random.chance(1, 2) {
             self.finish_store();
         }
@@ -135,7 +136,8 @@ impl Disk {
         self.index();
     }
 
-    /// Makes a durable entry unreadable. The next recovery notices. False if there is no durable entry at this LSN.
+    /// Makes a durable entry unreadable, which the next recovery detects. Returns false if there is no durable entry at
+    /// this LSN.
     pub fn corrupt(&mut self, lsn: Lsn) -> bool {
         match self.slots.get_mut(lsn.0 as usize) {
             Some((_, state)) if *state == State::Durable => *state = State::Corrupt,

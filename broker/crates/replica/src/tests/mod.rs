@@ -1,5 +1,5 @@
-//! Tests of three replicas without a broker: disks tear and flip bits, the network loses, duplicates and reorders messages,
-//! and the controller may act on any answer that it ever got.
+//! Tests of three replicas without a broker: disks tear and flip bits, the network loses, duplicates and reorders
+//! messages, and the controller may act on any response that it has ever received.
 
 mod chaos;
 mod disk;

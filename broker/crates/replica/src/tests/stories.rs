@@ -1,4 +1,4 @@
-//! Single scenarios in which a wrong protocol would lose data.
+//! Individual scenarios in which an incorrect protocol would lose data.
 
 use corelog_base::lane_log::{DiskState, LaneLog};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
@@ -10,7 +10,7 @@ const A: BrokerId = BrokerId(1);
 const B: BrokerId = BrokerId(2);
 const C: BrokerId = BrokerId(3);
 
-/// Lets these replicas see the metadata, and completes their disk orders.
+/// Lets these replicas see the metadata, and completes their disk requests.
 fn settle(world: &mut World, ids: &[BrokerId]) {
     for _ in 0..3 {
         for &id in ids {
@@ -38,7 +38,7 @@ fn deliver(world: &mut World, from: BrokerId, to: BrokerId) {
     }
 }
 
-/// Figure 8 of Raft: an entry of an earlier epoch on a quorum is not committed by that alone.
+/// Figure 8 of the Raft paper: an entry from an earlier epoch is not committed just because it is on a quorum.
 #[test]
 fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
     let mut world = World::new(1);
@@ -52,7 +52,7 @@ fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
     lead(&mut world, B, &[B, C]);
     world.flush(B);
     world.net.clear();
-    // A leads epoch 3. C gets only A's first entry, which is of epoch 1.
+    // A leads epoch 3. C gets only A's first entry, which is from epoch 1.
     world.enter();
     lead(&mut world, A, &[A, C]);
     world.flush(A);
@@ -68,13 +68,13 @@ fn entry_of_older_epoch_on_a_quorum_is_not_committed() {
         world.deliver(at, false);
     }
     world.net.clear();
-    // B has an entry of epoch 2, so it may lead epoch 4, and A's entry of epoch 1 is truncated.
+    // B has an entry from epoch 2, so it may lead epoch 4, and A's entry from epoch 1 is truncated.
     world.enter();
     lead(&mut world, B, &[B, C]);
     assert_eq!(world.view.epoch, Epoch(4));
 }
 
-/// An unreadable entry of the follower could not be repaired, so it truncates there and fetches the entries again.
+/// The follower could not repair an unreadable entry, so it truncates there and fetches the entries again.
 #[test]
 fn truncated_follower_counts_only_with_its_remaining_entries() {
     let mut world = World::new(1);

@@ -13,7 +13,7 @@ use crate::{FenceAnswer, LaneMessage, LaneReport, LaneView, Order, Replica};
 pub const LANE: LaneId = LaneId(1);
 
 pub struct Node {
-    /// `None`: down.
+    /// `None` while the replica is down.
     pub replica: Option<Replica>,
     pub disk: Disk,
     pub is_committed: Lsn,
@@ -44,7 +44,7 @@ pub struct World {
     /// Messages in flight. Each may be delivered at any time, more than once, or never.
     pub net: Vec<Sent>,
     pub view: LaneView,
-    /// All fence answers given in this epoch.
+    /// All fence responses sent in this epoch.
     pub answers: Vec<(BrokerId, FenceAnswer)>,
     pub totals: Totals,
     /// The committed entry at each LSN, with the lowest epoch whose leader committed it.
@@ -54,7 +54,7 @@ pub struct World {
     led: BTreeMap<Epoch, Vec<Entry>>,
     next_unique: u64,
     pub tears: bool,
-    /// Most entries in one message.
+    /// Maximum number of entries in one message.
     pub batch_max: u64,
 }
 
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Gives a replica an input, then executes its orders.
+    /// Gives a replica an input, then executes its actions.
     pub fn with(&mut self, id: BrokerId, act: impl FnOnce(&mut Replica, &Disk, Monotonic)) {
         let now = self.now;
         let node = self.node(id);
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    /// Completes the disk order in flight.
+    /// Completes the in-flight disk request.
     pub fn complete(&mut self, id: BrokerId) {
         let node = self.node(id);
         if node.replica.is_none() {
@@ -344,7 +344,7 @@ impl World {
         }
     }
 
-    /// I7: acknowledged means equal to the leader's log, and durable.
+    /// I7: acknowledged entries are durable and match the leader's log.
     fn check_ack(&self, id: BrokerId, epoch: Epoch, durable: Lsn) {
         let disk = &self.nodes[&id].disk;
         let led = self.led.get(&epoch).map_or(&[][..], |log| log);
@@ -355,8 +355,8 @@ impl World {
         }
     }
 
-    /// I8: a truncation takes nothing that was committed by an epoch up to the one that the replica obeys, unless the
-    /// replica keeps a mark of it.
+    /// I8: a truncation never removes an entry that was committed in or before the epoch that the replica obeys, unless
+    /// the replica keeps a mark for it.
     fn check_truncation(&mut self, id: BrokerId, at: Lsn) {
         let node = &self.nodes[&id];
         let obeyed = node.disk.opening.map_or(Epoch(0), |resume| resume.accepted);
@@ -404,8 +404,8 @@ impl World {
         self.committed.len()
     }
 
-    /// Makes one durable entry unreadable, at most once in a run: the protocol tolerates damage to a minority of the
-    /// copies.
+    /// Makes one durable entry unreadable. This happens at most once per run, because the protocol tolerates damage
+    /// only to a minority of the replicas.
     pub fn corrupt(&mut self, id: BrokerId) {
         let count = self.nodes[&id].disk.readable_end().end.0;
         if count == 0 || self.totals.corrupted > 0 {

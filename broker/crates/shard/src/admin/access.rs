@@ -1,6 +1,6 @@
-//! Requests about users, rules and quotas. Lists and decisions come from the view; a change goes to the controller.
+//! Requests about users, ACL rules and quotas. Lists and decisions come from the view; changes go to the controller.
 //!
-//! In a cluster, a quorum has confirmed the view before any of them runs.
+//! In a cluster, a quorum has confirmed the view before any of these requests runs.
 
 use corelog_api::refusal::{Detail, NO_FIRST_ADMIN, OVERLOADED, SECURITY_DISABLED};
 use corelog_api::{AdminRequest, Refusal};
@@ -27,7 +27,8 @@ const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
     "the quota cpu-percent needs cluster version 4: see `corelog cluster upgrade`",
 );
 
-/// Refuses a request about users or rules in a cluster without a key, whatever the state of its metadata.
+/// Rejects a request about users or ACL rules in a cluster without a cluster key, regardless of the state of its
+/// metadata.
 pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), Refusal> {
     let needs_key = match request {
         AdminRequest::Call(AdminCall::AccessChange(change)) => {
@@ -41,12 +42,12 @@ pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), R
     if needs_key && cx.config.security.is_none() { Err(SECURITY_DISABLED) } else { Ok(()) }
 }
 
-/// Returns the change for the controller. The time of a rotation is that of this broker.
+/// Returns the change for the controller. A rotation is timestamped with this broker's clock.
 pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusal> {
     table(cx)?;
     change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
 
-    // A broker of an earlier release could not read the command.
+    // A broker running an earlier release could not read the command.
     let is_of_version_4 = |edit: &AccessEdit| {
         use QuotaKind::CpuPercent;
         matches!(
@@ -61,7 +62,8 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 
-/// Refuses a new rule, member or quota for a name that no certificate can have. A stored one can be removed.
+/// Rejects a new ACL rule, member or quota for a name that no certificate can have. An existing one can still be
+/// removed.
 fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal> {
     let Some(principal) = edit.principal() else { return Ok(()) };
     let is_new =
@@ -118,21 +120,21 @@ pub(crate) fn describe(
     Ok(reply)
 }
 
-/// The table of the view. With a key, it must have its first admin.
+/// The view's access table. With a cluster key, the table must already have its first admin.
 fn table<'a>(cx: &'a Cx<'_>) -> Result<&'a AccessTable, Refusal> {
     let table = cx.view.access();
     let is_ready = cx.config.security.is_none() || table.is_initialized();
     is_ready.then_some(table).ok_or(NO_FIRST_ADMIN)
 }
 
-/// The part of a list that one reply has.
+/// The part of a list that goes into one reply.
 struct Page {
     skip: usize,
     entries_max: usize,
 }
 
 impl Page {
-    /// Returns the converted entries of the page, and whether the list goes on.
+    /// Returns the page's converted entries, and whether the list has more.
     fn cut<T, U>(&self, list: impl Iterator<Item = T>, convert: impl Fn(T) -> U) -> (Vec<U>, bool) {
         let mut rest = list.skip(self.skip);
         let entries = rest.by_ref().take(self.entries_max).map(convert).collect();

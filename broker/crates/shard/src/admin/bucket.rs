@@ -1,5 +1,5 @@
-//! An operator's requests about the bucket. The metadata decides whether a change fits, but gives no reason. So the
-//! common mistakes are found here, and get their next step.
+//! An operator's requests about the bucket. The metadata decides whether a change is valid, but gives no reason. So
+//! common mistakes are detected here, where the error can say what to do next.
 
 use corelog_api::Refusal;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
@@ -99,7 +99,7 @@ fn attachment(
         return Err(OTHER_URL);
     }
 
-    // The settings of a failed first attachment were never in force.
+    // The settings of a failed first attachment never took effect.
     let claimed = record.filter(|record| record.generation > 0);
     let old = claimed.map(|record| record.settings).unwrap_or_default();
     let settings = BucketSettings {

@@ -1,5 +1,5 @@
-//! Decides whether this broker knows enough to answer a question about topics or the cluster. After a refusal the client
-//! asks the next broker.
+//! Decides whether this broker's metadata is fresh enough to answer a request about topics or the cluster. After a
+//! rejection, the client tries the next broker.
 
 use corelog_api::refusal::{MAJORITY_DOWN, METADATA_LOST, NOT_CAUGHT_UP, RECOVERING, REMOVED};
 use corelog_api::{AdminRequest, Freshness, Refusal};
@@ -21,8 +21,8 @@ const BEHIND: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// Whether the answer depends on metadata that other brokers may have changed. Such a request runs on shard 0, after a
-/// quorum has confirmed the view.
+/// Whether the response depends on metadata that other brokers may have changed. Such a request runs on shard 0, after
+/// a quorum has confirmed the view.
 pub(crate) fn needs_confirmed_view(cx: &Cx<'_>, request: &AdminRequest) -> bool {
     cx.config.is_clustered()
         && matches!(

@@ -1,4 +1,4 @@
-//! The confirmed view, together with the brokers that are alive. Shard 0 answers, since it has a link to every broker.
+//! The confirmed view, together with the brokers that are alive. Shard 0 responds, since it has a link to every broker.
 
 use std::sync::Arc;
 
@@ -9,11 +9,13 @@ use crate::Cx;
 use crate::observe::health::HealthExchange;
 use crate::wire::Links;
 
-/// librdkafka forgets a coordinator that it has not used for this long. `without_topics` in Kafka's Metadata says why that matters.
+/// librdkafka forgets a coordinator that it has not used for this long. `without_topics` in the Kafka Metadata handler
+/// explains why that matters.
 const RECENT: Nanos = Nanos::from_secs(15 * 60);
 
 /// Builds the reply. Another broker is alive if either holds:
-/// - Its link is up, and its health reports have not ceased. The link of a paused or cut-off broker stays up for a minute.
+/// - Its link is up, and its health reports have not stopped. The link of a paused or cut-off broker stays up for a
+///   minute.
 /// - It leads a replicated lane. The controller would have fenced it otherwise, and clients may reach it although this
 ///   broker does not.
 pub(crate) fn reply(cx: &Cx<'_>, links: &Links, health: &mut HealthExchange) -> Reply {

@@ -1,6 +1,6 @@
-//! Space requests: the use of the disks by cause and by topic, and the operator's pause of the cleaner.
+//! Space requests: disk usage by category and by topic, and the operator's control for pausing the cleaner.
 //!
-//! Each shard reports its own lanes. The shard that got the request adds the reports up, see `route`.
+//! Each shard reports its own lanes. The shard that received the request adds up the reports (see `route`).
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ pub(crate) struct DiskSpace {
     is_cleaner_paused: bool,
     /// Each data directory, as the driver last measured it.
     measures: Vec<DirectoryMeasure>,
-    /// Use of the directories at the start of the previous and of the current period.
+    /// Directory usage at the start of the previous and the current period.
     samples: Vec<(Monotonic, Vec<DirectorySpace>)>,
 }
 
@@ -70,7 +70,7 @@ impl DiskSpace {
         let now = cx.now.monotonic;
         if cx.view.version() == 0 || lanes.iter().any(|lane| lane.state() == LaneState::Recovering)
         {
-            // Data that recovery finds is no growth.
+            // Data that recovery finds does not count as growth.
             self.samples.clear();
         } else if self.samples.last().is_none_or(|(at, _)| now - *at >= GROWTH_PERIOD) {
             self.samples.drain(..self.samples.len().saturating_sub(1));
@@ -195,17 +195,17 @@ impl DiskSpace {
     }
 }
 
-/// The part of a directory's growth that the cleaner will not give back, in bytes.
+/// The part of a directory's growth that the cleaner will not reclaim, in bytes.
 fn lasting_growth(before: &DirectorySpace, now: &DirectorySpace, is_cleaner_paused: bool) -> i128 {
     let live = i128::from(now.live) - i128::from(before.live);
     let dead = i128::from(now.dead) - i128::from(before.dead);
 
-    // The cleaner rewrites segments that are at most half alive (I16). A trickle of records makes such segments, since each
-    // commit is padded to a block.
+    // The cleaner rewrites segments that are at most half live (I16). A trickle of records creates such segments, since
+    // each write group is padded to a block.
     if dead >= live && !is_cleaner_paused { live } else { live + dead }
 }
 
-/// `None` if the topic has no data on this shard.
+/// Returns `None` if the topic has no data on this shard.
 fn topic_space(
     topic: &Topic,
     bytes_of: impl Fn(LaneId, PartitionId) -> Option<PartitionBytes>,

@@ -16,7 +16,7 @@ use crate::observe::recorder::Recorder;
 use crate::step::lifecycle::Lifecycle;
 use crate::wire::{Connections, Links};
 
-/// Reads the counters of all parts.
+/// Reads the counters of all the shard's components.
 pub(crate) struct Counters<'a> {
     pub lifecycle: &'a Lifecycle,
     pub connections: &'a Connections,

@@ -58,7 +58,7 @@ const FACTOR_ABOVE_COPIES: Refusal = Refusal::new(
 const TOPIC_PENDING: Refusal =
     Refusal { message: "the internal topic is being created", ..NOT_LEADER };
 
-/// Returns one page of topics, by name. Topics that the subject may not describe take no place in it.
+/// Returns one page of topics, sorted by name. Topics that the subject may not describe do not count towards the page.
 pub(crate) fn list(
     cx: &Cx<'_>,
     subject: &Subject,
@@ -116,7 +116,7 @@ pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change
     })
 }
 
-/// `None` unless this cluster has an internal topic with the name.
+/// Returns `None` unless this cluster has an internal topic with this name.
 fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     match name {
         GROUPS_TOPIC => Some(TopicSettings::unlimited(GROUP_HOMES)),
@@ -152,7 +152,7 @@ fn uncharged_change(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<C
     }
 }
 
-/// Returns the change that creates a topic, unless the view shows already that it must fail.
+/// Returns the change that creates a topic, unless the view already shows that it must fail.
 fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Change, Refusal> {
     let replicas = create.settings.replicas;
     if replicas > 0 && cx.view.version() > 0 && replicas != cx.view.state().new_topic_replicas() {
@@ -196,7 +196,8 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     })
 }
 
-/// The request's declaration asks for this right too. But it may have seen an older view, without the topic.
+/// The request's declaration requires this permission too, but it may have been checked against an older view without
+/// the topic.
 fn require_pool_right(cx: &Cx<'_>, subject: &Subject) -> Result<(), Refusal> {
     let is_allowed = Rights::new(subject, cx.view.state()).on_cluster(Operation::AlterConfigs);
     is_allowed.then_some(()).ok_or(CLUSTER_DENIED)
@@ -216,7 +217,7 @@ fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
     state.lanes_for(Some(pool)).next().map(drop).ok_or(POOL_PENDING)
 }
 
-/// The topic that the config `beside` names. A hidden topic gets the same answer as a missing one.
+/// The topic named by the `beside` config. A hidden topic gets the same response as a missing one.
 fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refusal> {
     let topic = cx
         .view
@@ -241,16 +242,16 @@ fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Chang
         check_new_values(cx, &topic.name, &topic.configs, &configs)?;
     }
 
-    // No topic of an older cluster has a pool, and its brokers could not decode the key.
+    // No topic in an older cluster has a pool, and that cluster's brokers could not decode the key.
     if cx.view.state().settings().version < CLUSTER_VERSION_0_5 {
         edits.retain(|edit| edit.key() != ConfigKey::POOL);
     }
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 
-/// Refuses the values that this cluster cannot put in force, and warns of those that it accepts at a cost.
+/// Rejects values that this cluster cannot apply, and warns about those that it accepts at a cost.
 ///
-/// A value that the topic has already is never refused: tools send all configs again to change one of them.
+/// A value that the topic already has is never rejected, because tools resend all configs to change one of them.
 fn check_new_values(
     cx: &Cx<'_>,
     topic: &str,
@@ -287,7 +288,7 @@ fn check_new_values(
     Ok(())
 }
 
-/// Makes a change in a copy of the view, and returns its refusal if there is one.
+/// Applies a change to a copy of the view, and returns the rejection if there is one.
 pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Reply, Refusal> {
     let change = change(cx, subject, edit)?;
     let mut state = cx.view.state().clone();

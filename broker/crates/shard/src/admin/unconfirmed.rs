@@ -1,4 +1,4 @@
-//! Requests that wait until a quorum has confirmed that this broker's knowledge is current.
+//! Requests that wait until a quorum has confirmed that this broker's state is current.
 
 use std::collections::VecDeque;
 
@@ -14,10 +14,10 @@ use crate::step::loan::{Loan, Places};
 use crate::step::turns::Demand;
 use crate::{Cx, LaneIndex};
 
-/// Requests that may wait on one shard.
+/// Maximum number of requests that may wait on one shard.
 const WAITING_MAX: usize = 16_384;
 
-/// A confirmation takes one round trip. After this time the client had better ask another broker.
+/// A confirmation takes one round trip. After this timeout, the client is better off asking another broker.
 const WAIT_MAX: Nanos = Nanos::from_secs(1);
 
 /// The confirmations that a request has asked for.
@@ -36,7 +36,7 @@ pub(crate) struct UnconfirmedRequest {
     _room: Room,
 }
 
-/// The place and the memory of a waiting request.
+/// The queue slot and memory that a waiting request holds.
 #[derive(Debug)]
 pub(crate) struct Room {
     _place: Charge,
@@ -54,7 +54,7 @@ impl UnconfirmedRequest {
         Self { caller, request, tickets, deadline: now + WAIT_MAX, _room: room }
     }
 
-    /// Gives the room back, so that the handler can take it.
+    /// Releases the slot and memory, so that the handler can use them.
     pub fn end(self) -> (Caller, Allowed) {
         (self.caller, self.request)
     }
@@ -66,15 +66,15 @@ impl UnconfirmedRequest {
 
 /// The waiting requests, oldest first. They count against the memory budget.
 ///
-/// A *pass* looks at each of them once, and may take several steps. The ticks of the replicas and of the controller begin
-/// passes too, so deadlines need no timer.
+/// A pass checks each of them once, and may take several steps. The replica and controller ticks also start passes, so
+/// deadlines need no timer.
 #[derive(Debug, Default)]
 pub(crate) struct Unconfirmed {
-    /// Requests that the current pass has still to look at. Empty between passes.
+    /// Requests that the current pass has yet to check. Empty between passes.
     unchecked: VecDeque<UnconfirmedRequest>,
     /// Older requests that the current pass has put back.
     checked: VecDeque<UnconfirmedRequest>,
-    /// Requests that no pass has taken up yet.
+    /// Requests that no pass has picked up yet.
     newer: VecDeque<UnconfirmedRequest>,
     wants_pass: bool,
     places: Places<WAITING_MAX>,
@@ -89,7 +89,7 @@ impl Unconfirmed {
         self.len() == 0
     }
 
-    /// Takes room for a request of the payer.
+    /// Reserves a queue slot and memory for a request, charged to the paying account.
     pub fn take_room(&self, cx: &Cx<'_>, request: &Request) -> Result<Room, Refusal> {
         let bytes = held_bytes(request);
         if !cx.can_hold(bytes) {
@@ -104,18 +104,18 @@ impl Unconfirmed {
         self.newer.push_back(waiting);
     }
 
-    /// A confirmation may have come, or time has passed.
+    /// Called when a confirmation may have arrived, or time has passed.
     pub fn wake(&mut self) {
         self.wants_pass = !self.is_empty();
     }
 
-    /// A pass begins at once. The part that its first step leaves over is a backlog.
+    /// A pass starts immediately. Whatever its first step leaves over is treated as a backlog.
     #[inline]
     pub fn demand(&self) -> Demand {
         if self.unchecked.is_empty() { Demand::prompt_if(self.wants_pass) } else { Demand::Slice }
     }
 
-    /// Takes the next request to look at.
+    /// Takes the next request to check.
     pub fn pop(&mut self, cx: &mut Cx<'_>) -> Option<UnconfirmedRequest> {
         if self.unchecked.is_empty() && std::mem::take(&mut self.wants_pass) {
             self.unchecked.append(&mut self.checked);
@@ -124,13 +124,13 @@ impl Unconfirmed {
         self.unchecked.pop_front().inspect(|waiting| cx.release(held_bytes(&waiting.request)))
     }
 
-    /// The request from [`Self::pop`] has to wait longer.
+    /// Puts back the request from [`Self::pop`], because it has to wait longer.
     pub fn put_back(&mut self, cx: &mut Cx<'_>, waiting: UnconfirmedRequest) {
         cx.hold(held_bytes(&waiting.request));
         self.checked.push_back(waiting);
     }
 
-    /// Keeps the fetch of this caller from waiting for records once it is confirmed.
+    /// Keeps this caller's fetch from waiting for records once it is confirmed.
     pub fn finish_fetch(&mut self, caller: Caller) {
         let all = self.checked.iter_mut().chain(&mut self.unchecked).chain(&mut self.newer);
         for waiting in all.filter(|waiting| waiting.caller == caller) {
@@ -138,7 +138,8 @@ impl Unconfirmed {
         }
     }
 
-    /// Removes the requests of these callers, and returns their callers. Changes go on without their client.
+    /// Removes these callers' requests, and returns the callers of the removed requests. Changes proceed even without
+    /// their client.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let mut canceled = Vec::new();
         for queue in [&mut self.checked, &mut self.unchecked, &mut self.newer] {

@@ -1,14 +1,15 @@
-//! The start of a broker that has never had metadata. It cannot tell a new cluster from one whose disk it has lost.
+//! Startup of a broker that has never had metadata. Such a broker cannot tell whether the cluster is new or it has lost
+//! its disk.
 //!
-//! So it always asks to join, and takes no part until it has a snapshot with its registration (`rejoin.rs`). It starts a
-//! new cluster only if every other configured broker says that it would too. One broker with data, or one that is down,
-//! therefore keeps any number of empty disks from starting afresh.
+//! So it always asks to join, and does not participate until it has a snapshot with its registration (`rejoin.rs`). It
+//! starts a new cluster only if every other configured broker says that it would too. A single broker that has data or
+//! is down therefore keeps any number of empty brokers from starting afresh.
 //!
-//! The configuration need not list the brokers that have joined later. But these dial every member, and tell an empty
-//! one their address. So the broker also waits for `founding_delay`, and only joins once one of them has dialed it.
+//! The configuration need not list the brokers that joined later, but those dial every member and tell an empty one
+//! their address. So the broker also waits for `founding_delay`, and once one of them has dialed it, it will only join.
 //!
-//! If the cluster knows this number with other data directories, the broker claims their place in its hello. The other
-//! brokers pass the claim on to the controller leader, which decides: see `corelog_controller::admission`.
+//! If the cluster knows this broker id with other data directories, the broker claims to replace them in its hello. The
+//! other brokers forward the claim to the controller leader, which decides (see `corelog_controller::admission`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ use corelog_protocol::peer::{PeerClaim, PeerHello, PeerIdentity, PeerRelation};
 use super::{Controller, ControllerHandler};
 use crate::{Cx, ShardConfig};
 
-/// A waiting broker repeats its claim several times within this.
+/// A waiting broker repeats its claim several times within this period.
 const CLAIM_VALID_FOR: Nanos = Nanos::from_millis(4 * REDIAL_MS_MAX);
 
 /// The state of this broker until it has metadata.
@@ -32,7 +33,7 @@ const CLAIM_VALID_FOR: Nanos = Nanos::from_millis(4 * REDIAL_MS_MAX);
 pub(super) struct FirstStart {
     /// The other brokers with which this one would start a new cluster. `None` if it only joins.
     founders: Option<BTreeSet<BrokerId>>,
-    /// The brokers whose last answer has agreed to that.
+    /// The brokers that agreed to this in their last response.
     agreed: BTreeSet<BrokerId>,
 }
 
@@ -50,12 +51,12 @@ impl FirstStart {
         }
     }
 
-    /// The link to a broker is lost. Its next process may have other disks.
+    /// Called when the link to a broker is lost. The broker's next process may have different disks.
     pub fn on_link_lost(&mut self, broker: BrokerId) {
         self.agreed.remove(&broker);
     }
 
-    /// Notes how another broker sees this one.
+    /// Records how another broker sees this one.
     fn on_answer(&mut self, from: BrokerId, relation: PeerRelation) {
         match relation {
             PeerRelation::Undecided | PeerRelation::Founder => self.agreed.insert(from),
@@ -69,7 +70,7 @@ impl FirstStart {
     }
 }
 
-/// The other brokers that wait with empty data directories, each with the time of its last claim.
+/// The other brokers that are waiting with empty data directories, each with the time of its last claim.
 #[derive(Debug, Default)]
 pub(super) struct Claims(BTreeMap<BrokerId, (Monotonic, AdmissionWait)>);
 
@@ -79,7 +80,7 @@ impl Controller {
         self.first_start.is_some()
     }
 
-    /// The other brokers that wait with empty data directories, and why.
+    /// The other brokers that are waiting with empty data directories, and why.
     pub fn waiting_claims(&self, now: Monotonic) -> Vec<(BrokerId, AdmissionWait)> {
         let recent = self.claims.0.iter().filter(|(_, (at, _))| now < *at + CLAIM_VALID_FOR);
         recent.map(|(id, (_, wait))| (*id, *wait)).collect()
@@ -87,23 +88,23 @@ impl Controller {
 }
 
 impl ControllerHandler<'_> {
-    /// Another broker has identified itself, and its identity is checked next.
+    /// Called when another broker has identified itself, before its identity is checked.
     pub fn on_greeting(&mut self, cx: &mut Cx<'_>, from: &PeerIdentity, claim: PeerClaim) {
         let first_start = self.controller.first_start.as_mut();
         let Some(first_start) = first_start.filter(|_| from.cluster == cx.config.cluster) else {
             return;
         };
 
-        // The other broker may have been empty too, and be back with its former disk.
+        // The other broker may have been empty too, and may now be back with its previous disk.
         self.links.forget_other_disks(from);
         if claim == PeerClaim::HasData && first_start.founders.take().is_some() {
-            // The other founders may not be dialed in time. They lose this broker's consent with their link.
+            // We may not get to dial the other founders in time. Closing their links withdraws this broker's consent.
             self.links.close_inbound_links(cx, self.connections.sessions_mut());
         }
     }
 
-    /// Shard 0 of another broker has accepted a link, and said how it sees this one.
-    /// Returns the result of [`Self::found_if_due`].
+    /// Called when another broker's shard 0 has accepted a link and reported how it sees this broker. Returns the
+    /// result of [`Self::found_if_due`].
     pub fn on_relation(&mut self, cx: &mut Cx<'_>, from: BrokerId, relation: PeerRelation) -> bool {
         self.controller.claims.0.remove(&from);
         self.controller.on_link_up(from);
@@ -114,12 +115,12 @@ impl ControllerHandler<'_> {
         self.found_if_due(cx)
     }
 
-    /// Starts a new cluster once all founders have agreed and `founding_delay` has passed.
-    /// Returns true if it has: the caller must then process the work of the metadata's Raft group.
+    /// Starts a new cluster once all founders have agreed and `founding_delay` has passed. Returns true if it did, in
+    /// which case the caller must process the metadata Raft group's work.
     pub fn found_if_due(&mut self, cx: &mut Cx<'_>) -> bool {
         let all_agree = self.controller.first_start.as_ref().is_some_and(FirstStart::is_agreed);
         let has_waited = self.controller.time() >= Monotonic(0) + cx.config.founding_delay;
-        // A broker that stops, or whose directory has failed, has left the group.
+        // A broker that is shutting down, or whose directory has failed, has left the group.
         if !all_agree || !has_waited || !self.controller.is_joining() {
             return false;
         }
@@ -128,8 +129,8 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// A broker with empty data directories claims the place of former ones. Passes the claim on to the controller
-    /// leader if it may succeed, and returns why the broker has to wait.
+    /// Called when a broker with empty data directories claims to replace its previous ones. Forwards the claim to the
+    /// controller leader if it may succeed, and returns why the broker has to wait.
     pub fn on_claim(&mut self, cx: &mut Cx<'_>, hello: &PeerHello) -> AdmissionWait {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
         let linked = self.links.brokers_up();
@@ -155,7 +156,8 @@ impl ControllerHandler<'_> {
         wait
     }
 
-    /// A process was refused, because another one runs under its number. Notes it for the health, if it has other disks.
+    /// Called when a process was rejected because another one is running under the same broker id. Records this for the
+    /// health checks if it has different disks.
     pub fn on_second_process(&mut self, cx: &Cx<'_>, second: &PeerIdentity) {
         let known = self.controller.metadata.state().incarnation_of(second.broker);
         if known != Some(second.incarnation) {

@@ -1,5 +1,5 @@
-//! Handles requests to the controller, and connects it to the log of lane 0. What changes the view of the shards is
-//! left to the caller: after a method that lets the group work, it calls `Parts::process_group_work`.
+//! Handles requests to the controller, and connects the controller to lane 0's log. Anything that changes the shards'
+//! view is left to the caller, which calls `Parts::process_group_work` after any method that gives the Raft group work.
 
 use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING, UPGRADE_REQUIRED};
 use corelog_api::{Caller, Refusal, Reply};
@@ -23,7 +23,7 @@ use crate::lanes::lane::LaneState;
 use crate::step::lifecycle::Lifecycle;
 use crate::wire::{Connections, Links};
 
-/// Upper limit of an encoded change of members. Each step takes 9 bytes, and there are few.
+/// Maximum size of an encoded membership change. Each step takes 9 bytes, and there are few steps.
 const MEMBER_CHANGE_BYTES_MAX: usize = 256;
 
 const NOT_DESCRIBED: Refusal = Refusal::new(
@@ -41,18 +41,18 @@ pub(crate) struct ControllerHandler<'a> {
 
 /// Why a command was not proposed.
 pub(crate) enum NotProposed {
-    /// Possible later. The log or the group reports when.
+    /// Can be retried later. The log or the group signals when.
     Later,
     Refused(Refusal),
 }
 
 /// Result of an attempt to run the next request.
 pub(crate) enum Progress {
-    /// Nothing more is possible now.
+    /// No more progress is possible for now.
     Wait,
     /// The request was answered without a command.
     Answered,
-    /// The group has to work.
+    /// The Raft group has work to process.
     Proposed,
 }
 
@@ -69,7 +69,8 @@ impl ControllerHandler<'_> {
             _ => Subject::Other,
         };
         let Some(local) = self.begin_local(cx, caller, subject) else { return };
-        // While this broker stops, some shards may have stopped already. They would never confirm the new version.
+        // While this broker is shutting down, some shards may have stopped already, and would never confirm the new
+        // version.
         let refusal = match self.lifecycle.is_transferring() {
             true => Some(STOPPING),
             false => self.change_refusal(cx, &change),
@@ -83,13 +84,13 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Why a change cannot be queued now. `None` if it can.
+    /// Why a change cannot be queued now, or `None` if it can.
     fn change_refusal(&self, cx: &Cx<'_>, change: &Change) -> Option<Refusal> {
         let Controller { metadata, group, requests, .. } = &*self.controller;
         // Brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
-        // An empty broker can join a cluster that is too old. It then takes no change but the upgrade.
+        // An empty broker can join a cluster that is too old. It then accepts no change except the upgrade.
         let is_upgrade =
             matches!(change, Change::Operate { operation: Operation::Upgrade { .. }, .. });
         let needs_upgrade = metadata.state().is_too_old() && !is_registration && !is_upgrade;
@@ -170,7 +171,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Handles a request for the cluster status: asks the leader, or answers directly.
+    /// Handles a cluster status request, either by asking the leader or by responding directly.
     pub fn on_status_request(&mut self, cx: &mut Cx<'_>, caller: Caller, lanes_after: LaneId) {
         let Some(local) = self.begin_local(cx, caller, Subject::ClusterStatus { lanes_after })
         else {
@@ -191,7 +192,7 @@ impl ControllerHandler<'_> {
         self.answer_status(cx, local, own.as_ref());
     }
 
-    /// Answers a request with the view of this broker, and with the leader's status if available.
+    /// Responds with this broker's view, and with the leader's status if available.
     fn answer_status(
         &mut self,
         cx: &mut Cx<'_>,
@@ -209,7 +210,7 @@ impl ControllerHandler<'_> {
         self.answer_client(cx, local, status_reply(cx, reply));
     }
 
-    /// Handles a status request of another broker.
+    /// Handles a status request from another broker.
     pub(super) fn on_peer_status_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -220,7 +221,7 @@ impl ControllerHandler<'_> {
             cx.counters.frames_malformed += 1;
             return;
         };
-        // A former leader does not answer. The sender gives up after a second.
+        // A former leader does not respond. The sender times out after a second.
         if let Some(status) = self.controller.replication_status() {
             self.send(cx, from, FrameKind::PeerSurveyReply, &status.encode(token));
         }
@@ -237,7 +238,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Fails forwarded requests that will not be answered any more.
+    /// Fails forwarded requests that will no longer get a response.
     pub(super) fn fail_forwarded(
         &mut self,
         cx: &mut Cx<'_>,
@@ -254,7 +255,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Answers all clients whose change has reached every shard.
+    /// Responds to all clients whose change has reached every shard.
     pub fn answer_applied_changes(&mut self, cx: &mut Cx<'_>) {
         let everywhere = match self.lifecycle.is_stopping() {
             // Every shard was sent this version. A shard that has stopped serves nothing that contradicts it.
@@ -266,7 +267,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Answers the clients whose change is committed, if this broker is out of date and will not apply it soon.
+    /// Responds to the clients whose change is committed, if this broker is out of date and will not apply it soon.
     pub fn answer_unapplied_changes(&mut self, cx: &mut Cx<'_>) {
         if !self.controller.view_check().is_out_of_date() {
             return;
@@ -283,7 +284,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// `None`: the client's account has too many open requests, and this one is refused.
+    /// Returns `None` if the request is rejected because the client's account has too many open requests.
     fn begin_local(
         &mut self,
         cx: &mut Cx<'_>,
@@ -309,8 +310,7 @@ impl ControllerHandler<'_> {
         self.connections.reply(cx, local.caller, result);
     }
 
-    /// Sends the result of a change to its requester. If the reply to another broker is lost, that one runs into its
-    /// timeout.
+    /// Sends the result of a change to its requester. If the reply to another broker is lost, that broker times out.
     pub(super) fn answer(&mut self, cx: &mut Cx<'_>, requester: Requester, decision: Decision) {
         match requester {
             Requester::Local(local) => {
@@ -330,7 +330,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Sends a message to the controller of another broker. False if there is no connection.
+    /// Sends a message to another broker's controller. Returns false if there is no connection.
     pub(super) fn send(
         &mut self,
         cx: &mut Cx<'_>,
@@ -342,13 +342,13 @@ impl ControllerHandler<'_> {
     }
 }
 
-/// Proposals, and the log of lane 0.
+/// Proposals, and lane 0's log.
 impl ControllerHandler<'_> {
     /// Writes the next checkpoint, or proposes the next queued change.
     pub fn run_next_request(&mut self, cx: &mut Cx<'_>) -> Progress {
         let Controller { group, requests, .. } = &*self.controller;
         if group.records.is_checkpoint_due() {
-            // The image is complete only without proposals in flight.
+            // The snapshot is complete only if no proposals are in flight.
             let is_possible = !group.has_proposals() && !self.lifecycle.is_stopping();
             return match is_possible && self.write_checkpoint(cx) {
                 true => Progress::Proposed,
@@ -367,7 +367,7 @@ impl ControllerHandler<'_> {
         let command = self.controller.command_of(cx.config, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {
-            // This answer passes no commit, so the state must have all commits before it.
+            // This response does not go through a commit, so the state must already include all earlier commits.
             Err(_) if group.node().is_some_and(RaftNode::is_leading_behind) => {
                 return Progress::Wait;
             }
@@ -389,7 +389,7 @@ impl ControllerHandler<'_> {
         Progress::Answered
     }
 
-    /// Proposes the lanes for which a change should wait. `None` if the change can go on.
+    /// Proposes the new lanes that a change should wait for. Returns `None` if the change can proceed.
     fn add_lanes_before(&mut self, cx: &mut Cx<'_>, change: &Change) -> Option<Progress> {
         if self.lifecycle.is_stopping() {
             return None;
@@ -428,11 +428,11 @@ impl ControllerHandler<'_> {
         })
     }
 
-    /// Proposes the next change of members, if one is due. True if the group has to work.
+    /// Proposes the next membership change, if one is due. Returns true if the Raft group has work to process.
     pub fn propose_members(&mut self, cx: &mut Cx<'_>) -> bool {
         let changes = self.controller.next_members().filter(|_| !self.lifecycle.is_stopping());
         let Some(changes) = changes else { return false };
-        // Refused until the previous change is applied. A later tick tries again.
+        // Rejected until the previous change is applied. A later tick retries.
         let is_proposed = self.make_room(cx, MEMBER_CHANGE_BYTES_MAX).is_ok()
             && self.controller.group.change_members(&changes, Proposer::Unattended).is_ok();
         if is_proposed {
@@ -441,7 +441,7 @@ impl ControllerHandler<'_> {
         is_proposed
     }
 
-    /// Reserves space in the log of lane 0 for a proposal of so many bytes.
+    /// Reserves space in lane 0's log for a proposal of this many bytes.
     fn make_room(&mut self, cx: &mut Cx<'_>, bytes: usize) -> Result<(), NotProposed> {
         let lane = &mut self.lanes[LANE];
         match lane.log_mut().make_room_for(&mut cx.io(), Record::command_bytes(bytes)) {
@@ -483,9 +483,9 @@ impl ControllerHandler<'_> {
         work.dropped
     }
 
-    /// Appends waiting records of the group to the log. False if some still wait for space.
+    /// Appends the Raft group's pending records to the log. Returns false if some are still waiting for space.
     pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
-        // Each step comes here, and a mutable borrow would keep the lane active.
+        // This runs in every step, and a mutable borrow would keep the lane active.
         if !self.controller.group.records.are_waiting() {
             return true;
         }
@@ -498,7 +498,7 @@ impl ControllerHandler<'_> {
         result.is_ok()
     }
 
-    /// Refuses queued changes if the records of the group cannot be written soon.
+    /// Rejects queued changes if the Raft group's records cannot be written soon.
     pub fn refuse_queued_changes(&mut self, cx: &mut Cx<'_>) {
         let refusal = match self.lifecycle.is_stopping() {
             true => STOPPING,
@@ -510,7 +510,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Writes a checkpoint, so that the log can delete older segments, or postpones it. False if the log is busy.
+    /// Writes a checkpoint so that the log can delete older segments, or postpones it. Returns false if the log is
+    /// busy.
     fn write_checkpoint(&mut self, cx: &mut Cx<'_>) -> bool {
         let Controller { metadata, group, .. } = &mut *self.controller;
         let Some(node) = group.node() else { return false };
@@ -527,7 +528,8 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// All entries of lane 0 through this LSN are durable. True if the group has to work.
+    /// Called when all of lane 0's entries up to and including this LSN are durable. Returns true if the Raft group has
+    /// work to process.
     pub fn on_durable(&mut self, through: Lsn) -> bool {
         let group = &mut self.controller.group;
         let Some(durable) = group.records.on_durable(through) else { return false };
@@ -540,7 +542,7 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// Answers what the group has decided or dropped.
+    /// Responds to the requests that the Raft group has decided or dropped.
     pub fn answer_decided(&mut self, cx: &mut Cx<'_>, dropped: Vec<(Proposer, bool)>) {
         for (requester, decision) in std::mem::take(&mut self.controller.requests.replies) {
             self.answer(cx, requester, decision);

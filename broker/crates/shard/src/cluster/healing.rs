@@ -1,4 +1,5 @@
-//! Gives the healer its view of the cluster, and turns its operations into commands. `corelog_controller::healing` decides.
+//! Gives the healer its view of the cluster, and turns its operations into commands. The decisions are made in
+//! `corelog_controller::healing`.
 
 use corelog_controller::healing::Healer;
 use corelog_controller::membership::Facts;
@@ -13,7 +14,7 @@ use super::status::whole_status;
 use crate::Cx;
 
 impl Controller {
-    /// The state of healing, if this broker is the controller leader of a cluster that can heal.
+    /// The self-healing status, if this broker is the controller leader of a cluster that can heal.
     pub fn healing_status(&self) -> Option<HealingStatus> {
         let supervisor = self.supervisor.as_ref().filter(|_| self.may_heal())?;
         let Some(status) = supervisor.healer.as_ref().map(Healer::status) else {
@@ -51,7 +52,8 @@ impl Controller {
         }
     }
 
-    /// The commands that heal the cluster, if a check is due. None while a proposal is in flight: the status lacks it.
+    /// The commands that heal the cluster, if a check is due. Returns none while a proposal is in flight, because the
+    /// status does not reflect it yet.
     pub fn due_healing_commands(&mut self, cx: &Cx<'_>) -> Vec<Command> {
         let now = self.time();
         let is_due = self.healer().is_some_and(|healer| healer.is_check_due(now));
@@ -68,7 +70,7 @@ impl Controller {
             return Vec::new();
         };
 
-        // A broker whose disk hangs still answers, but is of no more use than a dead one.
+        // A broker whose disk hangs still responds, but is no more useful than a dead one.
         let mut status = whole_status(cx, members, &replication);
         for broker in &mut status.brokers {
             broker.is_alive = Some(failover.brokers.could_lead(broker.id, now));
@@ -96,13 +98,13 @@ impl Controller {
         commands
     }
 
-    /// The change of voters that healing wants now.
+    /// The voter change that self-healing currently calls for.
     pub(super) fn next_healing_of_votes(&self, facts: &Facts<'_>) -> Option<Vec<MemberChange>> {
         let healer = self.healer().filter(|_| !facts.state.is_healing_paused())?;
         healer.next_vote_change(self.time(), facts)
     }
 
-    /// Tells the healer of an operator's change, so that it keeps out of the way.
+    /// Notifies the healer of an operator's change, so that it does not interfere.
     pub(super) fn on_change_proposed(&mut self, change: &Change) {
         let Change::Operate { operation, .. } = change else { return };
         let lane = match operation {

@@ -1,4 +1,4 @@
-//! Adds lanes for pools, and while partitions are created. `corelog_controller::add_lanes` decides which.
+//! Adds lanes for pools, and as partitions are created. `corelog_controller::add_lanes` decides which lanes to add.
 
 use corelog_base::limits::COMMIT_BYTES_TARGET;
 use corelog_controller::topic::is_internal_name;
@@ -12,14 +12,14 @@ use crate::ShardConfig;
 pub(super) struct LaneGrowth {
     /// The version of the state that was last checked for full lanes.
     checked_version: u64,
-    /// The number of lanes to which a command in flight adds more.
+    /// The lane count when the in-flight command that adds lanes was proposed.
     growing_from: Option<usize>,
     /// The version of the state that was last compared with the pools.
     pools_checked_version: Option<u64>,
 }
 
 impl LaneGrowth {
-    /// A broker or disk space may be back, which changes no metadata.
+    /// Called when a broker or disk space may have become available again, which does not change the metadata.
     pub fn check_pools_again(&mut self) {
         self.pools_checked_version = None;
     }
@@ -49,7 +49,7 @@ impl Controller {
         pools::next_command(state, self.observed(&own_record(config)), limits(config))
     }
 
-    /// The command that must come before this change, so that its partitions can reach further cores.
+    /// The command that must precede this change, so that its partitions can be spread over more cores.
     pub(super) fn lanes_before(&self, config: &ShardConfig, change: &Change) -> Option<Command> {
         let state = self.metadata.state();
         let uncharged = if let Change::Charged { change, .. } = change { change } else { change };
@@ -74,13 +74,13 @@ impl Controller {
 
         let own = own_record(config);
         let lanes = add_lanes::for_topic(state, self.observed(&own), limits(config), partitions)?;
-        // Lanes stay for good, so a change that will be refused must add none.
+        // Lanes are permanent, so a change that will be rejected must not add any.
         let outcome = state.clone().apply(&change.command(state, None).ok()?);
         matches!(outcome, Outcome::Done(_)).then_some(lanes)
     }
 
-    /// The command that adds lanes for many partitions, if it is due. It does not wait for other proposals: topics
-    /// are often created in one long run.
+    /// The command that adds lanes for a large number of partitions, if it is due. It does not wait for other
+    /// proposals, because topics are often created in one long run.
     pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
         if !self.group.has_proposals() {
@@ -104,9 +104,9 @@ impl Controller {
 fn limits(config: &ShardConfig) -> add_lanes::LaneLimits {
     add_lanes::LaneLimits {
         led_per_shard: config.log.lanes_per_shard_max as usize,
-        // Each log may have one commit in flight, and all of them a quarter of the memory.
+        // Each log may have one write group in flight, and together they may use a quarter of the memory.
         replicas_per_shard: config.memory_bytes / 4 / COMMIT_BYTES_TARGET,
-        // The segments that I16 allows a lane besides its records.
+        // The segments that I16 allows a lane in addition to its records.
         bytes_per_replica: 4 * config.log.segment_bytes,
     }
 }

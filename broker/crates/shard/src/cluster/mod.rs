@@ -1,20 +1,23 @@
-//! The controller: this broker's part in managing the cluster metadata, like a KRaft controller. It runs on shard 0.
+//! The controller: this broker's role in managing the cluster metadata, like a KRaft controller. It runs on shard 0.
 //!
 //! ```text
 //! change → queue → proposed → committed: applied → view to all shards → applied there: client answered
 //!     └──► another broker is the controller leader: forwarded to it ─────────┘
 //! ```
-//! [`state`] has the controller itself, [`requests`] the changes that wait for something, and [`registration`] how
-//! brokers join. `first_start` decides between a new cluster and an existing one.
-//! `rejoin` brings back a broker that has lost its metadata. `rollout` waits until all brokers have a
-//! change of users or rules. `healing` runs the healer. [`bucket`] takes restore points.
-//! [`standings`] compares the clock and the access to the bucket with those of the other brokers.
-//! [`handler`] connects it to clients and to the log of lane 0, which stores the records of the Raft
-//! group, and `peers` to other brokers. `steps` has what the controller does at a start, a tick and an end.
-//! `parts/controller.rs` calls them, and passes new views to the shards. What the cluster needs is decided in
-//! `corelog_controller`.
+//! - [`state`] has the controller itself, and [`requests`] the pending changes.
+//! - [`registration`] covers how brokers join. `first_start` decides between a new cluster and an existing one, and
+//!   `rejoin` brings back a broker that has lost its metadata.
+//! - `rollout` waits until all brokers have applied a change to users or ACL rules.
+//! - `healing` runs the healer, and [`bucket`] takes restore points.
+//! - [`standings`] compares this broker's clock and bucket access with the other brokers'.
+//! - [`handler`] connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
+//!   connects it to other brokers.
+//! - `steps` has what the controller does at startup, on each tick and at shutdown. `parts/controller.rs` calls these
+//!   steps, and passes new views to the shards.
 //!
-//! A broker without a cluster is a group of one: a command is committed once it is durable here, and a start needs no
+//! `corelog_controller` decides what the cluster needs.
+//!
+//! A standalone broker is a Raft group of one: a command is committed once it is durable locally, and startup needs no
 //! election.
 
 mod bucket;
@@ -59,7 +62,7 @@ const LINK_LOST: Refusal = Refusal::new(
 const NO_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "no controller leader is known yet; try again");
 
-/// True if a broker was removed and its vote is not needed any more, so that this one does not connect to it.
+/// Whether a broker was removed and its vote is no longer needed, so that this broker does not connect to it.
 pub(crate) fn is_gone(cx: &Cx<'_>, controller: Option<&Controller>, broker: BrokerId) -> bool {
     let may_vote = |controller: &Controller| {
         controller.members().is_none_or(|members| members.all().contains(&member_id(broker)))
@@ -67,7 +70,7 @@ pub(crate) fn is_gone(cx: &Cx<'_>, controller: Option<&Controller>, broker: Brok
     cx.view.state().is_removed(broker) && !controller.is_some_and(may_vote)
 }
 
-/// True if this broker was removed and its vote is not needed any more.
+/// Whether this broker was removed and its vote is no longer needed.
 pub(crate) fn has_left(cx: &Cx<'_>, controller: Option<&Controller>) -> bool {
     cx.view.is_self_removed()
         && controller.is_none_or(|controller| controller.metadata.is_removed())

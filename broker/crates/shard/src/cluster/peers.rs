@@ -1,4 +1,4 @@
-//! The controller and the other brokers: messages of the Raft group, and registrations.
+//! The controller's communication with other brokers: Raft messages and registrations.
 
 use corelog_base::io::connection::Conn;
 use corelog_controller::membership::{broker_of, member_id};
@@ -14,19 +14,19 @@ use super::registration::RegistrationStep;
 use super::rejoin::RejoinStep;
 use crate::Cx;
 
-/// The work that remains after a message from the controller of another broker.
+/// The work that remains after a message from another broker's controller.
 pub(crate) enum Received {
     Done,
-    /// The group has to work.
+    /// The Raft group has work to process.
     GroupInput,
     /// A replica's report calls for this command.
     Propose(Box<Command>),
-    /// The disk of this member was lost or is an old copy, so it must not vote any more.
+    /// This member's disk was lost or is a stale copy, so it must no longer vote.
     LostLog,
 }
 
 impl ControllerHandler<'_> {
-    /// Handles a message from the controller of another broker.
+    /// Handles a message from another broker's controller.
     pub fn on_peer_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -60,7 +60,7 @@ impl ControllerHandler<'_> {
         Received::Done
     }
 
-    /// Sends a message of this broker's member. Reports to the group if that fails.
+    /// Sends a message from this broker's Raft member, and tells the group if that fails.
     pub(super) fn send_group_message(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
         // Every member id is a broker id.
         let Some(to) = broker_of(message.to) else { return };
@@ -70,7 +70,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Handles a message of another member.
+    /// Handles a message from another Raft member.
     fn on_group_message(&mut self, cx: &mut Cx<'_>, from: BrokerId, control: &[u8]) -> Received {
         let message = PeerMessage::decode(control).ok();
         let Some(message) = message.filter(|message| message.from == member_id(from)) else {
@@ -91,7 +91,7 @@ impl ControllerHandler<'_> {
             }
         }
 
-        // A broker whose disk hangs sends these too, and must not pass for one that can lead.
+        // A broker whose disk hangs sends these too, and must not be mistaken for one that can lead.
         if !matches!(message.body, PeerBody::ReadIndex { .. } | PeerBody::ReadIndexReply { .. }) {
             self.controller.on_contact(from);
         }
@@ -128,7 +128,7 @@ impl ControllerHandler<'_> {
                 self.send_own_record(cx, leader, record);
             }
             RegistrationStep::AskToJoin => {
-                // The configuration may be from a time in which the cluster had other brokers.
+                // The configuration may date from a time when the cluster had different brokers.
                 let others = self.links.brokers_up();
                 for _ in 0..others.len() {
                     let next = self.controller.registration.next_host(&others);
@@ -141,7 +141,7 @@ impl ControllerHandler<'_> {
         None
     }
 
-    /// True if the record was sent. It is sent again only after a while.
+    /// Returns true if the record was sent. It is resent only after a delay.
     fn send_own_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
         let is_sent = self.send_record(cx, to, record);
         if is_sent {
@@ -154,8 +154,8 @@ impl ControllerHandler<'_> {
         self.send(cx, to, FrameKind::PeerChange, &encode_record(record))
     }
 
-    /// Sends the record of this broker to another one, because a connection to its shard 0 is up. The other broker
-    /// may have been down when this one joined, and need not have it in its configuration.
+    /// Sends this broker's record to another broker when a connection to its shard 0 comes up. The other broker may
+    /// have been down when this one joined, and may not have it in its configuration.
     pub(crate) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
         if self.controller.may_announce() {
             let record = self.controller.record_to_register(cx.config);
@@ -163,8 +163,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Sends the record of this broker to an empty disk, on a connection that ends next. The empty broker needs the
-    /// address for its claim: its configuration may list no broker that runs.
+    /// Sends this broker's record to a broker with an empty disk, on a connection that is about to be closed. The empty
+    /// broker needs the address for its claim, because its configuration may not list any running broker.
     pub(crate) fn announce_self_on(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if self.controller.may_announce() {
             let body = encode_record(self.controller.record_to_register(cx.config));
@@ -178,8 +178,9 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Handles the record of a broker, sent by itself or, to a joining broker, by another one. True if nothing is
-    /// left to do: this broker does not lead, knows the record already, or has it from a copy.
+    /// Handles a broker's record, sent either by that broker or, to a joining broker, by another one. Returns true if
+    /// nothing is left to do, because this broker is not the leader, already knows the record, or got it from a clone
+    /// of a broker.
     pub(super) fn on_registration(
         &mut self,
         cx: &mut Cx<'_>,
@@ -188,7 +189,7 @@ impl ControllerHandler<'_> {
     ) -> bool {
         let is_leading = self.controller.is_leading();
         let links = &mut *self.links;
-        // A broker that is cut off from the original has let its copy in.
+        // A broker that is cut off from the original broker has admitted a clone of it.
         if links.would_displace(cx, (record.id, ShardId(0)), record.life) {
             return true;
         }
@@ -199,15 +200,16 @@ impl ControllerHandler<'_> {
             return !is_leading;
         }
 
-        // The sender may have joined or moved while this broker was down. This broker needs its address to answer, and
-        // the sender learns of the leader only from such an answer.
+        // The sender may have joined or moved while this broker was down. This broker needs its address to respond, and
+        // the sender learns of the leader only from that response.
         links.learn_address(from, record.address);
 
         let state = self.controller.metadata.state();
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
-        // A joining broker needs the addresses of all brokers, and may be a learner already. A voter has them. This
-        // broker's own record is left out: the receiver would answer it with records again, without end.
+        // A joining broker needs the addresses of all brokers, and may already be a learner. A voter already has them.
+        // This broker's own record is left out, because the receiver would respond to it with more records, in an
+        // endless loop.
         let members = self.controller.members();
         if !members.is_some_and(|members| members.is_voter(member_id(from))) {
             let is_other = |other: &&BrokerRecord| other.id != from && other.id != cx.config.broker;

@@ -1,5 +1,4 @@
-//! This broker's part in the metadata's Raft group: its member, the records of that member, and the origin of each
-//! proposal.
+//! This broker's state in the metadata Raft group: its member, that member's records, and the origin of each proposal.
 
 use std::collections::VecDeque;
 
@@ -10,12 +9,12 @@ use corelog_controller::raft::{
 
 use super::records::Records;
 
-/// `P` is the origin of a proposal. It returns with the result.
+/// `P` identifies where a proposal came from, and is returned with the proposal's result.
 #[derive(Debug)]
 pub struct Group<P> {
     phase: Phase,
     pub records: Records,
-    /// Proposals without a result yet, by their contexts.
+    /// Proposals without a result yet, keyed by context.
     proposals: VecDeque<(u64, P)>,
     next_context: u64,
 }
@@ -23,32 +22,32 @@ pub struct Group<P> {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "one per broker")]
 enum Phase {
-    /// Recovery replays the records of lane 0.
+    /// Recovery is replaying lane 0's records.
     Recovering(LogReplay),
     Member(Box<RaftNode>),
-    /// The broker stops or was removed, or its metadata has failed.
+    /// The broker is shutting down or was removed, or its metadata has failed.
     Left,
 }
 
-/// An event of the group. Callers handle them in order.
+/// An event from the Raft group. Callers handle events in order.
 pub enum GroupEvent<P> {
     /// Send this message now. It may be lost.
     Send(PeerMessage),
-    /// Apply this command. `origin`: if this process has proposed it.
+    /// Apply this command. `origin` is set if this process proposed it.
     Committed {
         command: Bytes,
         origin: Option<P>,
     },
-    /// Replace the state by this image.
+    /// Replace the state with this snapshot.
     InstallSnapshot(Bytes),
     MembersChanged,
-    /// This proposal will not be reported as committed. `is_lost`: it has failed for certain. Otherwise its outcome is
-    /// unknown.
+    /// This proposal will not be reported as committed. If `is_lost` is set, it has definitely failed; otherwise its
+    /// outcome is unknown.
     Dropped {
         origin: P,
         is_lost: bool,
     },
-    /// A follower needs a snapshot: offer an image of the state.
+    /// A follower needs a snapshot, so offer one of the current state.
     SnapshotWanted,
     Status(Status),
 }
@@ -84,7 +83,7 @@ impl<P> Group<P> {
         self.phase = Phase::Member(Box::new(node));
     }
 
-    /// Takes no part any more. Returns the origins of all proposals without a result: they may still be committed.
+    /// Leaves the group. Returns the origins of all proposals without a result, which may still be committed.
     pub fn leave(&mut self) -> impl Iterator<Item = P> + use<P> {
         if matches!(self.phase, Phase::Member(_)) {
             self.phase = Phase::Left;
@@ -93,7 +92,7 @@ impl<P> Group<P> {
         std::mem::take(&mut self.proposals).into_iter().map(|(_, origin)| origin)
     }
 
-    /// This broker's member. `None` while it recovers, and after it has left.
+    /// This broker's Raft member. Returns `None` during recovery, and after the broker has left the group.
     pub fn node(&self) -> Option<&RaftNode> {
         match &self.phase {
             Phase::Member(node) => Some(node),
@@ -120,8 +119,8 @@ impl<P> Group<P> {
         !self.proposals.is_empty()
     }
 
-    /// True if this broker leads the group, its disk has stalled, and a follower's has not. Nothing can be committed
-    /// here.
+    /// Whether this broker leads the group and its disk has stalled while a follower's has not. Nothing can be
+    /// committed here in that case.
     pub fn is_disk_stalled(&self) -> bool {
         self.records.is_disk_stalled() && self.node().is_some_and(RaftNode::is_behind_followers)
     }
@@ -134,13 +133,13 @@ impl<P> Group<P> {
     }
 
     /// # Errors
-    /// As [`RaftNode::propose`]. Without a member it is busy.
+    /// Same as [`RaftNode::propose`]. Without a member, fails as busy.
     pub fn propose(&mut self, command: Vec<u8>, origin: P) -> Result<(), ProposeError> {
         self.propose_with(origin, |node, context| node.propose(command, context))
     }
 
     /// # Errors
-    /// As [`RaftNode::change_members`]. Without a member it is busy.
+    /// Same as [`RaftNode::change_members`]. Without a member, fails as busy.
     pub fn change_members(
         &mut self,
         changes: &[MemberChange],
@@ -161,7 +160,7 @@ impl<P> Group<P> {
         Ok(())
     }
 
-    /// Writes a checkpoint with this image of the state, or postpones it.
+    /// Writes a checkpoint with this serialized state, or postpones it.
     pub fn checkpoint(&mut self, image: Vec<u8>) {
         match self.node_mut().and_then(|node| node.checkpoint(image.into())) {
             Some((first, last)) => self.records.begin_checkpoint(first, last),
@@ -170,7 +169,7 @@ impl<P> Group<P> {
         }
     }
 
-    /// Returns the next event. Records of the member go to [`Self::records`].
+    /// Returns the next event. The member's records go to [`Self::records`].
     pub fn poll(&mut self) -> Option<GroupEvent<P>> {
         loop {
             return Some(match self.node_mut()?.poll()? {
@@ -185,7 +184,7 @@ impl<P> Group<P> {
                 }
                 Output::InstallSnapshot(snapshot) => GroupEvent::InstallSnapshot(snapshot.image),
                 Output::Members { context, .. } => {
-                    // No client waits for a change of members.
+                    // No client waits for a membership change.
                     _ = context.and_then(|context| self.take_origin(context));
                     GroupEvent::MembersChanged
                 }

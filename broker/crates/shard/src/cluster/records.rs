@@ -1,5 +1,4 @@
-//! Records of this broker's Raft member on their way into lane 0, and the checkpoints that allow the log to delete old
-//! segments.
+//! Appends this broker's Raft records to lane 0, and writes the checkpoints that let the log delete old segments.
 
 use std::collections::VecDeque;
 
@@ -15,26 +14,27 @@ pub struct Records {
     waiting: VecDeque<(RecordNumber, Vec<u8>)>,
     /// Records in the log that are not durable yet.
     appended: VecDeque<(Lsn, RecordNumber)>,
-    /// Records wait for disk space.
+    /// Whether records are waiting for disk space.
     is_disk_full: bool,
     need: CheckpointNeed,
     /// A checkpoint that is not durable yet.
     checkpoint: Option<Checkpoint>,
     /// Oldest record that was not durable at the last tick.
     oldest_at_tick: Option<RecordNumber>,
-    /// Ticks in a row at which that record was the same. A tick of the group takes 50 ms, so a disk counts as stalled
-    /// after 1 s.
+    /// Number of consecutive ticks in which that record stayed the same. A Raft group tick is 50 ms, so a disk counts
+    /// as stalled after 1 s.
     idle_ticks: IdleTicks,
 }
 
-/// Whether the log needs a checkpoint, to delete the segments before it.
+/// Whether the log needs a checkpoint so that it can delete the earlier segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum CheckpointNeed {
     #[default]
     None,
     /// The log has begun a new segment.
     Due,
-    /// The checkpoint was not possible, for example because it did not fit on the disk. Changes go first.
+    /// The checkpoint was not possible, for example because it did not fit on the disk. Changes now take priority over
+    /// it.
     Postponed,
 }
 
@@ -49,7 +49,7 @@ struct Checkpoint {
 /// Records that have become durable.
 pub struct Durable {
     pub through: RecordNumber,
-    /// A checkpoint is complete: the log may delete everything before this entry.
+    /// Set when a checkpoint is complete. The log may then delete everything before this entry.
     pub needed_from: Option<Lsn>,
 }
 
@@ -58,7 +58,7 @@ impl Records {
         self.waiting.push_back((number, body));
     }
 
-    /// True while records wait for space. No command may be proposed meanwhile.
+    /// True while records are waiting for space. No command may be proposed in the meantime.
     pub fn are_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -72,10 +72,10 @@ impl Records {
         self.is_disk_full
     }
 
-    /// Appends waiting records to the log of lane 0.
+    /// Appends the waiting records to lane 0's log.
     ///
     /// # Errors
-    /// Why the next record does not fit now. It keeps waiting.
+    /// Why the next record does not fit now. That record keeps waiting.
     pub fn append_to(&mut self, log: &mut Log, io: &mut Io<'_>) -> Result<(), AppendError> {
         while let Some((number, body)) = self.waiting.pop_front() {
             let entry = NewEntry {
@@ -106,7 +106,8 @@ impl Records {
         Ok(())
     }
 
-    /// All entries of lane 0 through this LSN are durable. `None` if no record is among them.
+    /// Called when all of lane 0's entries up to and including this LSN are durable. Returns `None` if they include no
+    /// Raft record.
     pub fn on_durable(&mut self, through: Lsn) -> Option<Durable> {
         self.retry_checkpoint();
         let mut durable = None;
@@ -122,13 +123,13 @@ impl Records {
         Some(Durable { through, needed_from })
     }
 
-    /// The log has space again.
+    /// Called when the log has space again.
     pub fn on_room(&mut self) {
         self.retry_checkpoint();
         self.is_disk_full = false;
     }
 
-    /// The log has begun a new segment.
+    /// Called when the log has begun a new segment.
     pub fn on_segment_rolled(&mut self) {
         self.need = CheckpointNeed::Due;
     }
@@ -137,7 +138,7 @@ impl Records {
         self.need == CheckpointNeed::Due
     }
 
-    /// The checkpoint with these first and last records is among the waiting ones.
+    /// Called when a checkpoint with these first and last records has been queued.
     pub fn begin_checkpoint(&mut self, first: RecordNumber, last: RecordNumber) {
         self.need = CheckpointNeed::None;
         self.checkpoint = Some(Checkpoint { first, last, first_lsn: None });

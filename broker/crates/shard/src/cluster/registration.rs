@@ -1,8 +1,8 @@
-//! Registration of brokers, when a cluster starts and when it grows. Each broker registers until the metadata has its
-//! current record. When all configured first brokers have registered, the leader creates the lanes.
+//! Broker registration, both when a cluster starts and when it grows. Each broker keeps registering until the metadata
+//! has its current record. When all configured initial brokers have registered, the leader creates the lanes.
 //!
-//! A joining broker knows no leader. It sends its record to the brokers that it knows, one after the other. The
-//! receiver forwards the record to the leader and answers with the records of all other brokers. After the
+//! A joining broker does not know the leader, so it sends its record to the brokers that it knows, one after the other.
+//! The receiver forwards the record to the leader and responds with the records of all other brokers. After the
 //! registration all brokers connect to the new one, and the leader adds it as a learner.
 //!
 //! ```text
@@ -22,7 +22,7 @@ use corelog_protocol::scram::Mechanism;
 use super::Controller;
 use crate::ShardConfig;
 
-/// Ticks until a registration without effect is repeated: half a second.
+/// Ticks until a registration that had no effect is retried: half a second.
 const RETRY_TICKS: u32 = 10;
 
 #[derive(Debug, Default)]
@@ -33,7 +33,8 @@ pub(super) struct Registration {
     has_announced: bool,
     /// Number of join requests so far. Each goes to the next known broker.
     join_requests: usize,
-    /// Version of the state in which no change of the certificates' naming was due. Finding that out reads all rules.
+    /// The state version at which no change to the certificate naming was due. Cached because the check reads all ACL
+    /// rules.
     naming_checked_at: Option<u64>,
 }
 
@@ -51,12 +52,12 @@ pub(super) enum RegistrationStep {
 }
 
 impl Registration {
-    /// Tries again with the next tick, because there is a new leader.
+    /// Retries at the next tick, because there is a new leader.
     pub fn retry_now(&mut self) {
         self.ticks_left = 0;
     }
 
-    /// The record was sent.
+    /// Called when the record was sent.
     pub fn on_sent(&mut self) {
         self.ticks_left = RETRY_TICKS;
     }
@@ -69,7 +70,7 @@ impl Registration {
     }
 }
 
-/// The record of this broker, by its configuration.
+/// This broker's record, according to its configuration.
 pub(crate) fn own_record(config: &ShardConfig) -> BrokerRecord {
     BrokerRecord {
         id: config.broker,
@@ -100,8 +101,8 @@ impl Controller {
         record
     }
 
-    /// This broker without the shards of its pools, for a cluster that cannot store pools yet.
-    /// Other brokers compute the same shards for its ordinary lanes from this record.
+    /// This broker's record without its pools' shards, for a cluster that cannot store pools yet. From this record,
+    /// other brokers compute the same shards for its ordinary lanes.
     fn record_without_pools(&self, config: &ShardConfig) -> BrokerRecord {
         let layout = config.layout();
         let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
@@ -173,7 +174,7 @@ impl Controller {
         !metadata.is_failed() && !metadata.is_removed() && is_known
     }
 
-    /// Relation of another broker to this one, for the greeting between brokers. A broker that is not in the group
+    /// Another broker's relation to this one, for the handshake between brokers. A broker that is not in the Raft group
     /// treats every broker as known.
     pub(crate) fn relation_to(&self, other: BrokerId) -> PeerRelation {
         if let Some(first_start) = &self.first_start {
@@ -196,8 +197,8 @@ impl Controller {
         self.group.node().is_some_and(RaftNode::is_joining)
     }
 
-    /// Builds the command that stores the first admin of the cluster key. `None` without a key, before the first lanes,
-    /// and once the cluster has had an admin.
+    /// Builds the command that stores the cluster key's first admin. Returns `None` if there is no key, the first lanes
+    /// do not exist yet, or the cluster has already had an admin.
     pub(super) fn first_admin(&self, config: &ShardConfig) -> Option<Command> {
         let (admin, state) = (&config.security.as_ref()?.first_admin, self.metadata.state());
         let is_due = !state.access().is_initialized()
@@ -215,7 +216,7 @@ impl Controller {
         (state.clone().apply(&command) == Outcome::Applied).then_some(command)
     }
 
-    /// Builds the command that brings the brokers' `tls.principal` into force, if that is due.
+    /// Builds the command that puts the brokers' `tls.principal` into effect, if that is due.
     pub(super) fn next_naming(&mut self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
         if config.security.is_none()
@@ -232,8 +233,8 @@ impl Controller {
         command
     }
 
-    /// Builds the next command towards the first lanes. `None` if there are lanes, or if a configured broker has not
-    /// registered yet.
+    /// Builds the next command needed to create the first lanes. Returns `None` if lanes exist, or if a configured
+    /// broker has not registered yet.
     pub(super) fn first_lanes(&self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
         let first = &config.cluster_brokers;
@@ -245,13 +246,14 @@ impl Controller {
             return None;
         }
         if !config.is_clustered() && state.settings().version < CLUSTER_VERSION {
-            // A new cluster takes the version that its registered brokers support. This broker is not registered.
+            // A new cluster takes the version that its registered brokers support, but a standalone broker is not
+            // registered.
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
         let own = self.record_without_pools(config);
         let is_first = |broker: &&BrokerRecord| first.iter().any(|(id, _)| *id == broker.id);
         let brokers: Vec<&BrokerRecord> = match config.is_clustered() {
-            // A broker without a cluster is not registered.
+            // A standalone broker is not registered.
             false => vec![&own],
             // Brokers that join this early are not members yet, so they get no lanes.
             true => state.brokers().filter(is_first).collect(),

@@ -1,14 +1,16 @@
-//! Brings back a broker whose metadata is lost or corrupt. It has forgotten its votes and acknowledgments, so it takes
-//! no part in the Raft group until a snapshot covers all of them.
+//! Brings back a broker whose metadata is lost or corrupt. It has forgotten its votes and acknowledgments, so it does
+//! not participate in the Raft group until a snapshot covers all of them.
 //!
-//! The broker registers its new process like a joining broker. The other members commit that registration without it.
-//! A snapshot with the registration is therefore newer than every entry that the broker has ever acknowledged. And no
-//! candidate can still win with one of its earlier votes: it lacks the registration, which a quorum has.
+//! The broker registers its new process like a joining broker, and the other members commit that registration without
+//! it. A snapshot that contains the registration is therefore newer than every entry that the broker has ever
+//! acknowledged. And no candidate can still win with one of the broker's earlier votes, because such a candidate lacks
+//! the registration, which a quorum has.
 //!
-//! A broker with empty data directories follows the same rule, since former ones may have voted under its number.
+//! A broker with empty data directories follows the same rule, since its previous directories may have voted under its
+//! id.
 //!
-//! The rule is that of the recovery protocol in "Viewstamped Replication Revisited" (Liskov and Cowling, 2012), with the
-//! registration as the nonce.
+//! This is the rule of the recovery protocol in "Viewstamped Replication Revisited" (Liskov and Cowling, 2012), with
+//! the registration as the nonce.
 
 use corelog_controller::State;
 use corelog_controller::membership::member_id;
@@ -24,7 +26,7 @@ pub(super) struct Rejoin {
     ticks_until_request: u32,
 }
 
-/// The reaction to a message of the group.
+/// How to react to a Raft message.
 pub(super) enum RejoinStep {
     Ignore,
     /// Send this request for a snapshot.

@@ -1,5 +1,5 @@
-//! Requests to change the metadata or to see its status: queued on the controller leader, forwarded to it, or decided
-//! and waiting until every shard has the result.
+//! Tracks requests to change the metadata or to see its status. A request is queued on the controller leader, forwarded
+//! to it, or decided and waiting until every shard has the result.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ use crate::Cx;
 use crate::lanes::Lanes;
 use crate::step::loan::Places;
 
-/// The refusal of a change of the bucket that has passed its first check, and no longer fits when it is applied.
+/// The error for a bucket change that passed its first check, but is no longer valid when it is applied.
 const BUCKET_HAS_CHANGED: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the state of the bucket has just changed: see `corelog bucket status`, and repeat the command",
@@ -38,49 +38,49 @@ const QUORUM_TOO_SMALL: &str = "min.insync.replicas is above the quorum: a recor
 const SHARE_USED_UP: &str = "the account has its share of the cluster's topics, partitions or configs: delete some of \
     its topics, or create further ones from another account";
 
-/// Timeout of a forwarded change, in ticks of the group: 10 s.
+/// Timeout for a forwarded change, in Raft group ticks: 10 s.
 const CHANGE_TICKS_MAX: u32 = 200;
-/// Timeout of a status request, in ticks of the group: 1 s.
+/// Timeout for a status request, in Raft group ticks: 1 s.
 const STATUS_TICKS_MAX: u32 = 20;
 
-/// The requester of a change. It gets the result.
+/// The requester of a change, which receives the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Requester {
     Local(LocalRequest),
-    /// Another broker, which forwarded a request. Token 0: it wants no reply.
+    /// Another broker, which forwarded a request. Token 0 means that it wants no reply.
     Peer {
         broker: BrokerId,
         token: u64,
     },
 }
 
-/// A request of this broker's own clients or shards.
+/// A request from this broker's own clients or shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LocalRequest {
     pub(super) caller: Caller,
     pub(super) subject: Subject,
 }
 
-/// Decides the kind of the reply.
+/// Determines the kind of reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Subject {
     TopicCreation,
     TopicAlteration,
     GroupAlteration,
-    /// A change of users, roles or rules. If it is made, its reply waits for the other brokers.
+    /// A change to users, roles or ACL rules. If it succeeds, its reply waits for the other brokers.
     Access,
     Bucket,
     ClusterStatus {
         lanes_after: LaneId,
     },
-    /// A deletion or an operation: the result tells which.
+    /// A deletion or an operation; the result shows which.
     Other,
 }
 
 /// Result of a change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Decision {
-    /// In force from this version of the state on.
+    /// In effect from this state version on.
     Decided {
         outcome: Outcome,
         version: u64,
@@ -151,7 +151,7 @@ impl Decision {
     }
 }
 
-/// The refusal for this outcome of a change. `None` if the client gets a reply.
+/// The error for this outcome of a change. Returns `None` if the client gets a normal reply.
 pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
     let (code, message) = match outcome {
         Outcome::Done(_)
@@ -240,21 +240,22 @@ pub(super) struct Requests {
     pub forwarded: ForwardedRequests,
     /// Results for other brokers that are not sent yet.
     pub replies: Vec<(Requester, Decision)>,
-    /// Answers to clients that wait until every shard has this version, in its order.
+    /// Client responses that wait until every shard has the given version, in version order.
     awaiting_views: VecDeque<(u64, LocalRequest, Decision)>,
-    /// Answers to clients that wait for the other brokers after that.
+    /// Client responses that then wait for the other brokers.
     pub rollouts: Rollouts,
     /// Version that each shard has applied.
     applied_versions: Vec<u64>,
-    /// Number of local requests that have no reply yet, wherever they wait. The broker's own do not count.
+    /// Number of local requests that have no reply yet, wherever they are waiting. The broker's own requests do not
+    /// count.
     pub caller_count: usize,
     places: Places<CHANGES_QUEUED_MAX>,
-    /// The places of the open requests. A client may use one correlation id twice.
+    /// The queue slots held by open requests. A client may use the same correlation id twice.
     taken_places: BTreeMap<Caller, Vec<Charge>>,
 }
 
 impl Requests {
-    /// `life`: see [`ForwardedRequests::new`].
+    /// For `life`, see [`ForwardedRequests::new`].
     pub fn new(shards: u16, life: u64) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -276,7 +277,8 @@ impl Requests {
             && self.rollouts.is_empty()
     }
 
-    /// Takes a place for a request of the payer, until [`Self::free_place`]. The broker's own changes need none.
+    /// Takes a queue slot for a request and charges it to the paying account, until [`Self::free_place`]. The broker's
+    /// own changes need no slot.
     pub fn take_place(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
         if caller != Caller::Broker {
             let place = self.places.take(&cx.loan(Use::Requests, 0))?;
@@ -293,12 +295,13 @@ impl Requests {
         }
     }
 
-    /// Each broker shares its places among its clients. The queue has room for all of them, and for the brokers' own changes.
+    /// Each broker shares its queue slots among its clients. The queue has space for all of them, and for the brokers'
+    /// own changes.
     pub fn is_queue_full(&self, broker_count: usize) -> bool {
         self.queue.len() >= (broker_count.max(1) + 1) * CHANGES_QUEUED_MAX
     }
 
-    /// A change was committed. Clients get the answer when every shard has this version.
+    /// Called when a change is committed. Clients get their response when every shard has this version.
     pub fn on_decided(&mut self, requester: Requester, outcome: Outcome, version: u64) {
         let decision = Decision::Decided { outcome, version };
         match requester {
@@ -321,13 +324,13 @@ impl Requests {
         self.applied_versions.iter().copied().min().unwrap_or(0)
     }
 
-    /// Returns the next answer that is due once every shard has applied `version`.
+    /// Returns the next response that is due once every shard has applied `version`.
     pub fn take_applied(&mut self, version: u64) -> Option<(LocalRequest, Decision)> {
         let (_, local, answer) = self.awaiting_views.pop_front_if(|(due, ..)| *due <= version)?;
         Some((local, answer))
     }
 
-    /// Returns the clients that wait for a later version than this one.
+    /// Returns the clients that are waiting for a later version than this one.
     pub fn take_later_than(
         &mut self,
         version: u64,
@@ -349,7 +352,7 @@ pub(super) struct ForwardedRequests {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RequestKind {
-    /// A change of the metadata.
+    /// A metadata change.
     Change,
     /// Status of brokers and replicas.
     Status,
@@ -387,7 +390,7 @@ impl ForwardedRequests {
         token
     }
 
-    /// Removes a request that was answered or could not be sent. Returns the request of this broker behind it.
+    /// Removes a request that was answered or could not be sent. Returns the local request for which it was forwarded.
     pub fn close(
         &mut self,
         token: u64,

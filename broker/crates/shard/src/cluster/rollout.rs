@@ -1,10 +1,11 @@
-//! Holds the answer to a change of users, roles or rules until the other brokers have applied it too. So a new user can
-//! log in anywhere after that answer, and a removed rule allows nothing any more.
+//! Holds back the response to a change to users, roles or ACL rules until the other brokers have applied it too. So
+//! after that response, a new user can log in anywhere, and a removed ACL rule no longer allows anything.
 //!
 //! ```text
-//! applied on all shards here ─▶ each tick: ask the brokers that are behind ─▶ answer: all have it, or after 2 s
+//! applied on all shards here ─▶ each tick: ask the brokers that are behind ─▶ respond: all have it, or after 2 s
 //! ```
-//! The answer names the brokers that have not confirmed the change. A dead broker delays it, but cannot prevent it.
+//! The response names the brokers that have not confirmed the change. A dead broker delays the response, but cannot
+//! prevent it.
 
 use std::collections::BTreeMap;
 
@@ -19,21 +20,21 @@ use super::ControllerHandler;
 use super::requests::LocalRequest;
 use crate::Cx;
 
-/// Longest wait for other brokers, in ticks of the group.
+/// Maximum wait for other brokers, in Raft group ticks.
 const WAIT_TICKS_MAX: u64 = 2_000 / GROUP_TICK_MS;
 
-/// The changes that wait for other brokers.
+/// The changes that are waiting for other brokers.
 #[derive(Debug, Default)]
 pub(super) struct Rollouts {
     waiting: Vec<Rollout>,
-    /// The version of the metadata that all shards of each other broker had at its last report.
+    /// For each other broker, the metadata version that all its shards had at its last report.
     applied: BTreeMap<BrokerId, u64>,
 }
 
 #[derive(Debug)]
 struct Rollout {
     local: LocalRequest,
-    /// The first version of the metadata with the change.
+    /// The first metadata version that includes the change.
     version: u64,
     ticks_left: u64,
 }
@@ -52,17 +53,17 @@ impl Rollouts {
 }
 
 impl ControllerHandler<'_> {
-    /// A client's change is committed with this version.
+    /// Called when a client's change is committed with this version.
     pub(super) fn begin_rollout(&mut self, cx: &mut Cx<'_>, local: LocalRequest, version: u64) {
         let rollout = Rollout { local, version, ticks_left: WAIT_TICKS_MAX };
         self.controller.requests.rollouts.waiting.push(rollout);
-        // Only a member of a cluster's group has the ticks that end the wait.
+        // Only a member of a cluster's Raft group gets the ticks that end the wait.
         let can_wait = cx.config.is_clustered() && self.controller.wants_ticks();
         self.answer_rollouts(cx, !can_wait);
         self.ask_brokers_behind(cx);
     }
 
-    /// One tick of the group has passed.
+    /// Called on each Raft group tick.
     pub fn continue_rollouts(&mut self, cx: &mut Cx<'_>) {
         for rollout in &mut self.controller.requests.rollouts.waiting {
             rollout.ticks_left = rollout.ticks_left.saturating_sub(1);
@@ -100,12 +101,13 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Answers the changes that all brokers have, and those whose time is up. `is_last_chance`: answers all.
+    /// Responds to the changes that all brokers have, and to those that have timed out. With `is_last_chance`, responds
+    /// to all of them.
     pub(super) fn answer_rollouts(&mut self, cx: &mut Cx<'_>, is_last_chance: bool) {
         for rollout in std::mem::take(&mut self.controller.requests.rollouts.waiting) {
             let requests = &mut self.controller.requests;
             let mut brokers_behind = requests.rollouts.brokers_behind(cx, rollout.version);
-            // A broker that is out of date answers without having applied the change.
+            // A broker that is out of date responds without having applied the change.
             if requests.applied_version() < rollout.version && !self.lifecycle.is_stopping() {
                 brokers_behind.push(cx.config.broker);
                 brokers_behind.sort_unstable();

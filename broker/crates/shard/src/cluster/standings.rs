@@ -1,11 +1,13 @@
-//! A broker alone cannot tell whether its clock is wrong, or whether the bucket fails only for it. So
-//! each broker sends its *standing* to its peers once a second, and compares theirs with its own.
+//! A broker cannot tell on its own whether its clock is wrong, or whether it is the only one that cannot reach the
+//! bucket. So once a second, each broker sends its peers its standing (its clock and its bucket access), and compares
+//! theirs with its own.
 //!
-//! - Its clock is *confirmed* if it is not ahead of a majority. Only then does it expire anything by age.
-//! - It is *unfit* if its clock is far from the majority's, or if the bucket fails for it and works
-//!   for another broker. It then offers its leaderships to fit brokers, and keeps those that none can take.
+//! - Its clock is confirmed if it is not ahead of a majority. Only then does the broker expire anything by age.
+//! - The broker is unfit if its clock is far from the majority's, or if the bucket fails for it but works for another
+//!   broker. It then offers its leaderships to fit brokers, and keeps those that no other broker can take.
 //!
-//! A delayed message makes its sender's clock seem behind. That can withhold a confirmation, but never give one.
+//! A delayed message makes its sender's clock appear to be behind. That can prevent a confirmation, but never cause
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -20,20 +22,21 @@ use corelog_protocol::ids::BrokerId;
 use crate::Cx;
 use crate::step::fitness::Fitness;
 
-/// Standings share their kind of frame with the health reports, whose formats count from 1.
+/// Standings share a frame kind with the health reports, whose format numbers start at 1.
 const FORMAT: u8 = 0x80;
 const SEND_EVERY: Nanos = Nanos::from_secs(1);
 /// After this time, a silent broker's standing says nothing about the bucket.
 const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
-/// Clocks agree if they are at most so many ms apart. Records can expire that much too early.
+/// Clocks agree if they are at most this many ms apart, so records can expire that much too early.
 const CLOCKS_APART_MS_MAX: i64 = 10_000;
-/// A peer's clock that is further behind suspends the expiry of groups and transactional ids.
+/// A peer clock that is further behind than this suspends the expiry of groups and transactional ids.
 const FAR_BEHIND_MS: i64 = 3_600_000;
-/// A fault must last this long. After an outage of the bucket, the brokers do not recover at the same moment.
+/// How long a fault must last before the broker counts as unfit, because brokers do not all recover at the same moment
+/// after a bucket outage.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
 const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
 
-/// The message of one broker about itself.
+/// A broker's report on its own clock and bucket access.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Standing {
     wall: Wall,
@@ -59,7 +62,7 @@ variants!(Access {
 
 #[derive(Debug, Default)]
 pub(crate) struct Standings {
-    /// The latest standing of each other broker, with its arrival.
+    /// The latest standing of each other broker, with its arrival time.
     peers: BTreeMap<BrokerId, (Standing, Monotonic)>,
     check: Check,
     checked: Option<Result<(), BucketError>>,
@@ -98,7 +101,7 @@ impl Standings {
         self.send_at = Monotonic(0);
     }
 
-    /// Plans a check of the bucket, unless one is planned or running.
+    /// Schedules a bucket check, unless one is already scheduled or running.
     pub fn doubt_bucket(&mut self, now: Monotonic) {
         if matches!(self.check, Check::Idle) {
             self.check = Check::DueAt(now + CHECK_PAUSE);
@@ -108,7 +111,7 @@ impl Standings {
     /// Compares this broker with its peers.
     pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
         if !are_exchanged(cx) {
-            // An outdated view may only seem to be from before the upgrade.
+            // An outdated view may only appear to predate the upgrade.
             return Fitness { is_clock_confirmed: cx.is_view_caught_up(), ..Fitness::default() };
         }
         let now = cx.now.monotonic;
@@ -143,7 +146,7 @@ impl Standings {
         Some(Standing { wall: cx.now.wall, access: self.access(), is_unfit: self.is_unfit(now) })
     }
 
-    /// The reason for which this broker cannot use the bucket, if another one can.
+    /// Why this broker cannot use the bucket, provided that another broker can.
     pub fn own_bucket_failure(&self, now: Monotonic) -> Option<&BucketError> {
         let failure = self.checked.as_ref()?.as_ref().err();
         failure.filter(|_| self.has_peer_with(Access::Works, now))
@@ -196,7 +199,8 @@ impl Standings {
         let all = cx.view.state().brokers().count();
         let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0, lead_ms_min: 0 };
         for (standing, arrival) in self.peers.values() {
-            // The monotonic clock carries the other broker's time on, so a jump of the own clock shows at once.
+            // The other broker's time is extrapolated with the monotonic clock, so a jump in the local clock shows
+            // immediately.
             let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
             let theirs = standing.wall.0.saturating_add_unsigned(elapsed_ms);
             let lead_ms = theirs.saturating_sub(cx.now.wall.0);
@@ -211,12 +215,12 @@ impl Standings {
     }
 }
 
-/// Brokers of release 0.4.0 know no standings.
+/// Brokers running release 0.4.0 do not support standings.
 fn are_exchanged(cx: &Cx<'_>) -> bool {
     cx.view.state().settings().version >= CLUSTER_VERSION_0_5
 }
 
-/// Counts of brokers, by their clock in comparison with this broker's.
+/// Broker counts, grouped by how their clocks compare with this broker's.
 struct Clocks {
     /// Includes the brokers that have sent no standing.
     all: usize,
@@ -224,7 +228,7 @@ struct Clocks {
     agreeing: usize,
     ahead: usize,
     behind: usize,
-    /// The slowest clock minus this one.
+    /// The slowest clock minus this broker's clock.
     lead_ms_min: i64,
 }
 
@@ -234,7 +238,7 @@ impl Clocks {
         2 * (self.agreeing + self.ahead) > self.all
     }
 
-    /// The median clock is never wrong, and is confirmed. So some broker can always expire records.
+    /// The median clock is never considered wrong, and is always confirmed, so some broker can always expire records.
     /// In a tie the slower clocks win, since they keep records longer.
     fn is_own_wrong(&self) -> bool {
         2 * self.behind >= self.all.max(1) || 2 * self.ahead > self.all

@@ -1,7 +1,6 @@
-//! State of the controller: the metadata, this broker's member of the Raft group, the requests, and the supervision
-//! of lanes.
+//! The controller's state: the metadata, this broker's Raft node, pending requests, and lane supervision.
 //!
-//! Nothing here sends a frame or writes to a log. The methods return what the shard has to do.
+//! Nothing here sends a frame or writes to a log. Instead, the methods return the work that the shard has to do.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -32,18 +31,18 @@ use super::requests::{Requester, Requests};
 use super::view_check::{ViewCheck, ViewTicket};
 use crate::ShardConfig;
 
-/// Ticks after which a failed transfer of the group's leadership is tried with the next broker.
+/// Ticks to wait before retrying a failed Raft leadership transfer with the next broker.
 const TRANSFER_RETRY_TICKS: u64 = 8;
-/// Ticks after which lanes for pools are tried again: half a second.
+/// Ticks between attempts to provide lanes for pools (half a second).
 const POOL_CHECK_TICKS: u64 = 10;
 
 /// The origin of a proposed command.
 #[derive(Debug)]
 pub(crate) enum Proposer {
-    /// No part waits for the result. The proposal is repeated as long as it is needed.
+    /// Nobody waits for the result. The proposal is retried for as long as it is needed.
     Unattended,
     Requester(Requester),
-    /// The supervision of lanes. It must learn if the command is not committed.
+    /// The lane supervisor, which must be notified if the command is not committed.
     Supervisor(Box<Command>),
 }
 
@@ -54,34 +53,34 @@ pub(crate) struct Controller {
     pub(super) group: Group<Proposer>,
     pub(super) requests: Requests,
     pub(super) registration: Registration,
-    /// Set while this broker has lost its metadata or has never had any, and waits for a snapshot.
+    /// Set while this broker is waiting for a snapshot, because it lost its metadata or never had any.
     pub(super) rejoin: Option<Rejoin>,
     /// Set, together with `rejoin`, while this broker has never had metadata.
     pub(super) first_start: Option<FirstStart>,
     pub(super) claims: Claims,
     /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
     pub(super) supervisor: Option<Supervisor>,
-    /// The brokers' reports about their disks, while this broker is the controller leader.
+    /// The brokers' disk reports, collected while this broker is the controller leader.
     usage: Usage,
     view_check: ViewCheck,
-    /// A copy of the metadata that also has the topics whose creation is in flight. It serves only to place new topics.
+    /// A copy of the metadata that includes topics whose creation is in flight. Used only to place new topics.
     with_proposed_topics: Option<State>,
     pub(super) lane_growth: LaneGrowth,
     pub(super) keeper: Keeper,
-    /// Ticks of the group since the start.
+    /// Raft ticks since startup.
     ticks: u64,
     /// The last controller leader other than this broker.
     last_leader: Option<BrokerId>,
-    /// The members of the group have changed since connections to brokers were last checked.
+    /// Whether the Raft membership has changed since the connections to brokers were last checked.
     pub(super) members_changed: bool,
 }
 
-/// Work for the shard, after the group has processed its input.
+/// Work for the shard to do after the Raft group has processed its input.
 #[derive(Default)]
 pub(super) struct GroupWork {
     pub messages: Vec<PeerMessage>,
-    /// Origins of proposals that will not be reported as committed. True: the proposal is lost for certain. False: its
-    /// outcome is unknown.
+    /// Origins of proposals that will not be reported as committed. The flag is true if the proposal is definitely
+    /// lost, and false if its outcome is unknown.
     pub dropped: Vec<(Proposer, bool)>,
     /// A follower needs a snapshot, see [`Controller::offer_snapshot`].
     pub wants_snapshot: bool,
@@ -116,12 +115,12 @@ impl Controller {
         self.requests.is_idle() && !self.group.has_proposals()
     }
 
-    /// Whether a client or another shard waits for an answer.
+    /// Whether a client or another shard is waiting for a reply.
     pub fn has_callers(&self) -> bool {
         self.requests.caller_count > 0
     }
 
-    /// Whether all records of the group are durable.
+    /// Whether all Raft records are durable.
     pub fn is_durable(&self) -> bool {
         self.group.records.are_durable()
     }
@@ -134,7 +133,7 @@ impl Controller {
         self.is_leading() || self.leader_elsewhere().is_some()
     }
 
-    /// Asks a quorum whether the view is current. The group has to work.
+    /// Asks a quorum whether the view is current. The caller must then run the Raft group.
     pub fn confirm_view(&mut self) -> ViewTicket {
         self.view_check.request()
     }
@@ -143,22 +142,22 @@ impl Controller {
         &self.view_check
     }
 
-    /// Whether the leader has reported committed commands that are not applied here.
+    /// Whether the leader has reported committed commands that this broker has not applied yet.
     pub fn is_behind(&self) -> bool {
         self.group.node().is_some_and(|node| node.read_progress() == ReadProgress::Behind)
     }
 
-    /// Whether the metadata cannot be read or written, so that this broker learns of no more changes.
+    /// Whether the metadata cannot be read or written, in which case this broker sees no further changes.
     pub fn has_failed(&self) -> bool {
         self.metadata.is_failed()
     }
 
-    /// The log of lane 0 has begun a new segment.
+    /// Called when the log of lane 0 has rolled to a new segment.
     pub fn on_segment_rolled(&mut self) {
         self.group.records.on_segment_rolled();
     }
 
-    /// The log of lane 0 has space again.
+    /// Called when the log of lane 0 has space again.
     pub fn on_room(&mut self) {
         self.group.records.on_room();
     }
@@ -170,7 +169,7 @@ impl Controller {
         broker_of(leader).filter(|id| *id != self.me)
     }
 
-    /// Current members of the group. `None` if this broker takes no part, or has not recovered yet.
+    /// Current members of the Raft group. Returns `None` if this broker is not participating, or has not recovered yet.
     pub fn members(&self) -> Option<&Members> {
         self.group.members()
     }
@@ -179,21 +178,21 @@ impl Controller {
         self.members().is_some_and(|members| members.all().contains(&member_id(id)))
     }
 
-    /// The time by which lanes are supervised: ticks since the start. A paused process counts only one tick for the
-    /// whole pause, so it does not declare other brokers unreachable for messages that it could not receive.
+    /// The clock for lane supervision, derived from the ticks since startup. A process pause counts as a single tick,
+    /// so the process does not declare other brokers unreachable because of messages that it could not receive.
     pub(super) fn time(&self) -> Monotonic {
         Monotonic(0) + Nanos(self.ticks.saturating_mul(Nanos::from_millis(GROUP_TICK_MS).0))
     }
 
-    /// True if the group needs ticks. Always in a cluster: a leader without other members has to notice a joining
-    /// broker.
+    /// Whether the Raft group needs ticks. Always true in a cluster, because even a leader without other members has to
+    /// notice a joining broker.
     pub fn wants_ticks(&self) -> bool {
         let is_clustered = self.supervisor.is_some();
         let wants = |node: &RaftNode| is_clustered || node.wants_ticks();
         !self.metadata.is_failed() && self.group.node().is_some_and(wants)
     }
 
-    /// One tick of the group has passed.
+    /// Called on each Raft tick.
     pub fn on_tick(&mut self) {
         self.ticks += 1;
         self.group.on_tick();
@@ -218,7 +217,7 @@ impl Controller {
         }
     }
 
-    /// Creates the member from the replayed records. Without any, see `first_start.rs`.
+    /// Creates the Raft node from the replayed records. If there are none, see `first_start.rs`.
     pub(super) fn end_recovery(
         &mut self,
         config: &ShardConfig,
@@ -228,10 +227,11 @@ impl Controller {
         let replay = self.group.take_replay();
         let node = node_config(config);
         let is_corrupt = report.entries_corrupt > 0;
-        // A log that has lost all its records at an earlier start has no gap, and must not found a new group either.
+        // A log that lost all its records at an earlier startup shows no missing range, but must not bootstrap a new
+        // group either.
         let is_incomplete = report.has_lost_files && replay.salvage().0.is_none();
 
-        // A broker that has forgotten its votes or entries could help to elect a leader without the committed ones.
+        // A broker that has forgotten its votes or entries could help elect a leader that lacks committed entries.
         if (is_corrupt || is_incomplete) && config.may_copy_metadata() {
             tracing::error!(
                 "the metadata of this broker is lost or corrupt: it does not vote until the other \
@@ -245,7 +245,7 @@ impl Controller {
             self.metadata.fail();
         }
 
-        // A crash may have left the term of the first snapshot without the snapshot itself.
+        // A crash may have persisted the term of the first snapshot, but not the snapshot itself.
         let has_no_metadata = replay.salvage().0.is_none() && replay.salvage().1.next().is_none();
         let may_have_others = config.cluster_brokers.len() > 1
             || config.is_clustered() && config.founding_delay > Nanos(0);
@@ -280,7 +280,7 @@ impl Controller {
         }
     }
 
-    /// Begins a new group with the configured brokers.
+    /// Bootstraps a new Raft group with the configured brokers.
     pub(super) fn found(&mut self, config: &ShardConfig, random: Random) {
         (self.first_start, self.rejoin) = (None, None);
         let image = self.metadata.state().image().into();
@@ -292,10 +292,10 @@ impl Controller {
         ));
     }
 
-    /// Processes the events of the group: applies committed commands and adds to `work`.
+    /// Processes the Raft group's events: applies committed commands and adds to `work`.
     pub(super) fn run_group(&mut self, work: &mut GroupWork) {
         self.handle_group_events(work);
-        // A broker without a cluster has the only copy of the metadata.
+        // A standalone broker holds the only copy of the metadata, so it needs no view check.
         while self.supervisor.is_some()
             && self.group.node_mut().is_some_and(|node| self.view_check.advance(node))
         {
@@ -326,7 +326,7 @@ impl Controller {
         }
     }
 
-    /// The role of this broker, the leader or the term has changed.
+    /// Called when this broker's role, the leader or the term has changed.
     fn on_status(&mut self, status: Status) {
         tracing::debug!(?status, "controller status");
         self.registration.retry_now();
@@ -379,8 +379,8 @@ impl Controller {
         Observed { usage: &self.usage, own, cluster }
     }
 
-    /// Builds the command for a new topic as if the creations in flight were committed. Otherwise all topics that are
-    /// created at once would choose the same emptiest lane.
+    /// Builds the command for a new topic as if the creations in flight were committed. Otherwise, topics created
+    /// concurrently would all pick the same least-loaded lane.
     fn place_behind_proposals(&mut self, change: &Change) -> Option<Command> {
         let lanes = self.metadata.state().lanes().len();
         let lacks_lanes =
@@ -397,7 +397,7 @@ impl Controller {
         Some(command)
     }
 
-    /// True if this broker was removed from the cluster, and then from the group.
+    /// Whether this broker has been removed from the cluster and then from the Raft group.
     pub(super) fn has_left_group(&self) -> bool {
         let is_removed = self.metadata.state().is_removed(self.me);
         is_removed && self.group.node().is_some() && !self.is_member(self.me)
@@ -419,7 +419,7 @@ impl Controller {
         })
     }
 
-    /// The process of a broker has exited.
+    /// Called when a broker's process has exited.
     pub fn on_broker_exited(&mut self, broker: BrokerId) {
         let now = self.time();
         if let Some(supervisor) = &mut self.supervisor {
@@ -430,7 +430,7 @@ impl Controller {
         }
     }
 
-    /// A message of another broker's controller has arrived.
+    /// Called when a message arrives from another broker's controller.
     pub(super) fn on_contact(&mut self, from: BrokerId) {
         let now = self.time();
         if let Some(supervisor) = &mut self.supervisor {
@@ -438,7 +438,7 @@ impl Controller {
         }
     }
 
-    /// Handles the report of a lane replica, as the controller leader. Returns a command to propose.
+    /// Handles a lane replica's report on the controller leader. Returns a command to propose.
     pub(super) fn on_lane_report(
         &mut self,
         config: &ShardConfig,
@@ -465,7 +465,8 @@ impl Controller {
         }
     }
 
-    /// The command that relieves a full disk of this broker, or else gives lanes to its idle shards.
+    /// Returns a command that relieves a full disk on this broker, or otherwise one that assigns lanes to its idle
+    /// shards.
     fn command_after_disk_report(
         &mut self,
         config: &ShardConfig,
@@ -495,8 +496,8 @@ impl Controller {
         }
     }
 
-    /// A transfer that moves load to another broker, if one is due. None while a proposal is in flight: it may change
-    /// the loads.
+    /// Returns a transfer that moves load to another broker, if one is due. Returns `None` while a proposal is in
+    /// flight, because the proposal may change the load.
     pub fn next_balancing_transfer(&mut self) -> Option<Command> {
         if !self.is_leading() || self.group.has_proposals() {
             return None;
@@ -505,16 +506,16 @@ impl Controller {
         self.supervisor.as_mut()?.balance(now, self.metadata.state())
     }
 
-    /// A command of the supervision was not proposed, or will never be committed.
+    /// Called when a supervisor command was not proposed, or will never be committed.
     pub fn on_lane_command_dropped(&mut self, command: &Command) {
-        // Tries again with the next tick. An immediate attempt would be refused again.
+        // Retry on the next tick, because an immediate attempt would be refused again.
         let next = self.time() + Nanos::from_millis(GROUP_TICK_MS);
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.failover.on_dropped(command, next);
         }
     }
 
-    /// The change of members that is due now, if this broker leads the group.
+    /// The membership change that is due now, if this broker leads the Raft group.
     pub(super) fn next_members(&self) -> Option<Vec<MemberChange>> {
         if !self.is_leading() || self.metadata.is_failed() || self.group.records.are_waiting() {
             return None;
@@ -538,18 +539,18 @@ impl Controller {
         }
     }
 
-    /// True if a transfer of the group's leadership may be tried at this tick. The group gives up a transfer after one
-    /// election timeout.
+    /// Whether a Raft leadership transfer may be attempted on this tick. Raft abandons a transfer after one election
+    /// timeout.
     pub(super) fn is_transfer_tick(&self) -> bool {
         self.ticks.is_multiple_of(TRANSFER_RETRY_TICKS)
     }
 
-    /// The broker that should lead the group next. `is_urgent`: this broker cannot lead any longer.
+    /// The broker that should lead the Raft group next. `is_urgent` means that this broker can no longer lead.
     pub(super) fn successor(&self, is_urgent: bool, unfit: &[BrokerId]) -> Option<ReplicaId> {
         let (node, supervisor) = (self.group.node()?, self.supervisor.as_ref()?);
         let (now, state) = (self.time(), self.metadata.state());
-        // Candidates are reachable voters with every committed entry. A voter with a stalled disk lacks some; it must
-        // not be preferred to draining ones that could lead.
+        // Candidates are reachable voters that have every committed entry. A voter with a stalled disk lacks some
+        // entries, and must not be preferred to draining voters that could lead.
         let could_lead = |id: &BrokerId| {
             let member = member_id(*id);
             let is_able = node.members().is_voter(member) && node.is_caught_up(member);
@@ -558,8 +559,8 @@ impl Controller {
         let mut others: Vec<BrokerId> =
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
 
-        // A draining or unfit broker is the last resort of a leader that has to give up. An unfit leader takes no restore
-        // points, so it also prefers a draining broker to itself.
+        // A draining or unfit broker is the last resort when the leader has to step down. An unfit leader creates no
+        // restore points, so it also prefers a draining broker to itself.
         let is_preferred = |id: &BrokerId| !state.is_draining(*id) && !unfit.contains(id);
         if others.iter().any(is_preferred) {
             others.retain(is_preferred);
@@ -571,7 +572,8 @@ impl Controller {
     }
 }
 
-/// First members of the group: the survivors of a recovery, or else the configured brokers. A single broker is among neither.
+/// Initial members of the Raft group: the survivors of a recovery, or otherwise the configured brokers. A standalone
+/// broker appears in neither list.
 fn first_members(config: &ShardConfig) -> Members {
     let mut ids: Vec<ReplicaId> = match &config.recovered_metadata {
         Some(state) => state.brokers().map(|broker| member_id(broker.id)).collect(),
@@ -644,7 +646,7 @@ mod tests {
         assert!(controller.metadata.state().topic(name).is_some());
     }
 
-    /// A broker without a cluster that has created these topics.
+    /// A standalone broker that has created these topics.
     fn disk_with(topics: &[&str]) -> (Disk, Controller) {
         let mut disk = Disk::new();
         let mut controller = start(&disk, false);
@@ -684,7 +686,7 @@ mod tests {
         let is_left = whole.metadata.is_failed() && whole.group.node().is_none();
         assert!(is_left, "what is missing is not known");
         assert_eq!(whole.metadata.state(), controller.metadata.state());
-        // The record of "c" is the last but one.
+        // The record for "c" is second to last.
         disk.remove(disk.len() - 2);
         let damaged = start(&disk, true);
         let state = damaged.metadata.state();

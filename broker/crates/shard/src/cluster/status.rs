@@ -1,4 +1,4 @@
-//! The status of brokers and lanes, as an operator gets it.
+//! The broker and lane status that is reported to operators.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Refusal, Reply};
@@ -26,7 +26,7 @@ const LANE_BYTES: usize = 192;
 const REPLICA_BYTES: usize = 96;
 const BROKER_BYTES: usize = 768;
 const DISK_BYTES: usize = 40;
-/// Upper bound for a pool without its listed lanes, and for its name in a lane.
+/// Upper bounds for a pool without its lane list, and for the pool's name in a lane.
 const POOL_BYTES: usize = 96;
 
 fn lane_bytes(lane: &LaneRecord) -> usize {
@@ -54,8 +54,8 @@ pub(super) fn status_reply(cx: &Cx<'_>, status: ClusterStatusReply) -> Result<Re
     if cx.can_hold(bytes) { Ok(AdminAnswer::ClusterStatus(status).into()) } else { Err(OVERLOADED) }
 }
 
-/// Builds the status of brokers and lanes from this broker's view. `replication`: the report of the controller
-/// leader, if it answered. Lists as many lanes behind `lanes_after` as fit into a frame.
+/// Builds the broker and lane status from this broker's view. `replication` is the controller leader's report, if it
+/// responded. Lists as many lanes after `lanes_after` as fit into a frame.
 pub(crate) fn cluster_status(
     cx: &Cx<'_>,
     members: Option<&Members>,
@@ -65,7 +65,7 @@ pub(crate) fn cluster_status(
 ) -> ClusterStatusReply {
     let state = cx.view.state();
     let own = own_record(cx.config);
-    // A single broker is not registered in the metadata.
+    // A standalone broker is not registered in the metadata.
     let alone = (!cx.config.is_clustered()).then_some(&own);
     let broker = |record: &BrokerRecord| BrokerStatus {
         id: record.id,
@@ -94,7 +94,7 @@ pub(crate) fn cluster_status(
         ids.copied().filter_map(broker_of).collect()
     };
     let mut voters = ids(|members| &members.voters);
-    // During a membership change, both voter sets decide.
+    // During a membership change, both voter sets count.
     voters.extend(ids(|members| &members.voters_outgoing));
     voters.sort_unstable();
     voters.dedup();

@@ -1,6 +1,7 @@
-//! The controller's steps at a start, at a tick, when other brokers come and go, and at an end.
+//! The controller's steps at startup, on each tick, when other brokers join or leave, and at shutdown.
 //!
-//! Many steps give the Raft group input. The caller then lets the group work, since that may change the view of all shards.
+//! Many steps feed input to the Raft group. It is the caller that then runs the group, because doing so may change the
+//! view of all shards.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::{METADATA_LOST, REMOVED, STOPPING};
@@ -21,7 +22,7 @@ use crate::lanes::lane::LaneState;
 use crate::step::lifecycle::leads_lanes;
 
 impl ControllerHandler<'_> {
-    /// Recovery has replayed all of lane 0. Returns whether there is a view to publish.
+    /// Called when recovery has replayed all of lane 0. Returns whether there is a view to publish.
     pub fn on_recovered(
         &mut self,
         cx: &mut Cx<'_>,
@@ -29,7 +30,7 @@ impl ControllerHandler<'_> {
         random: Random,
     ) -> bool {
         self.controller.end_recovery(cx.config, report, random);
-        // Committed commands are applied first. Then the only member of a group elects itself.
+        // Apply the committed commands first. Then, if this is the group's only member, it elects itself.
         self.run_group(cx);
         if !cx.config.is_clustered()
             && let Some(node) = self.controller.group.node_mut()
@@ -45,7 +46,8 @@ impl ControllerHandler<'_> {
         has_view
     }
 
-    /// Proposes the command that creates the first lanes, stores the first admin, or names certificates. `None` if none is due.
+    /// Proposes the command that creates the first lanes, stores the first admin, or names certificates. Returns `None`
+    /// if no such command is due.
     pub fn propose_first_commands(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
         let controller = &mut *self.controller;
         let command = controller
@@ -55,7 +57,7 @@ impl ControllerHandler<'_> {
         let command = command.filter(|_| !self.lifecycle.is_stopping())?;
         let result = self.propose(cx, Proposer::Unattended, &command);
         if result.is_err() {
-            // The log is full. It reports when there is space.
+            // The log is full, and will report when it has space again.
             self.lanes[LANE].mark_busy();
         }
         Some(result)
@@ -77,8 +79,8 @@ impl ControllerHandler<'_> {
         self.answer_applied_changes(cx);
     }
 
-    /// Has the links computed again if the members of the group have changed. Returns whether that change has ended this
-    /// broker's membership.
+    /// Triggers a recomputation of the links if the Raft membership has changed. Returns whether the change removed
+    /// this broker from the group.
     pub fn follow_members(&mut self) -> bool {
         if !std::mem::take(&mut self.controller.members_changed) {
             return false;
@@ -93,8 +95,9 @@ impl ControllerHandler<'_> {
         self.fail_forwarded(cx, |request| request.ticks_left == 0);
     }
 
-    /// Transfers the leadership of the metadata's group to another broker. That is due if this broker stops, drains or
-    /// was removed, and leads no lane any more. It is also due if its disk has stalled. True if the group has to work.
+    /// Transfers the metadata leadership to another broker. A transfer is due if this broker is stopping, draining or
+    /// removed, and no longer leads any lane. It is also due if this broker's disk has stalled. Returns true if the
+    /// Raft group needs to run.
     pub fn transfer_group_leadership(&mut self, cx: &Cx<'_>) -> bool {
         let controller = &mut *self.controller;
         if !controller.is_leading() || !controller.is_transfer_tick() {
@@ -103,7 +106,7 @@ impl ControllerHandler<'_> {
         let directory = self.lanes[LANE].log().config().directory;
         let is_stalled =
             self.lanes.is_directory_stalled(directory) || controller.group.is_disk_stalled();
-        // The leader of the group takes the restore points, which need the bucket and the time.
+        // The Raft leader creates the restore points, which depend on the bucket and the clock.
         let is_unfit = cx.fitness.unfit.contains(&cx.config.broker);
         let is_done_here = is_unfit || self.lifecycle.must_not_lead(cx) && !leads_lanes(cx);
         if !is_stalled && (!is_done_here || controller.group.has_proposals()) {
@@ -115,14 +118,15 @@ impl ControllerHandler<'_> {
             return false;
         };
         if let Some(node) = controller.group.node_mut() {
-            // Fails if this broker does not lead any more.
+            // Fails if this broker is no longer the leader.
             _ = node.transfer_leader(successor);
         }
         true
     }
 
-    /// Takes the report of a replica on this broker to the controller leader. Returns the command that it calls for, if
-    /// this broker leads. Without a known leader the report is lost; replicas repeat it while it holds.
+    /// Delivers a local replica's report to the controller leader. If this broker is the leader, returns the command
+    /// that the report calls for. If no leader is known, the report is dropped; replicas resend a report for as long as
+    /// it applies.
     pub fn on_own_lane_report(&mut self, cx: &mut Cx<'_>, report: LaneReport) -> Option<Command> {
         if self.controller.is_leading() {
             return self.controller.on_lane_report(cx.config, cx.config.broker, report);
@@ -132,8 +136,8 @@ impl ControllerHandler<'_> {
         None
     }
 
-    /// A broker has restarted. If its previous process was the controller leader, an election starts at once. True if the
-    /// group has to work.
+    /// Called when a broker has restarted. If its previous process was the controller leader, an election starts
+    /// immediately. Returns true if the Raft group needs to run.
     pub fn on_former_process_ended(&mut self, broker: BrokerId) -> bool {
         let Some(node) = self.controller.group.node_mut() else { return false };
         tracing::debug!(%broker, "broker restarted");
@@ -141,7 +145,8 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// The link to shard 0 of a broker is lost, and messages in flight with it. The group has to work.
+    /// Called when the link to a broker's shard 0 is lost, along with any messages in flight. The caller must then run
+    /// the Raft group.
     pub fn on_link_lost(&mut self, broker: BrokerId) {
         self.controller.on_send_failed(member_id(broker), true);
         self.controller.on_link_lost(broker);
@@ -155,7 +160,7 @@ impl ControllerHandler<'_> {
         self.fail_forwarded(cx, |request| request.leader == broker);
     }
 
-    /// The directory of the metadata has failed, or the metadata cannot be read.
+    /// Called when the metadata directory has failed, or the metadata cannot be read.
     pub fn fail(&mut self, cx: &mut Cx<'_>) {
         self.controller.metadata.fail();
         let unknown = Refusal::new(
@@ -165,8 +170,8 @@ impl ControllerHandler<'_> {
         self.leave_group(cx, METADATA_LOST, unknown);
     }
 
-    /// Leaves the group when the broker stops: once the log of lane 0 has stopped, or at once if `is_overdue`. A leader
-    /// that cannot write but still sends heartbeats would prevent the election of another one.
+    /// Leaves the Raft group at shutdown, either once the log of lane 0 has stopped, or immediately if `is_overdue`. A
+    /// leader that cannot write but still sends heartbeats would prevent a new election.
     pub fn stop(&mut self, cx: &mut Cx<'_>, is_overdue: bool) {
         let is_log_stopped = self.lanes[LANE].state() == LaneState::Stopped;
         if self.controller.group.node().is_some() && (is_overdue || is_log_stopped) {
@@ -176,7 +181,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Leaves the Raft group for good, because this broker was removed from the cluster. False if it has done so before.
+    /// Leaves the Raft group permanently, because this broker was removed from the cluster. Returns false if it has
+    /// already left.
     pub fn leave_cluster(&mut self, cx: &mut Cx<'_>) -> bool {
         if !self.controller.metadata.remove_self() {
             return false;

@@ -1,5 +1,5 @@
 //! Topic descriptions for clients: settings, leader and replicas of each partition, and the addresses of all brokers. A
-//! single broker lists only itself.
+//! standalone broker lists only itself.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,8 @@ pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
         + if has_peers(view) { BROKERS_MAX * BROKER_BYTES + copies * REPLICA_BYTES } else { 0 }
 }
 
-/// Describes a topic. `own`: the layout of this broker. `epoch_here`: epoch of a lane led by a single broker.
+/// Describes a topic. `own` is this broker's layout, and `epoch_here` gives the epoch of a lane led by a standalone
+/// broker.
 fn topic_info(
     view: &View,
     topic: &Topic,
@@ -110,7 +111,7 @@ fn brokers(view: &View) -> Brokers {
     let place = |broker: &corelog_controller::BrokerRecord| BrokerPlace {
         id: broker.id,
         address: broker.address,
-        // An older client computes the shard of a follower from this number, and so stays out of the pools.
+        // An older client computes a follower's shard from this number, which keeps that client out of the pools.
         shards: broker.layout().ordinary_shards(),
         incarnation: broker.incarnation,
         rack: broker.rack.to_string(),

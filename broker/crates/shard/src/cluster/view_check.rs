@@ -1,16 +1,18 @@
-//! Keeps asking a quorum whether this broker's view of the metadata is current.
+//! Continually confirms with a quorum that this broker's view of the metadata is current.
 //!
-//! A request about topics waits for a round that begins after its arrival. Without requests a round begins twice a
-//! second, so that the broker notices by itself when it is out of date. `read_index.rs` of the Raft node explains a round.
+//! A topic request waits for a round that starts after the request arrived. Even without requests, a round starts twice
+//! a second, so that the broker notices on its own when it is out of date. The Raft node's `read_index.rs` explains how
+//! a round works.
 
 use corelog_base::limits::GROUP_TICK_MS;
 use corelog_controller::raft::{RaftNode, ReadProgress};
 
-/// Ticks between two rounds that no request has asked for.
+/// Ticks between rounds when no request asks for one.
 const PAUSE_TICKS: u64 = 500 / GROUP_TICK_MS;
-/// After a round has been open for so many ticks, requests are refused at once. An election takes less.
+/// Once a round has been open for this many ticks, requests are refused immediately. An election takes less time than
+/// this.
 const OVERDUE_TICKS: u64 = 1_000 / GROUP_TICK_MS;
-/// After so many ticks the health reports the broker as out of date.
+/// After this many ticks, the health check reports the broker as out of date.
 const OUT_OF_DATE_TICKS: u64 = 3_000 / GROUP_TICK_MS;
 
 /// The round that a request waits for.
@@ -21,25 +23,25 @@ pub(crate) struct ViewTicket(u64);
 pub(crate) struct ViewCheck {
     /// Makes the numbers on the wire differ from those of this broker's earlier processes.
     salt: u64,
-    /// Last round that is complete. The open round has the next number.
+    /// The last completed round. The open round has the next number.
     completed: u64,
     /// Last round that a request waits for.
     wanted: u64,
     state: RoundState,
-    /// Ticks since the open round began, or since the last one was complete.
+    /// Ticks since the open round started, or since the last round completed.
     ticks: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RoundState {
     Paused,
-    /// The round is open, and its messages have to be sent, for the first time or again.
+    /// The round is open, and its messages need to be sent or resent.
     Unsent,
     Sent,
 }
 
 impl ViewCheck {
-    /// `life`: a random number per process.
+    /// `life` is a random number chosen once per process.
     pub fn new(life: u64) -> Self {
         Self {
             salt: life.rotate_left(32),
@@ -61,14 +63,15 @@ impl ViewCheck {
         self.repeat();
     }
 
-    /// Has the open round sent again: its messages may be lost, or the leader has changed.
+    /// Schedules the open round to be resent, because its messages may have been lost or the leader has changed.
     pub(super) fn repeat(&mut self) {
         if self.state == RoundState::Sent {
             self.state = RoundState::Unsent;
         }
     }
 
-    /// Takes the next step. True if the node may have messages to send, and another step may be possible.
+    /// Advances the check by one step. Returns true if the node may have messages to send, and another step may be
+    /// possible.
     pub(super) fn advance(&mut self, node: &mut RaftNode) -> bool {
         match self.state {
             RoundState::Paused if self.wanted > self.completed || self.ticks >= PAUSE_TICKS => {
@@ -92,7 +95,7 @@ impl ViewCheck {
         ticket.0 <= self.completed
     }
 
-    /// Whether a request would probably wait in vain.
+    /// Whether a request would probably time out if it waited.
     pub fn is_overdue(&self) -> bool {
         self.state != RoundState::Paused && self.ticks >= OVERDUE_TICKS
     }

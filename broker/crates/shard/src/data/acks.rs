@@ -1,6 +1,6 @@
-//! Acknowledgments: when a producer learns that its batch reached the requested durability level.
+//! Acknowledgments, which tell a producer that its batch has reached the requested durability level.
 //!
-//! Errors in this file are indefinite: the batch may survive a failed directory or a passed deadline.
+//! Errors in this file are indefinite: the batch may survive even though the directory failed or the deadline passed.
 
 use std::mem::take;
 
@@ -48,8 +48,8 @@ impl ProduceHandler<'_> {
         self.lanes[lane].push_pending(pending);
     }
 
-    /// Acknowledges a batch that is already in the log, with the offset that it got the first time. Now, or when it
-    /// reaches the requested level.
+    /// Acknowledges a batch that is already in the log, with its original offset, either now or when it reaches the
+    /// requested level.
     #[inline(never)]
     pub(crate) fn acknowledge_duplicate(
         &mut self,
@@ -65,7 +65,7 @@ impl ProduceHandler<'_> {
             log.flush_now();
         }
         let appended = Appended {
-            // The duplicate waits for the last entry in the log: its own may have left the queue already.
+            // The duplicate waits for the last entry in the log, because its own entry may have left the queue already.
             lsn: Lsn(log.next_lsn().0 - 1),
             partition_at: 0,
             base_offset: known.base_offset,
@@ -107,7 +107,8 @@ impl ProduceHandler<'_> {
         }
     }
 
-    /// Records a batch whose producer gets its answer now. Returns its stage times, if the recorder or the producer wants them.
+    /// Records a batch that is being acknowledged now. Returns its stage times, if the recorder or the producer wants
+    /// them.
     #[inline]
     fn record(
         &mut self,
@@ -130,7 +131,8 @@ impl ProduceHandler<'_> {
         stages
     }
 
-    /// Every entry up to and including this LSN is committed: acknowledges the batches that waited for it.
+    /// Acknowledges the batches that were waiting for a commit, now that every entry up to and including this LSN is
+    /// committed.
     pub(crate) fn on_committed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, through: Lsn) {
         let now = cx.now.monotonic;
         while let Some(pending) = self.lanes[lane].pending_mut().pop_through(through) {
@@ -144,8 +146,8 @@ impl ProduceHandler<'_> {
         self.lanes[lane].on_answered_through(through);
     }
 
-    /// Acknowledges a batch of a replicated lane now if it has reached its level, as a duplicate may have. Otherwise
-    /// the batch waits.
+    /// Acknowledges a batch on a replicated lane now if it has already reached its level, which can happen for a
+    /// duplicate. Otherwise the batch waits.
     #[inline]
     fn await_ack_level(
         &mut self,
@@ -170,7 +172,7 @@ impl ProduceHandler<'_> {
         self.lanes[lane].push_pending(pending);
     }
 
-    /// Replicated lane: more entries may be durable here, in the memory of a quorum, or committed.
+    /// Called on a replicated lane when more entries may be locally durable, in the memory of a quorum, or committed.
     pub(crate) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if let Some(through) = self.lanes[lane].log().committed_end().0.checked_sub(1) {
             self.on_committed(cx, lane, Lsn(through));
@@ -184,7 +186,7 @@ impl ProduceHandler<'_> {
         self.acknowledge_early(cx, lane, Durability::QuorumMemory, memory_end);
     }
 
-    /// Acknowledges the batches below `end` that asked for exactly this level, which is below a commit.
+    /// Acknowledges the batches below `end` that asked for exactly this level, which is weaker than a commit.
     fn acknowledge_early(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, level: Durability, end: Lsn) {
         for position in self.lanes[lane].pending_mut().advance_level(level, end) {
             if let Some((caller, reached)) =
@@ -196,7 +198,7 @@ impl ProduceHandler<'_> {
         }
     }
 
-    /// The lane's data directory failed: batches that are not durable may or may not survive.
+    /// Called when the lane's data directory has failed. Batches that are not yet durable may or may not survive.
     pub(crate) fn fail_pending(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.fail_pending_with(cx, lane, STORAGE_FAILED);
     }
@@ -223,7 +225,7 @@ impl ProduceHandler<'_> {
     }
 }
 
-/// `bytes`: size of the stored entry. 0 for a duplicate, which added none.
+/// `bytes` is the size of the stored entry, or 0 for a duplicate, which adds no entry.
 #[inline]
 fn new_pending_ack(new: &NewBatch, appended: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
     PendingAck {

@@ -1,4 +1,4 @@
-//! Opens and closes the partitions of this shard's lanes, as the metadata says.
+//! Opens and closes the partitions of this shard's lanes according to the metadata.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::lanes::Lanes;
 use crate::lanes::inspection::BatchRules;
 use crate::lanes::partitions::{Partitions, open_in_log};
 
-/// Borrows what changes when partitions come and go.
+/// Borrows the state that changes when partitions are opened or closed.
 pub(crate) struct Assignment<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a mut Partitions,
@@ -19,7 +19,7 @@ pub(crate) struct Assignment<'a> {
 }
 
 impl Assignment<'_> {
-    /// Starts to serve the partitions of a lane that was just added.
+    /// Starts serving the partitions of a newly added lane.
     pub fn open_partitions_in(&mut self, cx: &Cx<'_>, id: LaneId) {
         let Some(lane) = self.lanes.index_of(id) else { return };
         let view = Arc::clone(cx.view);
@@ -32,7 +32,7 @@ impl Assignment<'_> {
         self.lanes[lane].open_partitions(cx);
     }
 
-    /// Starts to serve new partitions of a topic, and applies its settings to all.
+    /// Starts serving a topic's new partitions, and applies its settings to all of its partitions.
     pub fn open_partitions(&mut self, cx: &Cx<'_>, topic: &Topic) {
         let rules = BatchRules::of(topic, cx.config);
         for (partition, link) in topic.partitions() {

@@ -1,10 +1,11 @@
-//! Counts the records that a consumer will get from an offset on, and finds the first of them: its lag.
+//! Computes a consumer's lag: counts the records that it will receive from a given offset, and finds the first of them.
 //!
-//! Markers, aborted records and offsets that compaction has removed are no lag. Only the batches' headers tell them apart,
-//! and monitors ask for every partition of every group. So the search reads little, and counts the unread offsets as records.
-//! A consumer that has caught up gets exactly 0, and one that is far behind an upper bound.
+//! Markers, aborted records and offsets removed by compaction do not count as lag. Only the batch headers identify
+//! them, but monitoring tools query every partition of every group. The search therefore reads only a little, and
+//! counts the unread offsets as records. A consumer that has caught up gets exactly 0, and one that is far behind gets
+//! an upper bound.
 //!
-//! The records of open transactions count, since they may be committed. `offsets.rs` runs the reads.
+//! Records of open transactions count, because they may still be committed. `offsets.rs` runs the reads.
 
 use corelog_base::io::memory::Piece;
 use corelog_log::{Log, Read};
@@ -16,22 +17,24 @@ use corelog_protocol::message::OffsetsAnswer;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// A longer backlog is not counted exactly. Without aborted records it has a real one near its start, and needs no read.
+/// A longer backlog is not counted exactly. Unless it contains aborted records, it has a real record near its start, so
+/// no read is needed.
 pub(super) const EXACT_OFFSETS_MAX: u64 = 1_000;
 
-/// Bytes of one read.
+/// Size of one read, in bytes.
 pub(super) const READ_BYTES: u32 = 16 << 10;
 
-/// The search ends after so many bytes once it has found a record, and after the larger number in any case.
+/// The search stops after this many bytes once it has found a record, and after the larger limit below in any case.
 const COUNTED_BYTES_MAX: u64 = 64 << 10;
 const SKIPPED_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct BacklogSearch {
-    /// The offsets below this one are counted.
+    /// Offsets below this one have been counted.
     next: Offset,
     record_count: u64,
-    /// Append time of the first record. While there is none: that of the last batch, if the search ends early.
+    /// Append time of the first record. Until one is found, this is the append time of the last batch, in case the
+    /// search stops early.
     oldest_time: Option<i64>,
     read_bytes: u64,
     /// A read has failed, so the remaining offsets count as records.
@@ -43,7 +46,8 @@ impl BacklogSearch {
         Self { next: start, record_count: 0, oldest_time: None, read_bytes: 0, is_stuck: false }
     }
 
-    /// The offset to read from. `None`: the search is over. `bounds`: those from its beginning.
+    /// Returns the offset to read from, or `None` if the search is over. `bounds` are the bounds from when the search
+    /// started.
     pub fn next_read(&self, bounds: &OffsetsAnswer) -> Option<Offset> {
         let has_enough = match self.record_count {
             0 => self.read_bytes >= SKIPPED_BYTES_MAX,
@@ -55,7 +59,7 @@ impl BacklogSearch {
         (self.next < bounds.committed_end && !has_enough && !self.is_stuck).then_some(self.next)
     }
 
-    /// Takes the answer to a read. While the log waits or is busy, nothing changes.
+    /// Handles the result of a read. Nothing changes while the log is waiting or busy.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -88,7 +92,8 @@ impl BacklogSearch {
         self.next = entry.next_offset().min(bounds.committed_end).max(self.next);
         let offset_count = self.next.0.saturating_sub(first.0);
 
-        // Behind the last stable offset all offsets count, so that clients can tell when a group waits for a transaction.
+        // Past the last stable offset, all offsets count, so that clients can tell when a group is waiting for a
+        // transaction.
         let header = BatchHeader::decode(body).ok().filter(|_| first < bounds.stable_end);
         let is_aborted = log.aborted_range(bounds.partition, entry.base_offset, body).is_some();
         let record_count = match header {
@@ -103,7 +108,7 @@ impl BacklogSearch {
         self.record_count += record_count;
     }
 
-    /// The answer of a search that is over. `now_ms`: the leader's clock.
+    /// The result of a finished search. `now_ms` is the time on the leader's clock.
     pub fn answer(&self, bounds: &OffsetsAnswer, now_ms: i64) -> OffsetsAnswer {
         let end = bounds.committed_end.0;
         let backlog = self.record_count + end.saturating_sub(self.next.0);

@@ -1,4 +1,5 @@
-//! The lanes' side of a restore point. A lane's leader does the steps of `corelog_history::cut` when the controller asks.
+//! The lane side of creating a restore point. A lane's leader runs the steps of `corelog_history::cut` at the
+//! controller's request.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +12,29 @@ use crate::Cx;
 use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
 
-/// Longest time for which the journals of transactions are held back.
+/// Maximum time for which the transaction journals are held back.
 const HOLD_MAX: Nanos = Nanos::from_millis(250);
-/// Ticks without a message after which an attempt is abandoned. A pause of the process counts as one.
+/// An attempt is abandoned after this many ticks without a message. A process pause counts as one tick.
 const SILENT_TICKS_MAX: u32 = 50;
 
-/// The attempt in which each lane of this shard takes part.
+/// The restore point attempt that each of this shard's lanes is participating in.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts(BTreeMap<LaneId, LaneCut>);
 
 #[derive(Debug)]
 struct LaneCut {
     attempt: u64,
-    /// The leadership that has begun the attempt.
+    /// The leader epoch in which the attempt started.
     epoch: Epoch,
-    /// The last step that was begun.
+    /// The last step that was started.
     step: CutStep,
-    /// From `Hold` on: the records in the lane's journals of transactions at that step.
+    /// The number of records in the lane's transaction journals at the `Hold` step. Valid from that step on.
     journal_records: u64,
     silent_ticks: u32,
 }
 
 impl Cuts {
-    /// Does a step, or repeats its answer. Returns `None` if the lane is not ready yet.
+    /// Runs a step, or repeats its reply. Returns `None` if the lane is not ready yet.
     pub fn on_step(
         &mut self,
         cx: &mut Cx<'_>,
@@ -101,7 +102,7 @@ impl Cuts {
         answer
     }
 
-    /// Abandons the attempts that their controller has given up.
+    /// Drops the attempts that their controller has abandoned.
     pub fn on_tick(&mut self, lanes: &mut Lanes) {
         self.0.values_mut().for_each(|cut| cut.silent_ticks += 1);
         for (lane, _) in self.0.extract_if(.., |_, cut| cut.silent_ticks > SILENT_TICKS_MAX) {

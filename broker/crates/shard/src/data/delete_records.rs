@@ -1,5 +1,5 @@
-//! Requests to delete the records of a partition below an offset. The leader's log moves the log start; a request waits
-//! here until that is committed.
+//! Requests to delete a partition's records below an offset. The leader's log advances the log start offset, and the
+//! request waits here until that change is committed.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, UNKNOWN_PARTITION};
 use corelog_api::{Caller, Refusal, Reply};
@@ -19,11 +19,11 @@ use crate::step::loan::Places;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Requests that may wait on one shard. Each step looks at all of them.
+/// Limits the requests that may wait on one shard, because each step checks all of them.
 pub(crate) type DeletionPlaces = Places<128>;
 const WAIT_MS_MAX: u32 = 60_000;
 
-/// A request whose log start is not committed yet.
+/// A request whose new log start offset is not committed yet.
 #[derive(Debug)]
 pub(crate) struct Deletion {
     caller: Caller,
@@ -74,7 +74,7 @@ impl DeletionHandler<'_> {
         });
     }
 
-    /// Returns the index of the partition's lane, if its log can take the request.
+    /// Returns the index of the partition's lane, if its log can accept the request.
     fn check(&self, cx: &Cx<'_>, request: DeleteRecords) -> Result<LaneIndex, Refusal> {
         if self.groups.is_home(request.partition) {
             return Err(INTERNAL_TOPIC);
@@ -95,7 +95,7 @@ impl DeletionHandler<'_> {
         Ok(at)
     }
 
-    /// Answers the requests that have an outcome.
+    /// Replies to the requests that have an outcome.
     pub fn answer_finished(&mut self, cx: &mut Cx<'_>) {
         self.waiting.retain(|deletion| {
             let Some(outcome) = deletion.outcome(self.lanes, cx.now.monotonic) else { return true };
@@ -110,7 +110,8 @@ impl Deletion {
         self.deadline
     }
 
-    /// The new log start, or why the wait ends without it. `None` while the request has to wait.
+    /// Returns the new log start offset, or the reason why the request failed. Returns `None` while the request still
+    /// has to wait.
     fn outcome(&self, lanes: &Lanes, now: Monotonic) -> Option<Result<Offset, Refusal>> {
         let lane = &lanes[self.lane];
         if lane.state() != LaneState::Serving

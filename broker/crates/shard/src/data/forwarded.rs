@@ -11,7 +11,6 @@ use crate::step::loan::Loan;
 use crate::step::work::{Payer, cost};
 use crate::{Cx, LaneIndex};
 
-/// The result of an attempt to append a forwarded batch.
 #[derive(PartialEq, Eq)]
 enum Attempt {
     /// The batch is appended or refused, and its copy is released.
@@ -45,7 +44,8 @@ impl ProduceHandler<'_> {
             return;
         }
 
-        // A sending shard paces its clients to one share. So only an account that sends through several shards is refused.
+        // A sending shard throttles its clients to one share, so only an account that sends through several shards is
+        // refused.
         let mut loan = Loan::of_account(&cx.ledgers.borrowed, account, Use::Requests);
         loan.set(cx.memory.capacity(new.batch.slot));
         if loan.charge().held_by_account() > share::ceiling(cx.ledgers.borrowed.capacity(), 0) {
@@ -55,7 +55,7 @@ impl ProduceHandler<'_> {
         self.lanes[lane].waiting_mut().push_forwarded(new, loan);
     }
 
-    /// Gives a backlog its turn. Returns whether its oldest batch has ended.
+    /// Tries to append the oldest batch of a backlog. Returns whether that batch was appended or refused.
     pub fn append_next_forwarded(
         &mut self,
         cx: &mut Cx<'_>,

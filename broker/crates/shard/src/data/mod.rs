@@ -1,4 +1,4 @@
-//! Requests about the records of partitions: produce, fetch, watch, offsets, deletion.
+//! Requests that operate on partition records: produce, fetch, watch, offsets and deletion.
 
 pub mod acks;
 pub mod assignment;

@@ -1,7 +1,7 @@
-//! Offsets requests: the bounds of partitions, and searches for a record by append time or timestamp, or for a lag. A search
-//! may read the disk, so the queries of a request run one after the other.
+//! Offsets requests, which return partition bounds, search for a record by append time or timestamp, or compute a lag.
+//! A search may read from disk, so the queries of a request run sequentially.
 //!
-//! A search pauses while its client has read more than its quota, and ends when its client leaves.
+//! A search pauses while its client is over its read quota, and is canceled when the client disconnects.
 
 use std::collections::BTreeSet;
 
@@ -33,13 +33,13 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Work of one request in its turn. The last batch may exceed it.
+/// Work budget of one request per turn. The last batch may exceed it.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
 /// After this time, a throttled request starts no more searches. The client then gets the finished results before it
 /// times out, and retries only the rest.
 const QUOTA_WAIT_MAX: Nanos = Nanos::from_secs(5);
-/// A paused request looks again at this interval, and so notices a raised quota.
+/// A paused request rechecks its quota at this interval, so that it notices when the quota is raised.
 const QUOTA_PAUSE_MAX: Nanos = Nanos::from_millis(500);
 
 #[derive(Debug)]
@@ -56,12 +56,13 @@ struct OffsetsJob {
 
 #[derive(Debug)]
 struct Searching {
-    /// Has the bounds from the beginning of the search. A client that finds no record starts at this high watermark.
+    /// Holds the bounds from when the search started. A client that finds no record starts at this high watermark.
     answer: OffsetsAnswer,
     search: Search,
-    /// The search has called the log. It then runs to its end, or its client would pay for the same bytes again.
+    /// Whether the search has called the log. If so, it runs to completion, because otherwise its client would pay for
+    /// the same bytes again.
     is_begun: bool,
-    /// The last call has left a result for the next call to collect.
+    /// Whether the last call left a result for the next call to collect.
     awaits_result: bool,
 }
 
@@ -72,16 +73,16 @@ enum Search {
         time: i64,
     },
     Timestamp(TimestampSearch),
-    /// The index looks for the first batch of a long backlog.
+    /// Looking up the first batch of a long backlog in the index.
     BacklogStart(Offset),
     Backlog(BacklogSearch),
-    /// The search by timestamp is on the helper thread.
+    /// The timestamp search is running on the helper thread.
     Offloaded(Pending<TimestampSearch>),
     /// The answer is complete.
     Done,
 }
 
-/// The state of a search after a call of the log.
+/// The state of a search after a call to the log.
 enum Progress {
     Continues,
     Waits(ReadId),
@@ -97,11 +98,12 @@ enum Progress {
 pub(crate) struct OffsetsJobs {
     jobs: Jobs<OffsetsJob>,
     by_caller: CallerIndex,
-    /// Requests that wait for their quota, by the end of their pause.
+    /// Requests that are waiting for quota, ordered by the end of their pause.
     paused: BTreeSet<(Monotonic, JobId)>,
     /// Requests that continue at the end of this step, or in the next turn.
     ready: Turns<JobId>,
-    /// Requests whose search has met a corrupt record in this lane, until [`Self::end_at_corruption`].
+    /// Requests whose search hit a corrupt record, each with the affected lane. They stay here until
+    /// [`Self::end_at_corruption`] is called.
     damaged: Vec<(JobId, LaneIndex)>,
     codec: Codec,
 }
@@ -116,7 +118,7 @@ impl OffsetsJobs {
         self.ready.demand()
     }
 
-    /// Repeats the call of the log that a request was waiting for.
+    /// Retries the log call that a request was waiting for.
     pub fn retry(&mut self, id: JobId) {
         self.ready.push_back(id);
     }
@@ -133,8 +135,8 @@ impl OffsetsJobs {
         }
     }
 
-    /// Ends the requests of these callers, whose client has left. Returns the callers, which have no reply yet.
-    /// The log ends their reads by itself.
+    /// Cancels the requests of these callers, whose client has disconnected. Returns the callers that still need a
+    /// reply. The log finishes their reads on its own.
     pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let ids = self.by_caller.jobs_of(callers);
         ids.into_iter().filter_map(|id| Some(self.remove(cx, id)?.caller)).collect()
@@ -160,7 +162,7 @@ impl OffsetsJobs {
         }
     }
 
-    /// A lookup that read the disk is complete.
+    /// Called when a lookup that read from disk completes.
     pub fn on_lookup(&mut self, cx: &Cx<'_>, id: JobId, lookup: Lookup) {
         if let Some(searching) = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut()) {
             searching.on_lookup(cx, lookup);
@@ -168,7 +170,7 @@ impl OffsetsJobs {
         }
     }
 
-    /// A read from the disk is complete. Releases its pieces.
+    /// Called when a disk read completes. Releases its pieces.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -238,7 +240,7 @@ impl OffsetsHandler<'_> {
         self.run(cx, id, 0);
     }
 
-    /// Continues the requests that are ready, as far as this round allows.
+    /// Continues the requests that are ready, as far as this pass allows.
     pub(crate) fn run_ready(&mut self, cx: &mut Cx<'_>) {
         while let OffsetsJobs { jobs, ready, .. } = &mut *self.offsets
             && let Some((turn, id)) =
@@ -379,7 +381,7 @@ impl Searching {
                 let start = start.max(bounds.log_start);
                 let is_far = bounds.committed_end.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
                 if is_far && lane.log().is_in_bucket((partition, 0), start) {
-                    // Monitors ask often, and must neither wait for the bucket nor pay for its requests.
+                    // Monitoring tools ask often, and must neither wait for the bucket nor incur bucket request costs.
                     answer.offset_at = Some(start);
                     Search::Done
                 } else if is_far && !lane.log().has_aborted(partition) {
@@ -393,7 +395,7 @@ impl Searching {
         Ok(Self { answer, search, is_begun: false, awaits_result: false })
     }
 
-    /// `None` while the search goes on.
+    /// Returns `None` while the search is still running.
     fn final_answer(&self, cx: &Cx<'_>) -> Option<OffsetsAnswer> {
         match &self.search {
             Search::Done => Some(self.answer),
@@ -416,7 +418,7 @@ impl Searching {
         }
     }
 
-    /// Lets the helper thread search a batch. Ends the search if its account has no room for the copy.
+    /// Hands a batch to the helper thread to search. Ends the search if its account has no memory left for the copy.
     fn offload(&mut self, cx: &mut Cx<'_>, loan: &Loan, id: JobId, batch: CostlyBatch) {
         let bytes = batch.body.len();
         match std::mem::replace(&mut self.search, Search::Done) {
@@ -432,7 +434,7 @@ impl Searching {
         }
     }
 
-    /// Does the next step of the search.
+    /// Runs the next step of the search.
     fn call_log(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, codec: &mut Codec) -> Progress {
         cx.work.add(cost::LOOKUP);
         let log = lane.log_mut();
@@ -509,9 +511,9 @@ impl Searching {
                 self.search = Search::Backlog(BacklogSearch::new(found.offset));
                 return;
             }
-            // A record that was committed during the search lies beyond the answer's high watermark.
+            // A record that was committed during the search is past the high watermark in the reply.
             Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
-                // A record from a leader whose clock was ahead has the age 0.
+                // A record from a leader whose clock was ahead gets an age of 0.
                 let age_ms = |time| cx.now.wall.0.saturating_sub(time).max(0).cast_unsigned();
                 self.answer.offset_at = Some(found.offset);
                 self.answer.age_ms = found.append_time.map(age_ms);

@@ -1,12 +1,14 @@
-//! Produce requests: check the batch once, append it once. The acknowledgment is in `acks`.
+//! Produce requests: each batch is checked once and appended once. Acknowledgments are handled in `acks`.
 //!
 //! Every refusal in this file is definite: the batch was not appended.
 //!
-//! The dialect of a Kafka client differs in these rules, and in those of `sequences`:
-//! - Its records are checked just before the append, compressed ones too. A wrong maximum timestamp is corrected.
-//! - Its retry is recognized by sequence and record count alone, since some clients build the batch again.
-//! - Its batch is appended even if the lane has forgotten the producer, since some clients cannot recover from a refusal.
-//!   That does not hold behind an unconfirmed batch of the same connection, which could never be stored afterwards.
+//! A Kafka client is treated differently in the following ways, and in those described in `sequences`:
+//! - Its records, including compressed ones, are checked just before the append. A wrong maximum timestamp is
+//!   corrected.
+//! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
+//! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
+//!   refusal. This does not apply after an unconfirmed batch on the same connection, since that batch could then never
+//!   be stored.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
@@ -49,12 +51,12 @@ use crate::{Cx, LaneIndex};
 /// Why a batch was not appended.
 pub(super) enum NotAppended {
     Wait,
-    /// The caller lets the helper thread inspect the batch, and tries again afterwards.
+    /// The caller must have the helper thread inspect the batch, and then retry.
     Costly,
     /// The batch is new, and its transaction is not open in the lane.
     NeedsJoin,
     Refused(Refusal),
-    /// The caller has its answer already, which names the faulty records.
+    /// The caller has already received a reply that lists the invalid records.
     Answered,
 }
 
@@ -124,7 +126,7 @@ impl ProduceHandler<'_> {
         Flow::Done
     }
 
-    /// Checks and appends a batch that lies in the receive buffer of its connection.
+    /// Checks and appends a batch that is in its connection's receive buffer.
     #[inline(always)]
     fn on_received(
         &mut self,
@@ -182,7 +184,7 @@ impl ProduceHandler<'_> {
         outcome
     }
 
-    /// Takes the copy of a batch from another shard. It has no receive buffer to wait in, so it joins a queue.
+    /// Accepts a batch copied from another shard. It has no receive buffer to wait in, so it is queued.
     fn on_forwarded(
         &mut self,
         cx: &mut Cx<'_>,
@@ -194,7 +196,8 @@ impl ProduceHandler<'_> {
         let checked = CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
-        // One copy waits in the queue, and the commit takes another one. The sender has checked the account's share.
+        // One copy waits in the queue, and the write group needs another. The sender has already checked the account's
+        // share.
         let line = if bytes.len() <= QUIET_BYTES { Line::SmallAccount } else { Line::Admitted };
         if 2 * bytes.len() > cx.room_below(line) {
             return Err(self.memory_refusal(cx, &produce, bytes.len() as u32).into());
@@ -247,7 +250,7 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    /// As [`Self::append_batch`], at the only level that a transaction may rely on.
+    /// Like [`Self::append_batch`], but at the only durability level that a transaction may rely on.
     #[inline(never)]
     pub(super) fn append_transactional(
         &mut self,
@@ -285,7 +288,7 @@ impl ProduceHandler<'_> {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
         }
-        // The log bounds its commits. So the account matters only if the batch has to wait, or if memory is short.
+        // The log limits its write groups, so the account matters only if the batch has to wait or memory is short.
         let is_ample = !may_wait && cx.can_hold(batch.len as usize);
         if !is_ample
             && !loans::has_room_for_batch(cx, self.connections.sessions(), caller, batch, is_busy)
@@ -308,7 +311,7 @@ impl ProduceHandler<'_> {
         OVERLOADED
     }
 
-    /// Makes the batch of a bulk producer wait, if it would lengthen the flush that a quiet producer is about to need.
+    /// Delays a bulk producer's batch if it would lengthen an fsync that a quiet producer is about to need.
     #[inline(always)]
     pub(super) fn admit_to_window(
         &mut self,
@@ -336,7 +339,7 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    /// Keeps the slices of other accounts from delaying the commit of a batch that was just appended.
+    /// Keeps other accounts' time slices from delaying the write group of a batch that was just appended.
     #[inline(never)]
     pub(super) fn pause_for_commit(
         &self,
@@ -352,7 +355,8 @@ impl ProduceHandler<'_> {
         }
     }
 
-    /// Appends a checked batch, or finds that it is stored already. Either way `acks` takes over its caller.
+    /// Appends a checked batch, or detects that it is already stored. Either way, `acks` takes over the reply to its
+    /// caller.
     pub(super) fn append_batch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -390,7 +394,7 @@ impl ProduceHandler<'_> {
                 DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
-                // No checksum covers the header of a query, so only the whole batch is refused for its sequence.
+                // No checksum covers a query's header, so only a full batch is refused because of its sequence.
                 _ if is_query => {}
                 refused => {
                     cx.counters.batches_out_of_sequence += 1;
@@ -448,7 +452,7 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    /// Refuses a batch that has come too late, or whose lane takes none now.
+    /// Refuses a batch that arrived too late, or whose lane is not accepting batches right now.
     #[inline(always)]
     fn check_lane(
         &self,
@@ -498,8 +502,8 @@ impl ProduceHandler<'_> {
         announced.map_err(|error| self.on_append_error(lane, error))
     }
 
-    /// Applies the rules of the topic and of the dialect to a new batch, and appends it.
-    /// `is_inspected`: the batch belongs to an atomic write, whose records were checked before it began.
+    /// Applies the rules of the topic and of the dialect to a new batch, and appends it. `is_inspected` means that the
+    /// batch belongs to an atomic write, whose records were checked before it began.
     #[inline(never)]
     fn inspect_and_append(
         &mut self,
@@ -515,7 +519,7 @@ impl ProduceHandler<'_> {
             cx.counters.batches_invalid += 1;
             return Err(NotAppended::Refused(BATCH_TOO_LARGE));
         }
-        // A batch that has to wait comes here again. It is inspected only when it can be appended.
+        // A batch that has to wait passes through here again, so inspect it only once it can be appended.
         let room =
             self.lanes[lane].log_mut().check_room_for_batch(&mut cx.io(), batch.len as usize);
         room.map_err(|error| self.on_append_error(lane, error))?;
@@ -534,7 +538,7 @@ impl ProduceHandler<'_> {
             }
         };
 
-        // The producer's entry must be the one that followers and recovery derive from the stored batch.
+        // The producer entry must match the one that followers and recovery derive from the stored batch.
         let mut patched;
         let (body, producer) = if rules.stamps_append_time() {
             (Body::Stamped(batch), entry.producer.map(ProducerInfo::without_crc))
@@ -584,7 +588,7 @@ impl ProduceHandler<'_> {
     }
 }
 
-/// The number of the producer's open transaction in the lane. That of another principal does not count.
+/// The number of the producer's open transaction in the lane. Another principal's transaction does not count.
 #[inline(always)]
 fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
     let unfinished = log.transactions().get(batch.producer)?;
@@ -673,8 +677,8 @@ const COMMIT_BACKLOG_FULL: Refusal = Refusal {
     ..OVERLOADED
 };
 
-/// The lane takes no batches, since too few replicas have disk space for a quorum. Meanwhile expired segments are
-/// deleted.
+/// The lane accepts no batches, because too few replicas have disk space to form a quorum. Expired segments are deleted
+/// in the meantime.
 const FOLLOWER_DISKS_FULL: Refusal = Refusal {
     retry_after_ms: 20 * RETRY_AFTER_MS,
     ..Refusal::new(

@@ -11,9 +11,10 @@ use crate::Cx;
 use crate::lanes::batch::NewBatch;
 use crate::lanes::lane::Lane;
 
-/// Time that a producer may wait for a former leader to answer. librdkafka's `socket.timeout.ms` is a minute.
+/// How long a producer may wait for a reply from a former leader. librdkafka's `socket.timeout.ms` is one minute.
 const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
-/// The same for a producer that the lane does not know. It is short, since a forgotten producer waits in vain.
+/// The same window for a producer that the lane does not know. It is short, because a forgotten producer gains nothing
+/// by waiting.
 const FIRST_BATCH_WINDOW: Nanos = Nanos::from_secs(5);
 
 const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {
@@ -42,15 +43,17 @@ pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) ->
     }
 }
 
-/// Whether a batch of an unknown producer is appended with any sequence. Some of Kafka's clients cannot recover from a refusal.
+/// Whether a batch from an unknown producer is appended regardless of its sequence. Some Kafka clients cannot recover
+/// from a refusal.
 pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
     let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
-    // In version 2 every transaction begins at 0. So this batch has overtaken one that a former leader has refused.
+    // In version 2, every transaction starts at sequence 0, so this batch must have overtaken one that a former leader
+    // refused.
     let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
     !follows_unconfirmed && !has_overtaken
 }
 
-/// Replaces an answer after which a Kafka client would lose a record, or store one twice.
+/// Replaces a reply that would cause a Kafka client to lose or duplicate a record.
 #[cold]
 pub(super) fn kafka_refusal(
     cx: &Cx<'_>,
@@ -61,8 +64,9 @@ pub(super) fn kafka_refusal(
     let Dialect::Kafka { follows_unconfirmed, .. } = new.dialect else { return None };
     let batch = new.checked.producer?;
 
-    // The missing batch may be with the former leader. Told of a gap, librdkafka would raise its epoch, and repeat its
-    // unanswered batches. Behind an unconfirmed batch, the connection's `Unconfirmed::awaits_retry` picks the error.
+    // The former leader may still have the missing batch. If we reported a gap, librdkafka would bump its epoch and
+    // resend its unacknowledged batches. After an unconfirmed batch, the connection's `Unconfirmed::awaits_retry` picks
+    // the error.
     let may_lack_first = result == DedupResult::Unknown
         && batch.sequence != 0
         && !new.checked.is_transactional
@@ -74,8 +78,9 @@ pub(super) fn kafka_refusal(
         return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
     }
 
-    // After an abort, librdkafka gives the sequence of an unanswered batch to other records. Only a batch of the open
-    // transaction can have a retry. Storing this one would be wrong too: it may be a late copy of the aborted batch.
+    // After an abort, librdkafka reuses the sequence of an unacknowledged batch for other records, so only a batch of
+    // the open transaction can be a retry. Storing this batch would be wrong too, because it may be a late copy of the
+    // aborted batch.
     let open = lane
         .log()
         .transactions()

@@ -1,8 +1,9 @@
-//! Finds a record by its timestamp: the first at or after a time, or the one with the highest timestamp.
+//! Finds a record by timestamp: either the first one at or after a given time, or the one with the highest timestamp.
 //!
-//! The search moves forward through the partition. It takes turns at two steps: the log's index skips records that
-//! cannot match, then a read brings the next batches. Only a batch whose header promises a match is unpacked. Its match
-//! may lie below the log start, so the search may take several rounds. `offsets.rs` runs the steps.
+//! The search moves forward through the partition, alternating between two steps: the log's index skips records that
+//! cannot match, and then a read fetches the next batches. A batch is unpacked only if its header indicates a match.
+//! That match may be below the log start offset, so the search may take several iterations. `offsets.rs` runs the
+//! steps.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::SLICE_WORK;
@@ -16,7 +17,7 @@ use corelog_protocol::ids::Offset;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// Bytes of one read: the distance between two points of the log's index.
+/// Size of one read in bytes, equal to the distance between two entries of the log's index.
 pub(super) const READ_BYTES: u32 = 64 << 10;
 
 /// The next step of a search.
@@ -24,7 +25,7 @@ pub(super) const READ_BYTES: u32 = 64 << 10;
 pub(super) enum SearchStep {
     Skip,
     Read,
-    /// This replica cannot read the record at the offset. The shard finds out whether another one can.
+    /// This replica cannot read the record at this offset. The shard checks whether another replica can.
     Corrupt(Offset),
     Done(Result<Option<FoundRecord>, ErrorCode>),
 }
@@ -32,11 +33,12 @@ pub(super) enum SearchStep {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct FoundRecord {
     pub offset: Offset,
-    /// `None`: the record is unreadable, and may match.
+    /// `None` if the record is unreadable, in which case it may match.
     pub timestamp: Option<i64>,
 }
 
-/// A batch that the search cannot open within a step. It goes on with [`TimestampSearch::search_batch`] on the helper thread.
+/// A batch that is too costly to unpack within a step. The search continues on the helper thread with
+/// [`TimestampSearch::search_batch`].
 pub(super) struct CostlyBatch {
     pub entry: EntryHeader,
     pub body: Vec<u8>,
@@ -69,7 +71,7 @@ impl TimestampSearch {
         }
     }
 
-    /// Takes the answer of the index. While the log waits or is busy, the step stays the same.
+    /// Handles the result of an index lookup. The step does not change while the log is waiting or busy.
     pub fn on_skipped(&mut self, lookup: Lookup) {
         self.step = match lookup {
             Lookup::Found(Some(located)) => {
@@ -83,7 +85,7 @@ impl TimestampSearch {
         };
     }
 
-    /// Takes the answer to a read, like [`Self::on_skipped`].
+    /// Handles the result of a read, like [`Self::on_skipped`].
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -111,7 +113,8 @@ impl TimestampSearch {
         None
     }
 
-    /// Ends a search that has met a corrupt record. `is_retriable`: a repair or another leader will soon serve the record.
+    /// Ends a search that hit a corrupt record. `is_retriable` means that a repair or another leader will soon make the
+    /// record available.
     pub fn end_at_corruption(&mut self, is_retriable: bool) {
         if let SearchStep::Corrupt(offset) = self.step {
             self.step = match is_retriable {
@@ -121,7 +124,7 @@ impl TimestampSearch {
         }
     }
 
-    /// Stops after a slice. The next round reads the remaining batches again.
+    /// Stops after one time slice. The next iteration rereads the remaining batches.
     fn search_entries(
         &mut self,
         cx: &mut Cx<'_>,
@@ -149,7 +152,7 @@ impl TimestampSearch {
         None
     }
 
-    /// Searches a batch, and moves behind it. Changes nothing if that exhausts the effort.
+    /// Searches a batch and advances past it. Changes nothing if the search exhausts the effort budget.
     pub fn search_batch(
         &mut self,
         codec: &mut Codec,
@@ -198,7 +201,8 @@ impl TimestampSearch {
         self.filter.offsets.start = self.filter.offsets.start.max(offset);
     }
 
-    /// The unreadable records may have the answer. A consumer that starts there skips nothing, and learns of the damage.
+    /// The unreadable records may contain the match. A consumer that starts there skips nothing, and finds out about
+    /// the damage.
     fn unreadable_at(&self, offset: Offset) -> SearchStep {
         SearchStep::Done(match self.filter.wants_highest {
             true => Err(ErrorCode::RangeCorrupt),

@@ -1,4 +1,4 @@
-//! Appends the batches of a host to its lane, and pauses after the log has refused one.
+//! Appends a host's batches to its lane, and backs off after the log refuses one.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::OVERLOADED;
@@ -12,9 +12,9 @@ use crate::Cx;
 use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, Contents, append_refusal};
 
-/// Requests are refused while so many records wait for the log.
+/// Requests are refused while this many records are waiting for the log.
 const BACKLOG_MAX: usize = 1_024;
-/// Pause after a failed append.
+/// Backoff after a failed append.
 const RETRY: Nanos = Nanos::from_millis(200);
 
 const RESERVE_SPENT: &str = "the disk is full, and so is the part of `free_bytes_min` that groups and queues may use: \
@@ -25,7 +25,7 @@ pub struct Appender {
     failure: Option<Failure>,
 }
 
-/// The log has refused a batch, for example because the reserve of its disk is spent.
+/// Records that the log refused a batch, for example because its disk reserve is exhausted.
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     refusal: Refusal,
@@ -33,12 +33,12 @@ struct Failure {
 }
 
 impl Appender {
-    /// Why the journal must not grow now, if so.
+    /// The reason why the journal must not grow right now, if any.
     pub fn refusal(&self, journal: &Journal<impl JournalRecord>) -> Option<Refusal> {
         self.failure().or((journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED))
     }
 
-    /// The refusal of the last append, during the pause that follows it.
+    /// The refusal of the last append, for as long as the backoff after it lasts.
     pub fn failure(&self) -> Option<Refusal> {
         self.failure.map(|failure| failure.refusal)
     }
@@ -85,7 +85,7 @@ impl Appender {
         self.failure.is_some()
     }
 
-    /// Allows the next attempt if the pause after a failure is over.
+    /// Allows the next attempt if the backoff after a failure has elapsed.
     pub fn forget_old_failure(&mut self, now: Monotonic) {
         self.failure.take_if(|failure| failure.retry_at <= now);
     }

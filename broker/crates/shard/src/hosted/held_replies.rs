@@ -1,4 +1,4 @@
-//! Replies that wait until the state behind them is committed. Their bytes count against the shard's budget.
+//! Replies that are held until the state they depend on is committed. Their bytes count against the shard's budget.
 
 use std::collections::VecDeque;
 
@@ -23,9 +23,9 @@ pub struct HeldReplies<T> {
 #[derive(Debug)]
 pub struct HeldReply<T> {
     pub recipient: Recipient,
-    /// A refusal waits too: it was decided from state that may not be committed.
+    /// A refusal is held too, because it was based on state that may not be committed.
     pub result: Result<T, Refusal>,
-    /// End of the journal when the reply was made.
+    /// End offset of the journal when the reply was created.
     journal_end: Offset,
     deadline: Monotonic,
     loan: Loan,

@@ -1,7 +1,8 @@
 //! Runs one state machine on its partition, from the replay to the end of the leadership.
 //!
-//! The machine runs ahead of the log: a request changes it at once. That is safe because the host holds each reply until
-//! the commit, and because the machine is dropped with the leadership. The next leader replays only what is committed.
+//! The machine runs ahead of the log: a request changes it immediately. That is safe because the host holds each reply
+//! until the commit, and because the machine is dropped when the leadership ends. The next leader replays only what is
+//! committed.
 
 use std::ops::Range;
 
@@ -30,7 +31,7 @@ pub trait StateMachine: Default {
     /// A successful reply while it is held.
     type Reply;
 
-    /// Names the state in log lines.
+    /// The name of the state in log lines.
     const NAME: &'static str;
 
     /// Applies a committed record of the object with this name.
@@ -45,7 +46,7 @@ pub trait StateMachine: Default {
     /// The counter of committed snapshots.
     fn snapshot_counter(counters: &mut ShardCounters) -> &mut u64;
 
-    /// The reply is committed, and is sent now.
+    /// Called when the reply is committed and about to be sent.
     fn on_reply_sent(
         &mut self,
         cx: &mut Cx<'_>,
@@ -53,7 +54,7 @@ pub trait StateMachine: Default {
         committed_end: Offset,
     ) -> Reply;
 
-    /// The caller will never get this reply: its commit is overdue, or its connection is closed.
+    /// Called when the caller will never get this reply, because its commit is overdue or the connection has closed.
     fn on_reply_dropped(&mut self, _: &Cx<'_>, _: &mut Journal<Self::Record>, _: Self::Reply) {}
 }
 
@@ -65,7 +66,7 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// `None` if this shard does not serve the partition now.
+    /// Returns `None` if this shard is not currently serving the partition.
     pub fn of(partition: PartitionId, partitions: &Partitions, lanes: &Lanes) -> Option<Self> {
         let index = partitions.get(partition)?.lane();
         let lane = &lanes[index];
@@ -93,7 +94,7 @@ pub struct Host<M: StateMachine> {
 enum Snapshot {
     NotDue,
     Due,
-    /// Other records may lie between those of the snapshot.
+    /// Other records may be interleaved with the snapshot's records.
     Writing {
         start: Offset,
     },
@@ -109,7 +110,7 @@ pub struct Serving<'a, M: StateMachine> {
 }
 
 impl<M: StateMachine> Host<M> {
-    /// `read_owner` must lead the host's completed reads to [`Self::on_read`].
+    /// `read_owner` must route the host's completed reads to [`Self::on_read`].
     pub fn new(partition: PartitionId, leadership: Leadership, read_owner: ReadOwner) -> Self {
         Self {
             partition,
@@ -131,25 +132,25 @@ impl<M: StateMachine> Host<M> {
         self.journal.start_at(replayed.end);
         self.bytes_since_snapshot = replayed.bytes;
         if replayed.has_gaps {
-            // The next replay then begins behind the lost records.
+            // The next replay then starts after the lost records.
             self.snapshot = Snapshot::Due;
         }
         Some(replayed)
     }
 
-    /// A read from the disk is complete. Reads that the replay has not started are ignored.
+    /// Called when a disk read completes. Ignores reads that the replay did not start.
     pub fn on_read(&mut self, cx: &Cx<'_>, lane: &Lane, id: ReadId, read: Read, pieces: &[Piece]) {
         if let Some(replay) = &mut self.replay {
             replay.reader.on_read(cx, lane, id, read, pieces);
         }
     }
 
-    /// Returns whether the replay has met a corrupt entry since the last call. The replay then waits for the repair.
+    /// Returns whether the replay has hit a corrupt entry since the last call. The replay then waits for the repair.
     pub fn take_damage(&mut self, now: Monotonic) -> bool {
         self.replay.as_mut().is_some_and(|replay| replay.reader.take_damage(now))
     }
 
-    /// `None` during the replay.
+    /// Returns `None` during the replay.
     pub fn serving(&mut self) -> Option<Serving<'_, M>> {
         let Self { machine, journal, appender, replies, replay, .. } = self;
         replay.is_none().then_some(Serving { machine, journal, appender, replies })
@@ -164,7 +165,8 @@ impl<M: StateMachine> Host<M> {
         self.send_replies(cx, connections, lane);
         self.advance_snapshot(cx, lane);
         self.append_journal(cx, lane);
-        // The log refuses the journal, for example after a disk failure. Callers need not wait for their deadline to learn that.
+        // The log is refusing the journal, for example after a disk failure. Callers should not have to wait for their
+        // deadline to find that out.
         if self.appender.has_failed() && self.journal.backlog() > 0 {
             self.fail_replies(cx, connections);
         }
@@ -216,7 +218,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Appends one batch, if the lane takes batches now. Its commit brings the step for the next one.
+    /// Appends one batch, if the lane is accepting batches. Its commit triggers the step that appends the next one.
     fn append_journal(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         self.appender.forget_old_failure(cx.now.monotonic);
         if self.journal.backlog() == 0 || !self.appender.is_ready(lane) {
@@ -258,7 +260,8 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Ends the host, and fails its held replies. Returns the machine, in which further requests may wait.
+    /// Closes the host and fails its held replies. Returns the state machine, which may still have requests waiting in
+    /// it.
     pub fn close(mut self, cx: &mut Cx<'_>, connections: &mut Connections) -> M {
         self.fail_replies(cx, connections);
         self.machine
@@ -282,7 +285,7 @@ impl<M: StateMachine> Host<M> {
         lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
     }
 
-    /// Offset behind the last record that the log has taken.
+    /// The offset after the last record that the log has accepted.
     pub fn appended_end(&self, lane: &Lane) -> Offset {
         lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.next_offset)
     }
@@ -292,7 +295,7 @@ impl<M: StateMachine> Host<M> {
         self.journal.backlog() > 0
     }
 
-    /// Whether a read, a commit or room in the log would give the host work.
+    /// Whether a read, a commit or free space in the log would give the host work.
     pub fn is_busy(&self) -> bool {
         !self.is_replayed()
             || self.has_backlog()
@@ -300,7 +303,7 @@ impl<M: StateMachine> Host<M> {
             || self.snapshot != Snapshot::NotDue
     }
 
-    /// When the replay has to continue. Everything else follows a commit, or can wait for a periodic run.
+    /// When the replay has to continue. Everything else is triggered by a commit, or can wait for a periodic run.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         self.replay.as_ref()?.reader.next_deadline(now)
     }

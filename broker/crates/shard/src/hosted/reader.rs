@@ -12,9 +12,9 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use crate::Cx;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-/// Pause after a read that the log could not serve.
+/// Backoff after a read that the log could not serve.
 const PAUSE: Nanos = Nanos::from_millis(20);
-/// Pause before a corrupt entry is read again.
+/// Backoff before rereading a corrupt entry.
 const REPAIR_PAUSE: Nanos = Nanos::from_millis(200);
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub enum Reader {
         id: ReadId,
     },
     Done(Found),
-    /// The read has met a corrupt entry, and the shard does not know that yet.
+    /// The read hit a corrupt entry, and the shard has not been notified yet.
     Damaged,
     Paused {
         until: Monotonic,
@@ -41,16 +41,16 @@ pub enum Reader {
 
 #[derive(Debug)]
 pub enum Found {
-    /// Whole entries. Compaction has removed the offsets from `from` on that they skip.
-    /// Each entry has one of the `notes`.
+    /// Whole entries, each with one item in `notes`. Any offsets at or after `from` that they skip were removed by
+    /// compaction.
     Entries { from: Offset, bytes: Vec<u8>, notes: Vec<EntryNote> },
-    /// The answer to [`Reader::start_extent`]. It has no bytes if the read has failed.
+    /// The result of [`Reader::start_extent`]. It has no bytes if the read failed.
     Extent { from: Offset, extent: Extent },
     /// No replica can read these offsets.
     Lost(Range<Offset>),
 }
 
-/// The log's knowledge of a batch at the time of its read. The log may forget it afterwards.
+/// What the log knew about a batch when it was read. The log may forget this afterwards.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryNote {
     pub is_aborted: bool,
@@ -59,7 +59,7 @@ pub struct EntryNote {
 }
 
 impl Reader {
-    /// Whether a read may be started. Ends a pause that is over.
+    /// Whether a read may be started. Also clears a backoff that has elapsed.
     pub fn is_free(&mut self, now: Monotonic) -> bool {
         if matches!(*self, Self::Paused { until } if until <= now) {
             *self = Self::Idle;
@@ -67,7 +67,7 @@ impl Reader {
         matches!(self, Self::Idle)
     }
 
-    /// Reads about `bytes` from an offset on. `owner` must lead the completed read to [`Self::on_read`].
+    /// Reads about `bytes` bytes, starting at an offset. `owner` must route the completed read to [`Self::on_read`].
     pub fn start(
         &mut self,
         cx: &mut Cx<'_>,
@@ -88,8 +88,8 @@ impl Reader {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Returns a reader of these positions in the segment with the offset `from`, for the queues.
-    /// `None` if the log would not read that offset from the disk.
+    /// Returns a reader for these positions in the segment that contains the offset `from`. Used by the queues. Returns
+    /// `None` if the log would not read that offset from disk.
     pub fn start_extent(
         cx: &mut Cx<'_>,
         lane: &mut Lane,
@@ -108,17 +108,17 @@ impl Reader {
         })
     }
 
-    /// Starts no read for a moment.
+    /// Backs off briefly before the next read.
     pub fn pause(&mut self, now: Monotonic) {
         *self = Self::Paused { until: now + PAUSE };
     }
 
-    /// Whether this is the running read of a partition's batches.
+    /// Whether this is the in-flight read of a partition's batches.
     pub fn awaits(&self, wanted: PartitionId, read: ReadId) -> bool {
         matches!(*self, Self::Reading { partition, id, .. } if partition == wanted && id == read)
     }
 
-    /// A read from the disk is complete. It may be that of an earlier leadership.
+    /// Called when a disk read completes. The read may belong to an earlier leadership.
     pub fn on_read(
         &mut self,
         cx: &Cx<'_>,
@@ -180,7 +180,7 @@ impl Reader {
         None
     }
 
-    /// Returns whether a read has met a corrupt entry since the last call.
+    /// Returns whether a read has hit a corrupt entry since the last call.
     pub fn take_damage(&mut self, now: Monotonic) -> bool {
         let is_damaged = matches!(self, Self::Damaged);
         if is_damaged {

@@ -1,4 +1,4 @@
-//! Reads a partition from its log start to its end, and folds the records into a state machine.
+//! Reads a partition from its log start offset to its end, and folds the records into a state machine.
 
 use corelog_base::codec::DecodeError;
 use corelog_base::limits::RECEIVE_BYTES;
@@ -12,7 +12,7 @@ use super::reader::{Found, Reader};
 use crate::Cx;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-/// Reads from the log's cache complete at once. This limit keeps a long replay from holding up the shard.
+/// Reads from the log's cache complete immediately. This limit keeps a long replay from holding up the shard.
 const READS_PER_STEP: usize = 4;
 
 /// A replay in progress.
@@ -22,14 +22,15 @@ pub struct Replay {
     read_owner: ReadOwner,
     pub reader: Reader,
     so_far: Replayed,
-    /// A record has an unknown format. The replay never ends, since serving without the record could break every promise.
+    /// Set if a record has an unknown format. The replay then never completes, because serving without the record could
+    /// break any guarantee.
     has_failed: bool,
 }
 
 /// The result of a replay.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Replayed {
-    /// Offset behind the last replayed record.
+    /// The offset after the last replayed record.
     pub end: Offset,
     pub bytes: usize,
     /// Records were skipped because no replica can read them.
@@ -58,7 +59,8 @@ impl Replay {
                 return None;
             }
             if self.so_far.end < bounds.log_start {
-                // The log start has overtaken the replay. The skipped records may have removed state that is loaded.
+                // The log start offset has overtaken the replay. The skipped records may have removed state that is
+                // already loaded.
                 self.so_far = Replayed { end: bounds.log_start, ..Replayed::default() };
                 *machine = M::default();
             }
@@ -112,7 +114,7 @@ impl Replay {
         for entry in Entries::new(entries) {
             let (header, body) = entry.map_err(|_| DecodeError)?;
             let batch = BatchView::parse(body).map_err(|_| DecodeError)?;
-            // The log start may lie inside the first batch.
+            // The log start offset may be in the middle of the first batch.
             let skipped = self.so_far.end.0.saturating_sub(header.base_offset.0) as usize;
             for decoded in decode_batch(&batch).skip(skipped) {
                 let (name, record) = decoded?;

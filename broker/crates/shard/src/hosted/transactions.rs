@@ -1,7 +1,7 @@
-//! Runs a transaction coordinator for each partition of `__transactions` that this shard leads. The rules are in
-//! `corelog_coordinator::transaction`, and the lanes' side is in `data/transactions/`.
+//! Runs a transaction coordinator for each partition of `__transactions` that this shard leads. The coordinator logic
+//! is in `corelog_coordinator::transaction`, and the lane side is in `data/transactions/`.
 //!
-//! A request that needs the previous transaction to end first is *parked* here, and handled again after each change.
+//! A request that needs the previous transaction to end first is parked here, and retried after each change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,13 +30,13 @@ use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Interval at which new homes are loaded, transactions time out, and decisions are repeated.
+/// Interval at which new coordinator partitions are loaded, transactions are timed out, and decisions are resent.
 const TICK: Nanos = Nanos::from_millis(100);
-/// The same while no home here has an unfinished transaction.
+/// The tick interval while no coordinator partition on this shard has an unfinished transaction.
 const IDLE_TICK: Nanos = Nanos::from_millis(500);
-/// Time for which a request may be parked.
+/// How long a request may stay parked.
 const PARKED_MAX: Nanos = Nanos::from_secs(3);
-/// Estimate of the heap bytes of a parked request, with the longest id.
+/// Estimated heap bytes of a parked request, assuming the longest id.
 const PARKED_BYTES: usize = 2 << 10;
 
 const LOADING: Refusal =
@@ -83,7 +83,7 @@ pub(crate) struct Coordinators {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
     homes: BTreeMap<PartitionId, Home>,
-    /// Whether a home is loading, has records or replies that wait, or has changed in this step.
+    /// Whether any coordinator partition is loading, has pending records or replies, or has changed in this step.
     is_busy: bool,
     tick_at: Monotonic,
     wall: WallWatch,
@@ -96,9 +96,9 @@ pub(crate) struct Coordinators {
 struct Home {
     host: Host<Coordinator>,
     parked: VecDeque<Parked>,
-    /// The high watermark at the last run. `None`: a request or a message has come since.
+    /// The high watermark at the last run, or `None` if a request or a message has arrived since.
     seen_end: Option<Offset>,
-    /// Until then the journal is not appended, since the lanes are being cut for a restore point.
+    /// The journal is not appended before this time, because the lanes are being cut for a restore point.
     held_until: Monotonic,
 }
 
@@ -107,12 +107,12 @@ struct Parked {
     caller: Caller,
     request: Coordination,
     until: Monotonic,
-    /// The bytes of the request, in the account of its sender.
+    /// The request's bytes, charged to its sender's account.
     charge: Charge,
 }
 
 impl Coordinators {
-    /// Learns the homes when the internal topic has been created.
+    /// Picks up the coordinator partitions once the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.partitions.is_empty()
             && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
@@ -122,7 +122,7 @@ impl Coordinators {
         }
     }
 
-    /// The partition of the home with this number. `None` until the internal topic exists.
+    /// The coordinator partition with this number. Returns `None` until the internal topic exists.
     pub fn home(&self, number: u32) -> Option<PartitionId> {
         self.partitions.get(number as usize).copied()
     }
@@ -143,7 +143,7 @@ impl Coordinators {
         bounds.map(|bounds| bounds.next_offset.0).sum()
     }
 
-    /// Lets the homes in this lane append nothing before this time.
+    /// Keeps the coordinator partitions in this lane from appending before this time.
     pub fn hold_journals(&mut self, lane: LaneIndex, until: Monotonic) {
         for home in self.homes.values_mut().filter(|home| home.host.leadership().lane == lane) {
             home.held_until = until;
@@ -169,7 +169,7 @@ impl Coordinators {
         visit("transactions_timed_out", self.counts.timed_out);
     }
 
-    /// A read from the disk for a loading home is complete.
+    /// Called when a disk read for a loading coordinator partition completes.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -185,7 +185,7 @@ impl Coordinators {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Returns a lane in which a loading home has met a corrupt entry since the last call.
+    /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
         self.homes
             .values_mut()
@@ -236,7 +236,7 @@ impl CoordinatorsHandler<'_> {
         self.connections.reply(cx, caller, result);
     }
 
-    /// Handles a message of a lane. It is dropped unless this shard can serve it, and the lane repeats it.
+    /// Handles a message from a lane. If this shard cannot serve it, the message is dropped and the lane resends it.
     pub fn on_message(&mut self, cx: &mut Cx<'_>, producer: ProducerId, message: CommitMessage) {
         let partition = match message {
             CommitMessage::Confirm { .. } => self.load(cx, producer_home(producer)),
@@ -249,19 +249,19 @@ impl CoordinatorsHandler<'_> {
         }
     }
 
-    /// Returns the partition of a home that this shard leads and has replayed.
+    /// Returns the coordinator partition with this number, if this shard leads it and has replayed it.
     fn load(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
         let partition = self.coordinators.home(number).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let home = self.coordinators.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
-        // A short state is replayed at once, so that the first request need not be repeated.
+        // Replay a short state immediately, so that the first request does not have to be retried.
         home.continue_load(cx, self.lanes);
         home.seen_end = None;
         self.coordinators.is_busy = true;
         if home.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
     }
 
-    /// As [`Self::load`], for a request that adds to the journal.
+    /// Like [`Self::load`], but for a request that adds to the journal.
     fn admit(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
         let partition = self.load(cx, number)?;
         let serving =
@@ -273,7 +273,7 @@ impl CoordinatorsHandler<'_> {
             .map_or(Ok(partition), Err)
     }
 
-    /// Answers a request, holds its answer, or parks it.
+    /// Replies to a request, holds its reply, or parks the request.
     fn execute(&mut self, cx: &mut Cx<'_>, partition: PartitionId, mut parked: Parked) {
         let caller = parked.caller;
         let result = self.change(cx, partition, |coordinator, context| {
@@ -313,7 +313,7 @@ impl CoordinatorsHandler<'_> {
         );
     }
 
-    /// Calls the coordinator of a home. `None` during its replay.
+    /// Calls the coordinator of a coordinator partition. Returns `None` during its replay.
     fn change<R>(
         &mut self,
         cx: &mut Cx<'_>,
@@ -338,7 +338,8 @@ impl CoordinatorsHandler<'_> {
         Some(change(machine, &mut context))
     }
 
-    /// Loads homes, appends journals, sends the replies that are committed, and adds the messages for lanes to `out`.
+    /// Loads coordinator partitions, appends journals, sends the replies that are committed, and adds the messages for
+    /// lanes to `out`.
     pub fn advance(&mut self, cx: &mut Cx<'_>, out: &mut Vec<CommitMessage>) {
         let now = cx.now.monotonic;
         let is_tick = self.coordinators.tick_at <= now;
@@ -394,7 +395,7 @@ impl CoordinatorsHandler<'_> {
         let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
         home.continue_load(cx, self.lanes);
 
-        // Only a commit, a tick or a request (which clears `seen_end`) can let parked requests and messages go on.
+        // Only a commit, a tick or a request (which clears `seen_end`) can unblock parked requests and messages.
         let lane = home.host.leadership().lane;
         let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
         if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
@@ -422,7 +423,7 @@ impl CoordinatorsHandler<'_> {
         }
     }
 
-    /// Ends the waiting requests of these callers. Their changes stay in the journal.
+    /// Cancels the waiting requests of these callers. Their changes stay in the journal.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         for home in self.coordinators.homes.values_mut() {
             home.host.cancel(cx, self.connections, callers);
@@ -435,14 +436,14 @@ impl CoordinatorsHandler<'_> {
         }
     }
 
-    /// The shard stops: ends all homes, and fails their waiting requests.
+    /// Called at shutdown. Closes all coordinator partitions and fails their waiting requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         for home in std::mem::take(&mut self.coordinators.homes).into_values() {
             home.close(cx, self.connections);
         }
     }
 
-    /// Drops the coordinator of a leadership that has ended, and creates the one of a new leadership.
+    /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
         let homes = &mut self.coordinators.homes;
@@ -473,7 +474,7 @@ impl Home {
         }
     }
 
-    /// Whether the home has appended records whose commit it has not seen yet.
+    /// Whether the coordinator partition has appended records that it has not yet seen committed.
     fn awaits_commit(&self, lanes: &Lanes) -> bool {
         self.seen_end < Some(self.host.appended_end(&lanes[self.host.leadership().lane]))
     }

@@ -1,7 +1,7 @@
-//! A batch on its way into a lane. The shard that receives it checks it once.
+//! A batch on its way into a lane. It is checked once, by the shard that receives it.
 //!
-//! The result of the check travels with the batch. A shard to which the batch is forwarded reads only its header again.
-//! The records of a Kafka client are checked later, in `inspection`.
+//! The result of the check travels with the batch, so a shard that the batch is forwarded to only rereads its header. A
+//! Kafka client's records are checked later, in `inspection`.
 
 use corelog_api::{Caller, Dialect};
 use corelog_base::account::Account;
@@ -20,7 +20,7 @@ pub struct CheckedBatch {
     pub record_count: u32,
     /// Producer id, epoch and sequence. `None` for a batch without a producer id.
     pub producer: Option<ProducerInfo>,
-    /// Only the header has come, as a query: the batch may be acknowledged, but never appended.
+    /// Whether only the header was sent, as a query. Such a batch may be acknowledged, but is never appended.
     pub is_query: bool,
     pub is_transactional: bool,
 }
@@ -124,7 +124,7 @@ impl NewBatch {
     }
 }
 
-/// Deadline of a produce request that was received at this time. `Monotonic::NEVER`: none.
+/// Deadline of a produce request that was received at this time, or `Monotonic::NEVER` if it has none.
 pub fn deadline_of(produce: &Produce, received_at: Monotonic) -> Monotonic {
     match produce.timeout_ms {
         0 => Monotonic::NEVER,

@@ -1,9 +1,9 @@
-//! Keeps a bulk producer from putting megabytes in front of a quiet producer's record.
+//! Keeps a bulk producer from queuing megabytes ahead of a quiet producer's record.
 //!
-//! A record is durable only after all entries before it, and a lane takes about 5 MiB before it is busy. So while a quiet
-//! producer writes to this shard, each lane takes only a *window* of bulk data, and then flushes that first.
-//! Quiet records that have arrived meanwhile get a commit of their own, before the next window.
-//! Without a quiet producer there is no window.
+//! A record is durable only after all earlier entries are, and a lane accepts about 5 MiB before it reports busy. So
+//! while a quiet producer is writing to this shard, each lane accepts only a limited window of bulk data, and fsyncs it
+//! before accepting more. Quiet records that arrive in the meantime get their own write group, before the next window.
+//! Without a quiet producer, there is no window.
 
 use corelog_api::Caller;
 use corelog_base::io::connection::Conn;
@@ -11,12 +11,13 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::Log;
 use corelog_protocol::ids::{Lsn, ShardId};
 
-/// About a millisecond of an SSD. The last batch may exceed it.
+/// About one millisecond of SSD writes. The last batch may exceed it.
 const WINDOW_BYTES: u64 = 512 << 10;
-/// The next record of a quiet producer is expected for this long.
+/// How long to expect another record from a quiet producer.
 const EXPECTED_FOR: Nanos = Nanos::from_secs(2);
 
-/// The latest two quiet producers of a shard that have waited for a flush. One of them may turn out to send bulk data.
+/// The two quiet producers on a shard that most recently waited for an fsync. One of them may turn out to send bulk
+/// data.
 #[derive(Debug, Default)]
 pub struct QuietProducers([QuietProducer; 2]);
 
@@ -26,7 +27,7 @@ struct QuietProducer {
     expected_until: Monotonic,
 }
 
-/// The connection of a batch. The shard is `None` for a connection of this one.
+/// The connection that a batch came from. The shard is `None` for a connection on this shard.
 #[derive(PartialEq, Eq, Debug, Default)]
 struct Origin {
     shard: Option<ShardId>,
@@ -37,9 +38,10 @@ struct Origin {
 #[derive(Debug, Default)]
 pub struct BulkWindow {
     bytes: u64,
-    /// LSN behind the last bulk batch.
+    /// The LSN after the last bulk batch.
     bulk_end: Lsn,
-    /// LSN behind the quiet batches that have waited for the bulk data. The next window opens when it is durable.
+    /// The LSN after the quiet batches that waited for the bulk data. The next window opens once the log is durable up
+    /// to here.
     end: Lsn,
 }
 
@@ -63,7 +65,7 @@ impl QuietProducers {
         self.0[0] = QuietProducer { origin, expected_until: now + EXPECTED_FOR };
     }
 
-    /// Returns whether the batch must keep to the window.
+    /// Returns whether the batch is subject to the window.
     #[inline]
     pub fn on_bulk_batch(&mut self, now: Monotonic, caller: Caller) -> bool {
         // Every bulk producer looks quiet during its first batches.
@@ -90,7 +92,7 @@ impl BulkWindow {
         self.end = self.bulk_end;
     }
 
-    /// Keeps the next window out of the commit of a quiet batch that is about to be appended.
+    /// Keeps the next window out of the write group of a quiet batch that is about to be appended.
     #[inline]
     pub fn on_quiet_batch(&mut self, log: &Log) {
         // The log may have refused the last bulk batch, or may have been truncated.
@@ -102,7 +104,7 @@ impl BulkWindow {
         }
     }
 
-    /// The log ends before the window if it has refused the last batch, or was truncated.
+    /// The log can end before the window does if it refused the last batch or was truncated.
     fn is_flushed(&self, log: &Log) -> bool {
         log.durable_end() >= self.end.min(log.next_lsn())
     }

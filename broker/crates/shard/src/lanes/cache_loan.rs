@@ -1,12 +1,13 @@
-//! Lends the idle memory of a shard to the tail caches of its lanes, so that a consumer that is a few seconds behind
-//! needs no read from the disk.
+//! Lends a shard's idle memory to the tail caches of its lanes, so that a consumer that is a few seconds behind needs
+//! no disk read.
 //!
-//! Each lane has a small cache of its own. Commits beyond it are *surplus*, and this file decides when they leave:
+//! Each lane has a small cache of its own. Write groups beyond that size are surplus, and this file decides when to
+//! evict them:
 //!
 //! - when they are old,
-//! - when the shard needs the memory or the caches are at their limit, oldest first, whichever lane has them,
-//! - at once, while the shard writes more in a second than it can lend. A large cache would not reach a second back,
-//!   and a small one makes such writes faster (decision 5).
+//! - when the shard needs the memory or the caches are at their limit (oldest first, across all lanes),
+//! - immediately, while the shard writes more per second than it can lend. Even a large cache would then cover less
+//!   than a second, and a small one makes such writes faster (decision 5).
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
@@ -17,13 +18,13 @@ use crate::step::admission::admitted_bytes;
 use crate::{Cx, ShardConfig};
 
 const SURPLUS_AGE_MAX: Nanos = Nanos::from_secs(5);
-/// Old commits leave in small portions, so that no step frees many of them.
+/// Old write groups are evicted in small increments, so that no step has to free many of them.
 const EXPIRE_EVERY: Nanos = Nanos::from_millis(5);
 const MEASURE_EVERY: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct CacheLoan {
-    /// The cache of each lane, by the lane's index. These copies spare a step the look at resting lanes.
+    /// Each lane's cache usage, by lane index. These copies save a step from visiting inactive lanes.
     caches: Vec<CacheUse>,
     /// Sums over `caches`.
     cached_bytes: usize,
@@ -37,7 +38,7 @@ pub(super) struct CacheLoan {
 #[derive(Clone, Copy, Debug, Default)]
 struct CacheUse {
     cached_bytes: usize,
-    /// Bytes on the heap. With tiny batches they reach a third of the slots.
+    /// Heap bytes. With tiny batches, these can reach a third of the bytes in slots.
     list_bytes: usize,
     oldest_surplus: Option<Monotonic>,
 }
@@ -94,7 +95,7 @@ impl CacheLoan {
         }
     }
 
-    /// An eviction gives the lane no work, so it may go on resting.
+    /// An eviction creates no work for the lane, so the lane may stay inactive.
     fn evict(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], at: usize, written_until: Monotonic) {
         lanes[at].log_mut().evict_cache_surplus(cx.memory, written_until);
         self.recount(lanes, at);
@@ -106,7 +107,7 @@ impl CacheLoan {
             return;
         }
 
-        // The counters of a reopened log begin with 0, so the sum may fall.
+        // The counters of a reopened log restart at 0, so the sum may decrease.
         let written_bytes: u64 = lanes.iter().map(|lane| lane.log().counters().bytes_data).sum();
         let bytes_per_second =
             written_bytes.saturating_sub(self.written_bytes) * 1_000 / elapsed.as_millis();
@@ -120,10 +121,12 @@ impl CacheLoan {
     }
 }
 
-/// Surplus stays only while the shard uses at most so many bytes: half of the part that clients can fill.
+/// Surplus is kept only while the shard uses at most this many bytes, which is half of the memory that clients can
+/// fill.
 ///
-/// The other half takes the requests of one step. It holds three copies of the largest batch that a topic may allow.
-/// So surplus causes no refusal of a batch. A shard whose budget is small for its frames lends less.
+/// The other half is for the requests of one step, and fits three copies of the largest batch that a topic may allow.
+/// Surplus therefore never causes a batch to be refused. A shard whose budget is small relative to its frame size lends
+/// less.
 #[inline]
 fn used_bytes_max(config: &ShardConfig) -> usize {
     let admitted = admitted_bytes(config.memory_bytes);

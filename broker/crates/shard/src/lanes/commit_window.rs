@@ -1,11 +1,13 @@
-//! [`CommitWindow`]: lets small commits grow, instead of the queue in front of a disk that is at its limit.
+//! [`CommitWindow`]: when a disk is saturated, lets small write groups grow instead of the disk's queue.
 //!
-//! Take 12 busy lanes on a disk with 3,000 operations a second. Each lane gets a write and a flush every 8 ms. If all of
-//! them queue at the disk, a record waits 4 ms for its commit to close, and then 8 ms in that queue. With four commits in
-//! flight the disk is as busy, but the second wait is under 3 ms. The other commits stay open, and take further records.
+//! Consider 12 busy lanes on a disk that handles 3,000 operations per second. Each lane gets one write and one fsync
+//! every 8 ms. If all of them queue at the disk, a record waits 4 ms for its write group to close, and then 8 ms in
+//! that queue. With four write groups in flight, the disk is just as busy, but the second wait is under 3 ms. The other
+//! write groups stay open and accept more records.
 //!
-//! A disk that works in parallel, or merges flushes, would lose by a fixed limit. So the window follows the delay, as
-//! in TCP Vegas (Brakmo and Peterson, 1995). It shrinks only while concurrent commits take much longer than lone ones.
+//! A fixed limit would slow down a disk that works in parallel or merges fsyncs. The window therefore adapts to the
+//! delay, as in TCP Vegas (Brakmo and Peterson, 1995). It shrinks only while concurrent write groups take much longer
+//! than uncontended ones.
 
 use std::collections::VecDeque;
 
@@ -13,22 +15,23 @@ use corelog_base::io::time::{Monotonic, Nanos};
 
 use crate::LaneIndex;
 
-/// Two commits keep a disk busy while the shard handles a completion. Both count as *lone*.
+/// Two write groups keep a disk busy while the shard handles a completion. Both count as uncontended.
 const SIZE_MIN: usize = 2;
-/// A commit has queued if it takes this many times as long as a lone one.
+/// A write group is considered to have queued if it takes this many times as long as an uncontended one.
 const QUEUED_FACTOR: u64 = 2;
-/// An older commit no longer counts. So the lanes on a stalled disk still send to their followers, and notice the stall.
+/// A write group older than this no longer counts, so lanes on a stalled disk still send to their followers and notice
+/// the stall.
 const AGE_MAX: Nanos = Nanos::from_millis(100);
 
-/// The small commits of one shard in one data directory. A lane has at most one of them in flight.
+/// One shard's small write groups in one data directory. A lane has at most one of them in flight.
 #[derive(Debug)]
 pub struct CommitWindow {
-    /// Limit of commits in flight. `usize::MAX` until a commit has queued, and again after a stall.
+    /// Limit on write groups in flight. `usize::MAX` until a write group has queued, and again after a stall.
     size: usize,
     /// Oldest first.
     in_flight: VecDeque<Flight>,
     waiting: VecDeque<LaneIndex>,
-    /// Moving average of the time from the start of a lone commit until it is durable.
+    /// Moving average of the time from the start of an uncontended write group until it is durable.
     lone_time: Option<Nanos>,
 }
 
@@ -36,7 +39,7 @@ pub struct CommitWindow {
 struct Flight {
     lane: LaneIndex,
     began_at: Monotonic,
-    /// Other commits that were in flight at its start.
+    /// Number of other write groups that were in flight when this one started.
     others_in_flight: usize,
 }
 
@@ -52,7 +55,8 @@ impl Default for CommitWindow {
 }
 
 impl CommitWindow {
-    /// Counts the lane's next commit as in flight. A full window queues the lane, and returns the time of its retry.
+    /// Counts the lane's next write group as in flight. If the window is full, queues the lane and returns the time at
+    /// which to retry.
     pub fn enter(&mut self, now: Monotonic, lane: LaneIndex) -> Result<(), Monotonic> {
         while self.in_flight.pop_front_if(|flight| flight.began_at + AGE_MAX <= now).is_some() {
             self.size = usize::MAX;
@@ -76,7 +80,7 @@ impl CommitWindow {
         Ok(())
     }
 
-    /// A commit of this lane is durable.
+    /// Called when one of this lane's write groups is durable.
     pub fn leave(&mut self, now: Monotonic, lane: LaneIndex) {
         let index = self.in_flight.iter().position(|flight| flight.lane == lane);
         let Some(flight) = index.and_then(|index| self.in_flight.remove(index)) else { return };
@@ -89,7 +93,7 @@ impl CommitWindow {
         if time.0 <= QUEUED_FACTOR * lone_time.0 {
             self.size = self.size.saturating_add(1);
         } else if flight.others_in_flight >= SIZE_MIN {
-            // Shrink by one, and at least below the depth at which this commit has queued.
+            // Shrink by one, and at least below the depth at which this write group queued.
             self.size = (self.size - 1).min(flight.others_in_flight).max(SIZE_MIN);
         }
     }
@@ -108,8 +112,8 @@ impl CommitWindow {
 mod tests {
     use super::*;
 
-    /// Keeps 12 lanes busy on a disk that starts a commit every `interval_us`, and completes it after `latency_us`.
-    /// Returns the most commits that were in flight, once the window has settled.
+    /// Keeps 12 lanes busy on a disk that starts a write group every `interval_us`, and completes it after
+    /// `latency_us`. Returns the maximum number of write groups in flight once the window has settled.
     fn settled_queue(window: &mut CommitWindow, interval_us: u64, latency_us: u64) -> usize {
         let mut disk = VecDeque::new();
         let mut free_at = Monotonic(0);
@@ -138,7 +142,7 @@ mod tests {
         queue_max
     }
 
-    /// A window that has known its disk to be very fast, and has shrunk.
+    /// A window that first measured a very fast disk, and has since shrunk.
     fn smallest_window() -> CommitWindow {
         CommitWindow { size: SIZE_MIN, lone_time: Some(Nanos(100_000)), ..CommitWindow::default() }
     }

@@ -1,11 +1,11 @@
-//! The move of a replica to another disk of its broker, and the pace of all copying.
+//! Moves a replica to another disk on its broker, and throttles all copying.
 //!
 //! ```text
 //! metadata     move begins ─────────────────────────────────────────► directory is switched
 //! old disk     serves ──────────────────► log stops, rest is copied ─┘                        freed
 //! new disk     cleared ─ copy, at a limited rate ─────────────────────                        serves
 //! ```
-//! The switch is one command of the metadata, so exactly one of the two copies counts at any time. Once this process has
+//! The switch is a single metadata command, so exactly one of the two copies counts at any time. Once this process has
 //! reported a complete copy, it opens the lane again only when the metadata has ended the move.
 
 use corelog_base::io::disk::DirectoryId;
@@ -18,9 +18,9 @@ use corelog_replica::LaneReport;
 use super::lane::{Lane, LaneState};
 use crate::Cx;
 
-/// A leader waits this long for a follower to take over, before it pauses all the same.
+/// Timeout for transferring leadership to a follower. After it, the leader pauses anyway.
 const TRANSFER_WAIT: Nanos = Nanos::from_secs(5);
-/// The end of a move is reported this often, until the metadata has it.
+/// The end of a move is reported at this interval until the metadata records it.
 const REPORT_EVERY: Nanos = Nanos::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,8 @@ impl Lane {
         }
     }
 
-    /// Forgets the move if the metadata has ended it, or if its copy was interrupted. `wanted`: the move in the metadata.
+    /// Forgets the move if the metadata has ended it, or if its copy was interrupted. `wanted` is the move recorded in
+    /// the metadata.
     pub fn drop_ended_move(&mut self, cx: &mut Cx<'_>, wanted: Option<DiskMove>) {
         let Some(running) = self.disk_move else { return };
         let is_wanted = wanted == Some(running.of);
@@ -75,7 +76,8 @@ impl Lane {
         }
     }
 
-    /// Whether the log should stop now, for the rest of its copy. A leader first tries to hand the lane to a follower.
+    /// Whether the log should stop now so that the rest of it can be copied. A leader first tries to hand the lane over
+    /// to a follower.
     pub fn is_ready_to_switch(&mut self, now: Monotonic) -> bool {
         let is_nearly_done = matches!(self.log.copy_state(), Some((CopyState::NearlyDone, _)));
         let Some(running) = self.disk_move.as_mut().filter(|_| is_nearly_done) else {
@@ -91,7 +93,7 @@ impl Lane {
     /// The report that ends the move, if its copy has ended and a report is due.
     pub fn due_move_report(&mut self, cx: &Cx<'_>) -> Option<LaneReport> {
         let is_complete = match self.log.copy_state()?.0 {
-            // The vote must be closed too: no promise may follow the report.
+            // The vote file must be closed too, because no promise may be made after the report.
             CopyState::Complete if self.is_closed() || self.state == LaneState::Failed => true,
             CopyState::Failed => false,
             _ => return None,
@@ -107,8 +109,8 @@ impl Lane {
         })
     }
 
-    /// On a tick: lets learners and a move to another disk go on. They get the log's new bytes on top of the rate, so they
-    /// catch up however fast the lane grows.
+    /// Called on each tick to let learners and a disk move copy more data. They get the log's new bytes on top of the
+    /// rate limit, so they catch up however fast the lane grows.
     pub fn allow_copies(&mut self, cx: &mut Cx<'_>, record: &LaneRecord) {
         let written = self.log.counters().bytes_data + self.log.counters().bytes_padding;
         let is_copied = record.target_replicas.is_some() || self.disk_move.is_some();

@@ -1,9 +1,11 @@
-//! The rules of a topic for its batches, and the check that opens a batch for them.
+//! A topic's rules for its batches, and the inspection that unpacks a batch to check them.
 //!
-//! The shard that leads the partition inspects a batch just before the append. So a retry, or a batch that is forwarded or
-//! has to wait, is not decompressed for nothing. An ordinary batch of a native client needs no inspection.
+//! The shard that leads the partition inspects a batch just before the append, so that a retry, or a batch that is
+//! forwarded or has to wait, is not decompressed needlessly. An ordinary batch from a native client needs no
+//! inspection.
 //!
-//! A batch that is too costly for a step waits where it is, while the helper thread opens a copy. It then comes here again.
+//! A batch that is too costly for one step waits where it is while the helper thread unpacks a copy. It is then
+//! inspected again.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -27,10 +29,11 @@ use crate::{Cx, LaneIndex, ShardConfig};
 /// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
-/// A result is dropped after one or two of these intervals if its batch has not come again, as after a disconnect.
+/// A result is dropped after one or two of these intervals if its batch has not been retried, for example after a
+/// disconnect.
 const SWEEP_EVERY: Nanos = Nanos::from_secs(5);
 
-/// A refusal names at most this many records of a batch.
+/// A refusal lists at most this many records of a batch.
 const NAMED_RECORDS_MAX: usize = 1_000;
 
 pub(crate) const BATCH_TOO_LARGE: Refusal = Refusal::new(
@@ -71,7 +74,7 @@ const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
      `retention.ms`; nothing was appended",
 );
 
-/// The demands of a topic on the batches of producers.
+/// The requirements that a topic imposes on producers' batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchRules {
     /// Largest batch, without Kafka's prefix.
@@ -80,9 +83,9 @@ pub struct BatchRules {
     requires_keys: bool,
     /// The append time replaces the producer's timestamps.
     stamps_append_time: bool,
-    /// The topic has [`RecordLimits`]. They are rare, so they take no room in each partition.
+    /// Whether the topic has [`RecordLimits`]. They are rare, so they are not stored in each partition.
     limits_records: bool,
-    /// No record may be delayed for so long.
+    /// A record's delay must be shorter than this.
     retention_ms: Option<NonZeroU64>,
 }
 
@@ -150,8 +153,8 @@ fn check_timestamps(
     Ok(())
 }
 
-/// Largest batch that a shard takes for any topic. It must fit into one frame to a follower or a consumer, and a queue
-/// holds records of up to an eighth of the memory.
+/// Largest batch that a shard accepts for any topic. It must fit into one frame to a follower or a consumer, and a
+/// queue holds records of up to an eighth of the memory.
 pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 8).max(config.frame_bytes_max).min(BODY_BYTES_HARD)
 }
@@ -162,11 +165,12 @@ pub(crate) struct Inspector {
     codec: Codec,
     offloaded: BTreeMap<BatchKey, Offloaded>,
     sweep_at: Monotonic,
-    /// Work for the queued writes of transactions in this round. These wait by producer, and so take no other turns.
+    /// Work spent on queued transactional writes in this pass. These writes are queued per producer, so no other fair
+    /// scheduling applies to them.
     queued_work: BTreeMap<Tenant, u64>,
 }
 
-/// Recognizes a batch when it comes again.
+/// Identifies a batch when it is inspected again.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct BatchKey {
     owner: TaskOwner,
@@ -175,31 +179,31 @@ struct BatchKey {
 }
 
 struct Offloaded {
-    /// The result is `None` if the task had no copy, and has only kept the place of its batch.
+    /// The result is `None` if the task had no copy, and served only as a placeholder for its batch.
     contents: Pending<Option<Result<Contents, PackFault>>>,
-    /// The result was there at the last sweep already.
+    /// Whether the result was already present at the last sweep.
     is_stale: bool,
 }
 
-/// The facts about a batch that only its records tell.
+/// The properties of a batch that can only be determined from its records.
 struct Contents {
     summary: RecordSummary,
     /// Indexes of the first records without a key, if the caller has asked for them.
     without_keys: Vec<u32>,
 }
 
-/// The result of an inspection that has not refused its batch.
+/// The result of an inspection that did not refuse its batch.
 pub(crate) enum Inspected {
-    /// `corrected_max` is the maximum timestamp of the records, if the header of a Kafka client has another one.
+    /// `corrected_max` is the records' maximum timestamp, if a Kafka client's header states a different one.
     Valid { corrected_max: Option<i64> },
-    /// The topic needs keys, and these records of a Kafka client have none.
+    /// The topic requires keys, and these records from a Kafka client have none.
     KeysMissing(Vec<u32>),
-    /// The batch must wait, after a call of [`Inspector::offload`].
+    /// The batch must be passed to [`Inspector::offload`], and then wait.
     Costly,
 }
 
 impl Inspector {
-    /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect demand.
+    /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect require.
     ///
     /// # Errors
     /// The first rule that the records violate.
@@ -229,7 +233,7 @@ impl Inspector {
 
         let must_open = match new.dialect {
             Dialect::Native => new.produce.check_delays,
-            // A maximum below the base is wrong, and only the records have the right one.
+            // A maximum below the base timestamp is wrong, and the correct one can only be found in the records.
             Dialect::Kafka { check_compressed, .. } => {
                 check_compressed
                     || header.compression == Compression::None
@@ -277,7 +281,7 @@ impl Inspector {
         Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }
 
-    /// `None` if the batch is too costly for this step, and the helper thread has no result yet.
+    /// Returns `None` if the batch is too costly for this step and the helper thread has no result yet.
     fn open(
         &mut self,
         cx: &mut Cx<'_>,
@@ -301,8 +305,8 @@ impl Inspector {
         (!effort.is_exhausted()).then_some(contents)
     }
 
-    /// Gives a copy of a costly batch to the helper thread, unless that has one. Without room for the copy, the batch
-    /// comes again after the earlier tasks of its account.
+    /// Gives the helper thread a copy of a costly batch, unless it already has one. If there is no memory for the copy,
+    /// the batch is retried after its account's earlier tasks.
     #[cold]
     pub fn offload(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, account: &Account, new: &NewBatch) {
         let key = BatchKey::of(cx, lane, new);
@@ -335,7 +339,7 @@ impl Inspector {
         }
     }
 
-    /// Whether the queued writes of an account have had their slice of this round.
+    /// Whether an account's queued writes have used up their time slice in this pass.
     pub fn needs_turn(&self, account: &Account) -> bool {
         self.queued_work.get(&account.tenant()).is_some_and(|work| *work >= SLICE_WORK)
     }

@@ -1,6 +1,6 @@
-//! A lane with a replica on this shard: its log, and the requests that wait for it.
+//! A lane with a replica on this shard: its log, and the requests waiting for it.
 //!
-//! The log decides when to write and flush. `pending` remembers which producers to acknowledge after that.
+//! The log decides when to write and fsync. `pending` tracks which producers to acknowledge afterwards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -45,28 +45,28 @@ pub enum ReadRole {
     Follower,
 }
 
-/// Job that waits for a read from the disk.
+/// A job that is waiting for a disk read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ReadOwner {
     Fetch(JobId),
     Offsets(JobId),
-    /// The replay of this home of consumer groups.
+    /// The replay of this group coordinator partition.
     Groups(PartitionId),
-    /// The replay of this home of transactional ids.
+    /// The replay of this transaction coordinator partition.
     Transactions(PartitionId),
     /// The work queues of this partition.
     Queues(PartitionId),
 }
 
-/// The fields are open only to this folder, whose files have the lane's methods.
+/// The fields are visible only within this folder, whose files implement the lane's methods.
 pub struct Lane {
     pub(super) id: LaneId,
     pub(super) log: Log,
     pub(super) state: LaneState,
-    /// Recovery is complete: the log may be read, even if its directory fails later.
+    /// Whether recovery is complete. From then on the log may be read, even if its directory fails later.
     pub(super) is_recovered: bool,
-    /// The log refused an append, since its commits in flight are full or its next segment is not ready. That is no full
-    /// disk. Cleared by `LogEvent::Room`.
+    /// Set when the log refused an append because its in-flight write groups are full or its next segment is not ready.
+    /// This does not mean that the disk is full. Cleared by `LogEvent::Room`.
     is_busy: bool,
     pending: PendingAcks,
     waiting: WaitingBatches,
@@ -74,7 +74,7 @@ pub struct Lane {
     /// The entries that this replica receives as a follower.
     copy_inflow: Inflow,
     pub(super) times: StageClock,
-    /// Reads from the disk that are in flight, with the jobs that wait for them.
+    /// In-flight disk reads, with the jobs that are waiting for them.
     pub(super) reads: BTreeMap<ReadId, ReadOwner>,
     /// The jobs that each load wakes.
     load_readers: BTreeMap<LoadId, BTreeSet<ReadOwner>>,
@@ -84,11 +84,11 @@ pub struct Lane {
     pub(super) traffic: Traffic,
     pub(super) meter: Option<Meter>,
     lost: LostRanges,
-    /// The move to another disk whose copy this log has begun.
+    /// The disk move for which this log has started copying.
     pub(super) disk_move: Option<RunningMove>,
-    /// Bytes that the log had written at the last allowance for copies.
+    /// Bytes that the log had written when the last copy allowance was granted.
     pub(super) written_at_allowance: Option<u64>,
-    /// State of replication. `None` for a lane with one copy.
+    /// Replication state. `None` for a single-replica lane.
     pub(super) replica_context: Option<Box<ReplicaContext>>,
 }
 
@@ -176,7 +176,7 @@ impl Lane {
         &self.copy_inflow
     }
 
-    /// The log is recovered, and can be read from now on.
+    /// Called when the log has been recovered and can be read.
     pub fn on_recovered(&mut self) {
         self.is_recovered = true;
         if self.state == LaneState::Recovering {
@@ -184,12 +184,12 @@ impl Lane {
         }
     }
 
-    /// The log has failed. Batches that wait for space are tried again, and refused.
+    /// Called when the log has failed. Batches that are waiting for space are retried, and then refused.
     pub fn on_failed(&mut self) {
         (self.state, self.is_busy) = (LaneState::Failed, false);
     }
 
-    /// Whether this loss only means that the replica is on empty data directories, which have replaced lost ones.
+    /// Whether this loss only means that the replica is on empty data directories that replaced lost ones.
     pub fn is_first_copy(&self, lost: LostFile) -> bool {
         let config = self.log.config();
         config.replicated
@@ -239,7 +239,8 @@ impl Lane {
         (self.state, self.is_busy) = (LaneState::Stopped, false);
     }
 
-    /// The lane has left this broker: drops the entries that wait for its log, and stops the log.
+    /// Called when the lane has been removed from this broker. Drops the entries waiting for its log, and stops the
+    /// log.
     pub fn on_removed(&mut self, cx: &mut Cx<'_>) {
         self.is_busy = false;
         if let Some(context) = &mut self.replica_context {
@@ -248,33 +249,33 @@ impl Lane {
         self.log.stop(&mut cx.io());
     }
 
-    /// Whether the log has refused an append as busy, and has not reported room since.
+    /// Whether the log refused an append as busy, and has not reported free space since.
     #[inline]
     pub fn is_busy(&self) -> bool {
         self.is_busy
     }
 
-    /// The log has refused an append as busy. Further batches wait.
+    /// Records that the log refused an append as busy, so that later batches wait.
     pub fn mark_busy(&mut self) {
         self.is_busy = true;
     }
 
-    /// Lets the waiting batches try again: the log has room, or will refuse them for good.
+    /// Lets the waiting batches retry, because the log either has space or will refuse them permanently.
     pub fn clear_busy(&mut self) {
         self.is_busy = false;
     }
 
-    /// A job waits for this read from the disk.
+    /// Registers a job as waiting for this disk read.
     pub fn await_read(&mut self, read: ReadId, owner: ReadOwner) {
         self.reads.insert(read, owner);
     }
 
-    /// A read is complete. Returns the job that still waits for it.
+    /// Returns the job that is still waiting for a completed read.
     pub fn take_read_owner(&mut self, read: ReadId) -> Option<ReadOwner> {
         self.reads.remove(&read)
     }
 
-    /// Runs `call`. The reads, loads and searches that it begins belong to `requester`.
+    /// Runs `call`, attributing the reads, loads and searches that it starts to `requester`.
     pub fn read_for<T>(&mut self, requester: Requester, call: impl FnOnce(&mut Self) -> T) -> T {
         self.log.set_requester(requester);
         let result = call(self);
@@ -287,7 +288,7 @@ impl Lane {
         self.log.cancel_read(read);
     }
 
-    /// A job waits for this load, from the disk or from the bucket.
+    /// Registers a job as waiting for this load from disk or from the bucket.
     pub fn await_load(&mut self, load: LoadId, owner: ReadOwner) {
         self.load_readers.entry(load).or_default().insert(owner);
     }
@@ -298,12 +299,12 @@ impl Lane {
         }
     }
 
-    /// A load has batches, or has ended. Returns the jobs that still wait for it.
+    /// Returns the jobs that are still waiting for a load that has delivered batches or finished.
     pub fn take_load_readers(&mut self, load: LoadId) -> BTreeSet<ReadOwner> {
         self.load_readers.remove(&load).unwrap_or_default()
     }
 
-    /// The log has too many reads in flight. The job tries again after the next one is complete.
+    /// Postpones a job's read because the log has too many in flight. The job retries when the next read completes.
     pub fn postpone_read(&mut self, owner: ReadOwner) {
         self.reads_to_retry.push_back(owner);
     }
@@ -321,7 +322,7 @@ impl Lane {
         self.traffic.on_served(bytes);
     }
 
-    /// A reader has met records that no replica has.
+    /// Records that a reader hit records that no replica has.
     pub fn add_lost_range(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         self.lost.add(partition, offsets);
     }
@@ -341,14 +342,14 @@ impl Lane {
         self.lost.faults(&self.log)
     }
 
-    /// A batch is in the log, and waits for its commit.
+    /// Adds a batch that is in the log and waiting to be committed.
     #[inline(always)]
     pub fn push_pending(&mut self, pending: PendingAck) {
         self.pending.push(pending, self.log.open_commit_first_lsn());
     }
 
-    /// The broker has appended a batch of its own. No producer waits, but its commit must wake the partition's consumers and
-    /// queues as `bytes` of records would.
+    /// Adds a batch that the broker itself appended. No producer is waiting, but its commit must wake the partition's
+    /// consumers and queues as `bytes` of records would.
     pub fn push_own_batch(
         &mut self,
         partition: PartitionId,
@@ -376,7 +377,7 @@ impl Lane {
         });
     }
 
-    /// The pending batches up to and including this LSN are answered: drops their stage times.
+    /// Drops the stage times of the pending batches up to and including this LSN, which have been acknowledged.
     #[inline]
     pub fn on_answered_through(&mut self, through: Lsn) {
         if self.pending.is_empty() {
@@ -393,7 +394,7 @@ impl Lane {
         self.times.stages(pending, self.is_replicated(), now)
     }
 
-    /// The time of the last election, if a batch that was appended at this time is the first to have waited for it.
+    /// The duration of the last election, if a batch appended at this time is the first one that waited for it.
     #[inline]
     pub fn take_election_time(&mut self, appended_at: Monotonic) -> Nanos {
         self.times.leaderless.take(appended_at)
@@ -406,8 +407,8 @@ impl Lane {
         self.state == LaneState::Stopped && is_vote_closed
     }
 
-    /// Why partitions of this lane cannot be read as leader, if so. A log that failed during recovery knows its
-    /// partitions but not their contents.
+    /// Why this lane's partitions cannot be read as leader, if there is a reason. A log that failed during recovery
+    /// knows its partitions but not their contents.
     pub fn read_error(&self) -> Option<ErrorCode> {
         match self.state {
             _ if self.is_led_elsewhere() => Some(ErrorCode::NotLeader),
@@ -422,7 +423,7 @@ impl Lane {
         self.state == LaneState::Serving && self.read_error().is_none()
     }
 
-    /// Whether a read can be served now, and in which role. `any_replica`: the reader accepts a follower.
+    /// Whether a read can be served now, and in which role. `any_replica` means that the reader accepts a follower.
     pub fn read_role(&self, any_replica: bool, now: Monotonic) -> Result<ReadRole, ErrorCode> {
         let follows =
             || self.replica_context.as_ref().is_some_and(|context| context.serves_as_follower(now));
@@ -446,7 +447,7 @@ impl Lane {
         self.replica_context.as_ref()?.replica()?.leader()
     }
 
-    /// A producer waits for a `quorum_memory` acknowledgment of this entry.
+    /// Records that a producer is waiting for a `quorum_memory` acknowledgment of this entry.
     pub fn await_quorum_memory(&mut self, lsn: Lsn) {
         if let Some(leader) = self.leader_mut() {
             leader.awaited_memory_end = leader.awaited_memory_end.max(lsn.next());
@@ -459,7 +460,7 @@ impl Lane {
         self.leader().map_or(Lsn(0), |leader| leader.quorum_memory_end)
     }
 
-    /// Whether this replica leads with a stalled disk, while the disks of its followers work.
+    /// Whether this replica is the leader and its disk is stalled, while its followers' disks are working.
     pub fn is_disk_stalled(&self) -> bool {
         self.leader().is_some_and(Leader::is_disk_stalled)
     }
@@ -468,7 +469,7 @@ impl Lane {
         self.replica_mut()?.leader_mut()
     }
 
-    /// `None` for a lane with a single replica, and until the replica's vote is known.
+    /// Returns `None` for a single-replica lane, and until the replica's vote is known.
     pub fn replica_mut(&mut self) -> Option<&mut Replica> {
         self.replica_context.as_mut()?.replica_mut()
     }
@@ -478,7 +479,7 @@ impl Lane {
         self.replica_context.as_ref().is_some_and(|context| !context.is_serving())
     }
 
-    /// Whether this is one of several replicas and takes no batches: it does not lead, or it is transferring
+    /// Whether this is one of several replicas and accepts no batches, because it is not the leader or is transferring
     /// leadership.
     pub fn is_refusing_batches(&self) -> bool {
         self.replica_context.as_ref().is_some_and(|context| !context.accepts_batches())
@@ -491,14 +492,14 @@ impl Lane {
         self.log.uncommitted().max(self.pending.len()) >= self.log.config().uncommitted_max
     }
 
-    /// The log writes everything appended so far. Records the time for the stage times.
+    /// Called when the log writes everything appended so far. Records the time for the stage times.
     pub fn on_turn(&mut self, now: Monotonic) {
         if !self.pending.is_empty() {
             self.times.turns.reach(self.log.next_lsn(), now);
         }
     }
 
-    /// Entries up to and including this LSN are durable here. Records the times for the stage times.
+    /// Called when the entries up to and including this LSN are durable here. Records the times for the stage times.
     pub fn on_flushed(&mut self, through: Lsn, write_done_at: Monotonic, flush_done_at: Monotonic) {
         if !self.pending.is_empty() {
             self.times.flushes.reach(through.next(), (write_done_at, flush_done_at));
@@ -550,18 +551,18 @@ impl Lane {
         self.waiting.push(awaited, account, source);
     }
 
-    /// Also true if the lane would refuse the batch, since no flush may come then.
+    /// Also returns true if the lane would refuse the batch, because there may then be no fsync to wait for.
     pub fn has_room_for_bulk(&self) -> bool {
         self.bulk.has_room(&self.log) || self.state != LaneState::Serving || self.is_led_elsewhere()
     }
 
-    /// Lets the next batch of this lane become durable before the next window for bulk data.
+    /// Lets this lane's next batch become durable before the next bulk window opens.
     #[inline]
     pub fn on_quiet_batch(&mut self) {
         self.bulk.on_quiet_batch(&self.log);
     }
 
-    /// Counts a batch in the window for bulk data. Returns false if it must wait for a flush instead.
+    /// Counts a batch against the bulk window. Returns false if the batch must wait for an fsync instead.
     pub fn enter_bulk_window(&mut self, bytes: u32) -> bool {
         let has_room = self.has_room_for_bulk();
         if has_room {

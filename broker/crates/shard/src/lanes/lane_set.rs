@@ -1,4 +1,4 @@
-//! [`LaneSet`]: some lanes of a shard, with one bit for each.
+//! [`LaneSet`]: a set of a shard's lanes, with one bit per lane.
 
 use crate::LaneIndex;
 
@@ -30,7 +30,7 @@ impl LaneSet {
         self.words[word_of(lane)] & bit_of(lane) != 0
     }
 
-    /// Returns the next member, and moves the cursor behind it. The set may change between two calls.
+    /// Returns the next member, and advances the cursor past it. The set may change between two calls.
     #[inline]
     pub fn next(&self, cursor: &mut LaneCursor) -> Option<LaneIndex> {
         loop {
@@ -52,7 +52,7 @@ impl LaneSet {
     }
 }
 
-/// The position of a walk over lanes. Unlike an iterator, it does not borrow them.
+/// A position in a scan over lanes. Unlike an iterator, it does not borrow them.
 #[derive(Debug, Default)]
 pub(crate) struct LaneCursor(u16);
 

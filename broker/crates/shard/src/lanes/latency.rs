@@ -1,4 +1,4 @@
-//! Recent latency of commits, in two histograms of fixed size: the current window and the previous one.
+//! Recent write group latency, in two fixed-size histograms: the current window and the previous one.
 //!
 //! Log-linear buckets as in HdrHistogram (Tene, 2012): eight per power of two, so a reported value is at most an eighth
 //! too high. Range: 1 µs to 134 s; longer times count as 134 s.
@@ -10,11 +10,11 @@ pub const WINDOW: Nanos = Nanos::from_secs(60);
 
 const LINEAR_BITS: u32 = 3;
 const LINEAR: u64 = 1 << LINEAR_BITS;
-/// 2^27 µs are 134 s.
+/// 2^27 µs is 134 s.
 const POWERS: usize = 27;
 const BUCKETS: usize = (POWERS - LINEAR_BITS as usize + 1) << LINEAR_BITS;
 
-/// Counts of the current and the previous window: the last 60 to 120 seconds.
+/// Counts for the current and the previous window, which together cover the last 60 to 120 seconds.
 #[derive(Clone, Debug)]
 pub struct RecentLatency {
     windows: [[u32; BUCKETS]; 2],
@@ -36,8 +36,8 @@ impl RecentLatency {
         *count = count.saturating_add(1);
     }
 
-    /// Percentile in microseconds, given in thousandths (990: p99). 0 if nothing was recorded in the last 60 to 120
-    /// seconds.
+    /// Returns a percentile in microseconds. The percentile is given in thousandths, so 990 means p99. Returns 0 if
+    /// nothing was recorded in the last 60 to 120 seconds.
     pub fn percentile_us(&self, now: Monotonic, per_mille: u64) -> u64 {
         let age = now - self.began_at;
         let counts = |at: usize| -> u64 {
@@ -72,7 +72,8 @@ impl RecentLatency {
     }
 }
 
-// Values 0 to 7 have a bucket each. Above, the power of two selects the row, and the next three bits the bucket in it.
+// Values 0 to 7 have a bucket each. For larger values, the power of two selects the row, and the next three bits select
+// the bucket within it.
 fn bucket_of(us: u64) -> usize {
     let us = us.min((1 << POWERS) - 1);
     if us < LINEAR {

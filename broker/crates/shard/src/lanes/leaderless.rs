@@ -1,19 +1,19 @@
-//! How long a lane had no leader. Requests wait for an election in their clients, where no broker can time them. So the
-//! new leader adds the time of the election to its first batch.
+//! Tracks how long a lane had no leader. During an election, requests wait in their clients, where no broker can time
+//! them. The new leader therefore adds the duration of the election to its first batch.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// A refused producer sends again within this time.
+/// A refused producer retries within this time.
 pub const RETRY_WITHIN: Nanos = Nanos::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Leaderless {
-    /// This replica has not met a leader, or has recorded its own election.
+    /// This replica has not seen a leader, or has already recorded its own election.
     #[default]
     Unknown,
     /// Last time at which the lane was known to have a leader.
     LedAt(Monotonic),
-    /// This replica was elected, and has answered no batch yet.
+    /// This replica was elected, and has not acknowledged a batch yet.
     Ended { at: Monotonic, length: Nanos },
 }
 
@@ -24,7 +24,8 @@ impl Leaderless {
         }
     }
 
-    /// Returns the time without a leader, once. 0 if the first batch came so late that it cannot have waited.
+    /// Returns the time spent without a leader, only once. Returns 0 if the first batch arrived so late that it cannot
+    /// have waited.
     #[inline]
     pub fn take(&mut self, appended_at: Monotonic) -> Nanos {
         let Self::Ended { at, length } = *self else { return Nanos(0) };

@@ -1,7 +1,8 @@
-//! Deletes the files of replicas that have left a data directory: for another broker, or for another disk.
+//! Deletes the files of replicas that have moved out of a data directory, to another broker or another disk.
 //!
-//! Every log has a manifest before it has other files, so the manifests say which lanes a directory has. The manifest is
-//! deleted last. Until then the remains look like a log that has lost files, and the next start finds them again.
+//! Every log creates its manifest before any other file, so the manifests show which lanes a directory contains. The
+//! manifest is deleted last. Until then, the leftovers look like a log that has lost files, and the next startup finds
+//! them again.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +15,11 @@ use super::replication::vote_folder;
 use crate::Cx;
 use crate::step::effect::Effect;
 
-/// Owner in the numbers of this module's disk orders. No lane has this index.
+/// The owner field in the ids of this module's disk requests. No lane has this index.
 pub(crate) const LEFTOVERS_OWNER: u16 = u16::MAX;
 
-/// Time for which unused files stay, so that an interrupted reassignment can go on with them: 30 ticks of the logs, which
-/// are 30 s. A failed deletion is repeated after the same time.
+/// How long unused files are kept, so that an interrupted reassignment can resume with them: 30 log ticks, or 30 s. A
+/// failed deletion is retried after the same time.
 fn grace(cx: &Cx<'_>) -> Nanos {
     Nanos(30 * cx.config.retention_every.0)
 }
@@ -30,7 +31,7 @@ pub(crate) struct LaneFolder {
     pub directory: DirectoryId,
 }
 
-/// The decision about the files in a [`LaneFolder`].
+/// What to do with the files in a [`LaneFolder`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Disposal {
     Keep,
@@ -43,26 +44,26 @@ pub(crate) enum Disposal {
 enum Job {
     #[default]
     None,
-    /// Lists the manifests of this directory.
+    /// Listing the manifests in this directory.
     Searching(DirectoryId),
     Listing(LaneFolder),
-    /// The orders that remain, the next one last.
+    /// The remaining disk requests, in reverse order.
     Deleting(LaneFolder, Vec<DiskOrder>),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
-    /// All folders that may have files, and since when they are not needed.
+    /// All folders that may contain files, each with the time since which it has been unused.
     folders: BTreeMap<LaneFolder, Option<Monotonic>>,
     /// Directories below this number have been searched.
     searched: u16,
-    /// A deletion has failed. The next one begins no earlier than this.
+    /// After a failed deletion, the next one starts no earlier than this.
     retry_at: Monotonic,
     job: Job,
 }
 
 impl Leftovers {
-    /// A log is about to write to this folder.
+    /// Called when a log is about to write to this folder.
     pub fn on_used(&mut self, folder: LaneFolder) {
         self.folders.insert(folder, None);
     }
@@ -81,12 +82,12 @@ impl Leftovers {
         matches!(self.job, Job::Listing(busy) | Job::Deleting(busy, _) if busy == folder)
     }
 
-    /// True if no disk order is in flight.
+    /// Whether no disk request is in flight.
     pub fn is_idle(&self) -> bool {
         matches!(self.job, Job::None)
     }
 
-    /// Begins the next search or deletion that is due. True if any files wait for their deletion.
+    /// Starts the next search or deletion that is due. Returns true if any files are waiting to be deleted.
     pub fn advance(
         &mut self,
         cx: &mut Cx<'_>,
@@ -131,14 +132,14 @@ impl Leftovers {
         cx.effects.push(Effect::Disk { op, order });
     }
 
-    /// The order in flight is complete. `is_stopping`: no further one is given.
+    /// Called when the in-flight disk request completes. If `is_stopping`, no further request is submitted.
     pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone, is_stopping: bool) {
         let (folder, mut orders) = match (std::mem::take(&mut self.job), done) {
             (Job::Searching(directory), done) => return self.on_searched(cx, directory, done),
             (Job::Listing(folder), DiskDone::Listed { files }) => {
                 (folder, deletion(folder, files.iter().map(|file| &*file.name)))
             }
-            // A lane with one copy has no folder of votes, and a copy may have none of segments yet.
+            // A single-replica lane has no vote folder, and a partial copy may not have a segment folder yet.
             (
                 Job::Deleting(folder, orders),
                 DiskDone::Done | DiskDone::Failed(DiskError::Missing),
@@ -164,7 +165,8 @@ impl Leftovers {
         }
     }
 
-    /// Notes the lanes of this shard that have a manifest in the directory. If it cannot be read, a copy to it fails too.
+    /// Records this shard's lanes that have a manifest in the directory. If the directory cannot be read, a copy to it
+    /// would fail too.
     fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, done: DiskDone) {
         self.searched = directory.0 + 1;
         let DiskDone::Listed { files } = done else { return };
@@ -172,7 +174,7 @@ impl Leftovers {
             .iter()
             .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
             .map(LaneId);
-        // The shard of a lane is known only with its record, so every shard notes an unknown lane.
+        // A lane's shard can only be determined from its record, so every shard keeps track of an unknown lane.
         let may_be_own = |lane| {
             cx.view
                 .lane(lane)
@@ -184,7 +186,8 @@ impl Leftovers {
     }
 }
 
-/// The orders that delete a lane's segments with these names, then its vote, then its manifest. The first one is last.
+/// The disk requests that delete a lane's segments with these names, then its vote, and then its manifest. They are
+/// returned in reverse order.
 fn deletion<'a>(
     LaneFolder { lane, directory }: LaneFolder,
     names: impl Iterator<Item = &'a str>,

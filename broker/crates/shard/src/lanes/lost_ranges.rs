@@ -1,4 +1,4 @@
-//! Offsets of a lane that no replica can read, for the health report. After a restart, readers find them again.
+//! A lane's offsets that no replica can read, for the health report. After a restart, readers rediscover them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,8 +1,8 @@
 //! The lanes with a replica on this shard.
 //!
-//! A step looks only at the *active* lanes. Every mutable borrow makes a lane active, so no change can go unnoticed. The
-//! lane rests again at the end of a step that leaves it without work. A resting lane may have deadlines: the shard's timer
-//! knows the earliest, and `Event::Woken` makes all lanes active.
+//! A step visits only the active lanes. Every mutable borrow activates a lane, so no change can go unnoticed. The lane
+//! becomes inactive again at the end of a step that leaves it without work. An inactive lane may still have deadlines:
+//! the shard's timer knows the earliest, and `Event::Woken` activates all lanes.
 
 pub mod batch;
 mod bulk;
@@ -46,15 +46,15 @@ use crate::{Cx, LaneIndex, ShardConfig};
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     quiet_producers: QuietProducers,
-    /// The position of a lane is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s, so lanes are never taken out.
-    /// On shard 0 the first is the metadata lane.
+    /// A lane's position is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s, so lanes are never
+    /// removed. On shard 0, the first lane is the metadata lane.
     list: Vec<Lane>,
     active: LaneSet,
-    /// Position in `list` for each lane id. `None`: the lane has no replica here.
+    /// Position in `list` for each lane id, or `None` if the lane has no replica here.
     indexes: Vec<Option<LaneIndex>>,
     /// Nothing is written to these data directories any more.
     failed_directories: Vec<DirectoryId>,
-    /// Time from a commit's write order to its completion, and from there to the completion of its flush.
+    /// Time from submitting a write group's write to its completion, and from there to the completion of its fsync.
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
     cache_loan: CacheLoan,
@@ -101,7 +101,7 @@ impl Lanes {
         self.active.iter().map(|lane| &self[lane])
     }
 
-    /// Walks the same lanes for a caller that changes them.
+    /// Iterates over the same lanes, for a caller that modifies them.
     #[inline]
     pub fn next_active(&self, cursor: &mut LaneCursor) -> Option<LaneIndex> {
         self.active.next(cursor)
@@ -112,7 +112,7 @@ impl Lanes {
         self.active.contains(lane)
     }
 
-    /// Lets the lanes without work rest. The shard's timer must know their deadlines by now.
+    /// Deactivates the lanes that have no work. The shard's timer must already know their deadlines.
     #[inline]
     pub fn rest(&mut self) {
         let mut cursor = LaneCursor::default();
@@ -123,7 +123,7 @@ impl Lanes {
         }
     }
 
-    /// Checks in test builds that no lane has got work while it rested.
+    /// Checks, in test builds, that no lane gained work while it was inactive.
     pub fn check_resting(&self) {
         invariant!(
             self.indexes().all(|lane| self.is_active(lane) || !self[lane].stays_active()),
@@ -147,7 +147,7 @@ impl Lanes {
         self.list.push(lane);
     }
 
-    /// Forgets that the lane has a replica here. The lane itself stays: disk orders refer to it.
+    /// Forgets that the lane has a replica here. The lane itself stays, because disk requests refer to it.
     pub fn mark_removed(&mut self, lane: LaneId) {
         self.indexes[lane.0 as usize] = None;
     }
@@ -157,7 +157,7 @@ impl Lanes {
         self.index_of(self[lane].id) != Some(lane)
     }
 
-    /// The lanes with a replica here, without the metadata.
+    /// The lanes with a replica here, excluding the metadata lane.
     pub fn data_lanes(&self) -> Vec<LaneIndex> {
         self.indexes.iter().skip(1).flatten().copied().collect()
     }
@@ -179,7 +179,7 @@ impl Lanes {
         }
     }
 
-    /// Takes back the memory that the tail caches may no longer keep.
+    /// Reclaims the memory that the tail caches may no longer keep.
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
         self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
@@ -201,7 +201,7 @@ impl Lanes {
         ShelfLoan::read_ahead_room(cx, &self.list)
     }
 
-    /// Lets the logs write the commits that are due, or offer them to their followers.
+    /// Lets the logs write the write groups that are due, or offer them to their followers.
     pub fn close_commits(&mut self, cx: &mut Cx<'_>) {
         let mut cursor = LaneCursor::default();
         while let Some(lane) = self.next_active(&mut cursor) {
@@ -211,7 +211,8 @@ impl Lanes {
         }
     }
 
-    /// Keeps a small commit open if its disk has a queue. The metadata never waits, since elections depend on it.
+    /// Keeps a small write group open if its disk has a queue. The metadata lane never waits, because elections depend
+    /// on it.
     fn enter_window(&mut self, now: Monotonic, lane: LaneIndex) {
         if self[lane].id != LaneId::METADATA
             && self[lane].log.is_small_commit_due()
@@ -221,7 +222,8 @@ impl Lanes {
         }
     }
 
-    /// A commit of this lane is durable. Gives its place to the lanes that have waited longest.
+    /// Called when one of this lane's write groups is durable. Frees its spot in the window for the lanes that have
+    /// waited longest.
     pub fn leave_window(&mut self, now: Monotonic, lane: LaneIndex) {
         self.window_of(lane).leave(now, lane);
         while let Some(waiting) = self.window_of(lane).next_waiting() {
@@ -234,13 +236,13 @@ impl Lanes {
         self.windows.entry(self[lane].log.config().directory).or_default()
     }
 
-    /// A commit of some lane is durable. Records how long its write and its flush took.
+    /// Records how long the write and the fsync of a now durable write group took.
     pub fn record_commit(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
         self.commit_writes.record(now, write);
         self.commit_flushes.record(now, flush);
     }
 
-    /// Visits the times of commits over the last one to two minutes. 0 if there was no commit.
+    /// Visits the write group latencies over the last one to two minutes. They are 0 if there was no write group.
     pub fn each_commit_time(&self, now: Monotonic, mut visit: impl FnMut(&str, u64)) {
         visit("commit_write_p50_us", self.commit_writes.percentile_us(now, 500));
         visit("commit_write_p99_us", self.commit_writes.percentile_us(now, 990));
@@ -248,7 +250,7 @@ impl Lanes {
         visit("commit_flush_p99_us", self.commit_flushes.percentile_us(now, 990));
     }
 
-    /// Closes all vote files. True when none is open.
+    /// Closes all vote files. Returns true once none is open.
     pub fn close_votes(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut are_closed = true;
         for lane in self.iter_mut() {
@@ -257,14 +259,14 @@ impl Lanes {
         are_closed
     }
 
-    /// Whether the disk of this directory is stalled, as seen by a leader here whose followers keep flushing.
+    /// Whether this directory's disk is stalled, as seen by a local leader whose followers keep completing fsyncs.
     pub fn is_directory_stalled(&self, directory: DirectoryId) -> bool {
         self.iter()
             .filter(|lane| lane.log.config().directory == directory)
             .any(Lane::is_disk_stalled)
     }
 
-    /// The disk failed: fails the logs of all lanes in this data directory.
+    /// Fails the logs of all lanes in this data directory, because its disk has failed.
     pub fn fail_directory(&mut self, directory: DirectoryId) {
         if !self.failed_directories.contains(&directory) {
             self.failed_directories.push(directory);

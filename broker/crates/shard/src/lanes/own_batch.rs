@@ -15,7 +15,7 @@ use super::inspection::BATCH_TOO_LARGE;
 use super::lane::Lane;
 use crate::Cx;
 
-/// Whether the lane takes no batches for the moment.
+/// Whether the lane is temporarily not accepting batches.
 pub(crate) fn must_wait(lane: &Lane) -> bool {
     lane.is_busy() || lane.is_refusing_batches() || lane.is_commit_backlog_full()
 }
@@ -25,7 +25,7 @@ pub(crate) fn is_full(lane: &Lane) -> bool {
     lane.log.is_disk_full() || lane.leader().is_some_and(Leader::quorum_lacks_disk_space)
 }
 
-/// Kind of a batch that the broker builds. Decides whether the batch may use the disks' reserves.
+/// The kind of a batch that the broker builds. Determines whether the batch may use the disk reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Contents {
     /// A journal of groups or queues.
@@ -34,7 +34,8 @@ pub(crate) enum Contents {
     Records,
 }
 
-/// Appends a batch. `Ok(None)`: the batch has to wait, for a busy log or for disk space. The caller has asked [`must_wait`].
+/// Appends a batch. Returns `Ok(None)` if the batch has to wait for a busy log or for disk space. The caller must have
+/// checked [`must_wait`].
 pub(crate) fn append(
     cx: &mut Cx<'_>,
     lane: &mut Lane,
@@ -64,7 +65,8 @@ pub(crate) fn append(
     on_result(lane, contents, batch.len(), result)
 }
 
-/// Appends an entry or a marker of a transaction, which `append` does. These count as state. `Ok(None)`: it has to wait.
+/// Appends a transaction entry or marker by calling `append`. These count as state. Returns `Ok(None)` if it has to
+/// wait.
 pub(crate) fn append_for_transaction(
     lane: &mut Lane,
     append: impl FnOnce(&mut Log) -> Result<Appended, AppendError>,
@@ -91,7 +93,7 @@ fn on_result(
             Ok(None)
         }
         Err(AppendError::Full) if contents == Contents::Records => Ok(None),
-        // The next segment is being made of reserved space.
+        // The next segment is being allocated from the disk reserve.
         Err(AppendError::Full) if lane.log.disk_state() == DiskState::Full => Ok(None),
         Err(error) => Err(error),
         Ok(appended) => {
@@ -103,7 +105,7 @@ fn on_result(
     }
 }
 
-/// Why a batch was not appended, for its producer.
+/// The refusal that tells a producer why its batch was not appended.
 pub(crate) fn append_refusal(error: AppendError) -> Refusal {
     let refusal = Refusal::new;
     match error {

@@ -21,7 +21,7 @@ const NONE: u32 = u32::MAX;
 /// Shorter waiter lists are not searched for invalid entries.
 const WAITERS_MIN: usize = 16;
 
-/// An entry in a partition's waiter list. Valid only during the fetch's long poll with this number.
+/// An entry in a partition's waiter list. Valid only while the fetch is in the long poll with this number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waiter {
     pub fetch: JobId,
@@ -39,7 +39,8 @@ pub struct Partition {
     /// Index of the partition in the log's own table, as of the last access. Only a hint.
     log_index: u32,
     rules: BatchRules,
-    /// Long polls for new records. Contains invalid entries: a fetch does not search all lists when its long poll ends.
+    /// Long polls waiting for new records. May contain invalid entries, because a fetch does not search all lists when
+    /// its long poll ends.
     waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
     compact_at: usize,
@@ -83,7 +84,7 @@ impl Partition {
         self.is_watched || !self.waiters.is_empty()
     }
 
-    /// Length of the list of long polls, with the invalid entries.
+    /// Length of the long poll list, including invalid entries.
     #[inline]
     pub fn waiter_count(&self) -> usize {
         self.waiters.len()
@@ -164,7 +165,7 @@ impl Partitions {
         Some(partition)
     }
 
-    /// Returns the traffic since the previous call, of the partitions that had any.
+    /// Returns the traffic since the previous call for each partition that had any.
     pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
         let mut taken = Vec::with_capacity(self.active.len());
         while let Some(id) = self.active.pop() {
@@ -223,7 +224,7 @@ impl Partitions {
         }
     }
 
-    /// Notes for the watches of a partition that it may have changed.
+    /// Marks a partition as possibly changed, for its watches.
     #[inline]
     pub fn touch(&mut self, id: PartitionId) {
         if self.get_mut(id).is_some_and(|partition| std::mem::take(&mut partition.is_watched)) {

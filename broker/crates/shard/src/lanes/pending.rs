@@ -26,12 +26,12 @@ pub struct PendingAck {
     pub queue_ns: u32,
     pub want_stages: bool,
     pub appended_at: Monotonic,
-    /// `Monotonic::NEVER` if there is no deadline, or if the producer has been told that it passed.
+    /// `Monotonic::NEVER` if there is no deadline, or if the producer has already been notified that it passed.
     pub deadline: Monotonic,
 }
 
 impl PendingAck {
-    /// Takes the producer that waits, in order to answer it. The batch stays pending for the consumers.
+    /// Takes the waiting producer in order to reply to it. The batch stays pending for the consumers.
     #[inline]
     pub fn take_caller(&mut self) -> Option<Caller> {
         self.deadline = Monotonic::NEVER;
@@ -45,7 +45,7 @@ pub struct PendingAcks {
     batches: VecDeque<PendingAck>,
     /// Lower bound of all deadlines in `batches`.
     deadline_min: Monotonic,
-    /// Ends of the entries that were acknowledged before their commit, at these two levels.
+    /// For each of these two levels, the end LSN of the entries that were acknowledged before being committed.
     leader_durable_end: Lsn,
     quorum_memory_end: Lsn,
 }
@@ -78,12 +78,12 @@ impl PendingAcks {
         self.deadline_min
     }
 
-    /// `open_commit`: the first LSN of the log's open commit, if it has one.
+    /// `open_commit` is the first LSN of the log's open write group, if it has one.
     #[inline(always)]
     pub(super) fn push(&mut self, pending: PendingAck, open_commit: Option<Lsn>) {
         if let Some(last) = self.batches.back_mut() {
             assert!(pending.lsn >= last.lsn);
-            // Entries without a caller only wake consumers of the partition: once per commit is enough.
+            // Entries without a caller only wake the partition's consumers, so one per write group is enough.
             if last.caller.is_none()
                 && pending.caller.is_none()
                 && last.partition == pending.partition
@@ -104,8 +104,8 @@ impl PendingAcks {
         self.batches.pop_front_if(|pending| pending.lsn <= through)
     }
 
-    /// Notes that all entries below `end` have reached a level below a commit. Returns the positions of the batches for
-    /// which that is new. It looks at no other batches: there may be very many.
+    /// Records that all entries below `end` have reached a level weaker than a commit. Returns the positions of the
+    /// batches that newly reached it. Does not visit the other batches, because there may be very many.
     pub fn advance_level(&mut self, level: Durability, end: Lsn) -> Range<usize> {
         let known_end = match level {
             Durability::LeaderDurable => &mut self.leader_durable_end,
@@ -144,7 +144,8 @@ impl PendingAcks {
         expired
     }
 
-    /// No batch is pending. After a truncation, new entries may have lower LSNs than those that were acknowledged.
+    /// Called when no batch is pending. After a truncation, new entries may have lower LSNs than those that were
+    /// acknowledged.
     #[inline]
     pub(super) fn reset(&mut self) {
         (self.leader_durable_end, self.quorum_memory_end) = (Lsn(0), Lsn(0));

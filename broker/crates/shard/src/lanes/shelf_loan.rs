@@ -1,10 +1,12 @@
-//! Lends the idle memory of a shard to the shelves of its lanes, where loaded batches wait for their consumers.
+//! Lends a shard's idle memory to the read-ahead caches of its lanes, where loaded batches wait for their consumers.
 //!
-//! A shard cannot tell a slow consumer from one that has left. So unread batches stay until their memory is needed:
+//! A shard cannot distinguish a slow consumer from one that is gone, so unread batches stay until their memory is
+//! needed:
 //!
-//! - Requests need it: the oldest batches go at once.
-//! - The read-ahead of other consumers needs it: one old byte goes for every 32 bytes that those have fetched. So consumers
-//!   that compete for memory cause at most 3 % more reads, and the batches of departed ones still make way.
+//! - If requests need it, the oldest batches are evicted immediately.
+//! - If other consumers' read-ahead needs it, one old byte is evicted for every 32 bytes that those consumers fetch.
+//!   Consumers that compete for memory therefore cause at most 3 % more reads, and the batches of departed consumers
+//!   are still evicted eventually.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::ColdSource;
@@ -14,14 +16,15 @@ use crate::step::admission::admitted_bytes;
 use crate::{Cx, ShardConfig};
 
 const FETCHED_BYTES_PER_DROPPED: usize = 32;
-/// Younger batches make way only for requests. Their consumer is probably about to fetch them.
+/// Batches younger than this are evicted only for requests, because their consumer is probably about to fetch them.
 const IDLE_AFTER: Nanos = Nanos::from_secs(1);
-/// Older batches make way for any use of their memory. By default, Kafka's consumers leave their group after such a pause.
+/// Batches older than this are evicted for any other use of their memory. By default, Kafka consumers leave their group
+/// after a pause this long.
 const ABANDONED_AFTER: Nanos = Nanos::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct ShelfLoan {
-    /// Bytes that consumers must fetch before their read-ahead displaces further batches.
+    /// Bytes that consumers must fetch before their read-ahead may evict more batches.
     owed_bytes: usize,
     review_at: Monotonic,
 }
@@ -32,7 +35,7 @@ impl ShelfLoan {
         let promised_bytes: usize = lanes.iter().map(|lane| lane.log().loading_bytes()).sum();
         let on_shelves = ahead_bytes_max(cx.config).saturating_sub(unread_bytes(lanes));
 
-        // The tail caches give their surplus back before the shelves have to.
+        // The tail caches give up their surplus before the read-ahead caches have to shrink.
         let surplus_of = |lane: &Lane| {
             lane.log().cached_bytes().saturating_sub(lane.log().config().tail_cache_bytes)
         };
@@ -42,15 +45,15 @@ impl ShelfLoan {
         on_shelves.min(in_budget).saturating_sub(promised_bytes) / 2
     }
 
-    /// A consumer has fetched so many cold bytes, and its next loads are about to start.
+    /// Called when a consumer has fetched this many cold bytes, and its next loads are about to start.
     pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], fetched_bytes: usize) {
         self.owed_bytes = self.owed_bytes.saturating_sub(fetched_bytes);
 
-        // A fetch without records always gets a load, and may never take its batches.
+        // A fetch without records always gets a load, but might never take the loaded batches.
         shrink(cx, lanes, |cx, lanes| unread_bytes(lanes) > ahead_bytes_max(cx.config) * 3 / 2);
     }
 
-    /// Lets old batches make way for the read-ahead of a consumer.
+    /// Evicts old batches to make space for a consumer's read-ahead.
     pub fn make_room(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], source: ColdSource) {
         while filled_percent(cx, lanes, source) > 25
             && drop_oldest(cx, lanes, source, ABANDONED_AFTER).is_some()
@@ -94,7 +97,7 @@ impl ShelfLoan {
     }
 }
 
-/// The used part of the memory for read-ahead.
+/// The percentage of the read-ahead memory that is in use.
 fn filled_percent(cx: &Cx<'_>, lanes: &[Lane], source: ColdSource) -> usize {
     match source {
         ColdSource::Disk => 100 * unread_bytes(lanes) / ahead_bytes_max(cx.config),
@@ -102,14 +105,14 @@ fn filled_percent(cx: &Cx<'_>, lanes: &[Lane], source: ColdSource) -> usize {
     }
 }
 
-/// Drops the oldest batches from the disks while a condition holds.
+/// Drops the oldest batches loaded from disk for as long as a condition holds.
 fn shrink(cx: &mut Cx<'_>, lanes: &mut [Lane], is_too_large: impl Fn(&Cx<'_>, &[Lane]) -> bool) {
     while is_too_large(cx, lanes) && drop_oldest(cx, lanes, ColdSource::Disk, Nanos(0)).is_some() {}
 }
 
-/// Drops the oldest unread batches of all lanes, if they have this age. Returns their memory in bytes.
+/// Drops the oldest unread batches across all lanes, if they have reached this age. Returns their memory in bytes.
 ///
-/// That gives the lane no work, so it may go on resting.
+/// This creates no work for the lane, so the lane may stay inactive.
 fn drop_oldest(
     cx: &mut Cx<'_>,
     lanes: &mut [Lane],
@@ -126,12 +129,13 @@ fn unread_bytes(lanes: &[Lane]) -> usize {
     lanes.iter().map(|lane| lane.log().unread_bytes()).sum()
 }
 
-/// Limit of all read-ahead from the disks: 64 MiB of 256 MiB. Half of it is about one response to a Kafka client.
+/// Limit on all read-ahead from disk: 64 MiB out of 256 MiB. Half of that is about one response to a Kafka client.
 fn ahead_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 4).min(config.working_bytes() / 2)
 }
 
-/// Unread batches stay only while the shard uses at most so many bytes. The rest takes the largest requests of one step.
+/// Unread batches are kept only while the shard uses at most this many bytes. The rest is left for the largest requests
+/// of one step.
 fn used_bytes_max(config: &ShardConfig) -> usize {
     let admitted = admitted_bytes(config.memory_bytes);
     (config.memory_bytes / 2).min(admitted.saturating_sub(4 * config.frame_bytes_max))

@@ -1,4 +1,4 @@
-//! When the pending batches of a lane passed each stage.
+//! Records when a lane's pending batches passed each stage.
 
 use std::collections::VecDeque;
 
@@ -13,19 +13,19 @@ use crate::lanes::leaderless::Leaderless;
 pub struct StageClock {
     /// When entries were ready to be written.
     pub turns: Milestones<Monotonic>,
-    /// When their write and their flush were complete.
+    /// When their write and their fsync completed.
     pub flushes: Milestones<(Monotonic, Monotonic)>,
     /// When they had been sent to enough followers for a quorum.
     pub replications: Milestones<Monotonic>,
     pub leaderless: Leaderless,
 }
 
-/// Pairs (LSN, time), oldest first: every entry below the LSN had passed a stage at that time.
+/// (LSN, time) pairs, oldest first. Every entry below the LSN had passed the stage by that time.
 #[derive(Debug, Default)]
 pub struct Milestones<T>(VecDeque<(Lsn, T)>);
 
 impl StageClock {
-    /// Stage times of a batch that is answered now. An unfinished stage ends now.
+    /// Stage times of a batch that is being acknowledged now. An unfinished stage is treated as ending now.
     #[inline]
     pub fn stages(&self, pending: &PendingAck, is_replicated: bool, now: Monotonic) -> StageTimes {
         let PendingAck { lsn, appended_at, socket_ns, queue_ns, .. } = *pending;
@@ -33,7 +33,7 @@ impl StageClock {
         let (written_at, flushed_at) = self.flushes.of(lsn).unwrap_or((now, now));
         let (written_at, flushed_at) = (written_at.max(appended_at), flushed_at.max(appended_at));
         let gathered_at = self.turns.of(lsn).unwrap_or(now).clamp(appended_at, written_at);
-        // An entry is usually sent to the followers before the leader has flushed it.
+        // An entry is usually sent to the followers before the leader has fsynced it.
         let sent_at = self.replications.of(lsn).unwrap_or(flushed_at).max(flushed_at);
         let rest = saturating_ns(now - sent_at);
         StageTimes {
@@ -66,7 +66,7 @@ impl<T: Copy> Milestones<T> {
 
     #[inline(always)]
     fn of(&self, lsn: Lsn) -> Option<T> {
-        // Two cases need no binary search: a batch that is acknowledged at once, and the oldest pending batch.
+        // Two cases need no binary search: a batch that is acknowledged immediately, and the oldest pending batch.
         self.0.back().filter(|(end, _)| lsn < *end)?;
         let oldest = self.0.front().filter(|(end, _)| lsn < *end);
         let found = oldest.or_else(|| self.0.get(self.0.partition_point(|(end, _)| *end <= lsn)));
@@ -80,7 +80,7 @@ impl<T: Copy> Milestones<T> {
     }
 }
 
-/// Nanoseconds as stage times store them: longer durations become the maximum, 4.3 s.
+/// Converts to nanoseconds as stored in stage times. Longer durations saturate at the maximum of 4.3 s.
 pub(crate) fn saturating_ns(length: Nanos) -> u32 {
     u32::try_from(length.0).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! The batches that wait for a lane's log. Accounts take turns by their work.
+//! The batches waiting for a lane's log. Accounts are scheduled fairly, based on their work.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,6 @@ use corelog_protocol::ids::PartitionId;
 use super::batch::NewBatch;
 use crate::step::loan::Loan;
 
-/// Batches that wait for a lane's log.
 #[derive(Debug, Default)]
 pub struct WaitingBatches {
     /// One queue for each variant of [`Awaited`].
@@ -23,11 +22,11 @@ pub struct WaitingBatches {
 pub enum Awaited {
     /// A turn in which the log is not busy.
     Space,
-    /// Room in the lane's window for bulk data, too.
+    /// The same, plus space in the lane's bulk window.
     Window,
 }
 
-/// The place of batches that must keep their order.
+/// A source of batches that must stay in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
     /// The receive buffer of this connection.
@@ -71,12 +70,13 @@ impl WaitingBatches {
         self.queues[awaited as usize].spend(account, work);
     }
 
-    /// A source was served without progress. If it has queued up again, it stays the first of its account.
+    /// Called when a source was served without making progress. If it has queued up again, it stays first within its
+    /// account.
     pub fn keep_first(&mut self, awaited: Awaited, account: &Account, source: Source) {
         self.queues[awaited as usize].promote_last_if(account, |last| *last == source);
     }
 
-    /// The connections that wait. Those of one account are in their order.
+    /// The waiting connections. Those of the same account are in queue order.
     pub fn connections(&self) -> impl Iterator<Item = Conn> {
         self.queues.iter().flat_map(FairQueue::items).filter_map(|source| match source {
             Source::Connection(conn) => Some(*conn),
@@ -117,7 +117,7 @@ impl WaitingBatches {
             .push_back((batch, loan));
     }
 
-    /// `None` if all batches of the backlog have expired.
+    /// Returns `None` if all batches in the backlog have expired.
     pub fn oldest_forwarded(&self, account: &Account, partition: PartitionId) -> Option<NewBatch> {
         self.forwarded
             .get(&(partition, account.clone()))?
@@ -139,7 +139,7 @@ impl WaitingBatches {
         }
     }
 
-    /// Ends the turn of a backlog. It gets no other until [`Self::on_inspected`].
+    /// Ends a backlog's turn. It gets no further turn until [`Self::on_inspected`] is called.
     pub fn await_inspection(&mut self, account: &Account, partition: PartitionId) {
         if let Some(backlog) = self.forwarded.get_mut(&(partition, account.clone())) {
             backlog.awaits_inspection = true;

@@ -1,5 +1,5 @@
-//! The shard's part in the exchange of health: it carries reports between brokers, and answers clients with the latest
-//! result. The evaluation itself runs elsewhere, see `corelog_health`.
+//! The shard's role in health checking: it carries reports between brokers, and serves the latest result to clients.
+//! The evaluation itself runs elsewhere, see `corelog_health`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use corelog_protocol::message::HealthReply;
 
 use crate::Cx;
 
-/// The evaluation runs every second, unless a shard does not answer.
+/// The evaluation runs every second, unless a shard does not respond.
 const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
 const OUTDATED: Refusal = Refusal {
     message: "the health is unknown: a shard of this broker does not answer",
     ..RECOVERING
 };
 
-/// A broker sends a report every second. After this time without one, it counts as paused or cut off.
+/// A broker sends a report every second. After this long without one, it is considered paused or cut off.
 const SILENCE_MAX: Nanos = Nanos::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -30,9 +30,9 @@ pub(crate) struct HealthExchange {
     reply: Option<(Monotonic, HealthReply)>,
     /// The newest report of each other broker and its arrival time, until the next observation takes it.
     inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
-    /// Arrival of the newest report of each other broker that has sent one.
+    /// When the newest report arrived from each other broker that has sent one.
     reported_at: BTreeMap<BrokerId, Monotonic>,
-    /// The first call of [`Self::silence_of`] for a broker without a report.
+    /// When [`Self::silence_of`] was first called for a broker that has sent no report.
     first_missed_at: Option<Monotonic>,
     out_of_sync: Arc<OutOfSync>,
 }
@@ -48,12 +48,12 @@ impl HealthExchange {
         }
     }
 
-    /// Whether this broker has sent reports, and has ceased to.
+    /// Whether the given broker used to send reports and has stopped.
     pub fn has_fallen_silent(&self, broker: BrokerId, now: Monotonic) -> bool {
         self.reported_at.get(&broker).is_some_and(|at| now > *at + SILENCE_MAX)
     }
 
-    /// The time since a broker's latest report. Without one, the silence counts from the first such question.
+    /// The time since a broker's latest report. If there is no report, the silence is counted from the first such call.
     pub fn silence_of(&mut self, broker: BrokerId, now: Monotonic) -> Nanos {
         let reported_at = self.reported_at.get(&broker).copied();
         now - reported_at.unwrap_or_else(|| *self.first_missed_at.get_or_insert(now))

@@ -1,4 +1,4 @@
-//! Records what the operator wants to know. No decision of the shard depends on it.
+//! Records diagnostics for the operator. No decision in the shard depends on them.
 
 pub mod health;
 pub mod recorder;

@@ -10,12 +10,12 @@ use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
 use crate::wire::list_clients;
 
-/// How an admin request goes on after its handler, unless it is refused.
+/// What happens to an admin request after its handler, unless it is refused.
 enum Next {
     Reply(Reply),
     /// The controller makes this change, and then replies.
     Change(Change),
-    /// Another part has stored the caller, and will reply.
+    /// Another component has stored the caller, and will reply.
     Wait,
 }
 

@@ -1,6 +1,6 @@
-//! Connects the bucket with the lanes and the keeper: passes its answers on, and carries the messages of restore points.
+//! Connects the bucket to the lanes and the keeper: passes on its responses, and carries restore point messages.
 //!
-//! A message for another broker goes through shard 0 of both. Any message may be lost.
+//! A message for another broker goes through shard 0 of both brokers. Any message may be lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::step::work::cost;
 
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;
-/// Intervals of retention between two searches for expired records in the bucket. Each search costs requests.
+/// Number of retention intervals between searches for expired records in the bucket. Each search costs bucket requests.
 const UPKEEP_TICKS: u64 = 60;
-/// A larger read waits for a slice, in which it is divided among its readers and checksummed.
+/// A larger read waits for a time slice, in which it is split among its readers and checksummed.
 const PROMPT_READ_BYTES_MAX: usize = 64 << 10;
 
-/// The results of large reads, oldest first. Their orders still count as in flight, which bounds them.
+/// The results of large reads, oldest first. Their requests still count as in flight, which bounds this queue.
 #[derive(Debug, Default)]
 pub(super) struct ArrivedReads(VecDeque<(OpId, BucketResult)>);
 
@@ -43,7 +43,7 @@ fn read_bytes(result: &BucketResult) -> usize {
     if let Ok(BucketDone::Read(bytes)) = result { bytes.len() } else { 0 }
 }
 
-/// The bucket, as the view lets the lanes use it. `None` until the cluster has claimed one.
+/// The lanes' access to the bucket, according to the view. Returns `None` until the cluster has claimed a bucket.
 pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
     let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
@@ -85,7 +85,7 @@ impl Parts {
         self.poll_bucket_work(cx);
     }
 
-    /// Passes one slice of large reads on. The accounts pay later, when their fetches take the bytes.
+    /// Delivers one time slice's worth of large reads. The accounts pay later, when their fetches take the bytes.
     pub(super) fn take_bucket_reads(&mut self, cx: &mut Cx<'_>) {
         while cx.work.has_slice()
             && let Some((op, result)) = self.bucket_reads.0.pop_front()
@@ -117,7 +117,8 @@ impl Parts {
         cx.view.state().bucket().is_some_and(|record| record.is_in_use()) || !self.cuts.is_empty()
     }
 
-    /// At the end of a step: gives the orders to the bucket, and counts the memory of its work against the budget.
+    /// Called at the end of a step. Submits the bucket requests, and counts the memory used by bucket work against the
+    /// budget.
     #[inline(never)]
     pub(super) fn order_bucket(&mut self, cx: &mut Cx<'_>) {
         if cx.bucket.has_orders() {
@@ -136,7 +137,7 @@ impl Parts {
         self.bucket_bytes
     }
 
-    /// Runs the keeper until it has nothing more to send. The lanes of this shard answer at once.
+    /// Runs the keeper until it has nothing more to send. This shard's lanes respond immediately.
     fn run_keeper(&mut self, cx: &mut Cx<'_>) {
         while let Some(controller) = &mut self.controller {
             let orders = controller.run_keeper(cx, self.lifecycle.is_stopping());
@@ -156,7 +157,7 @@ impl Parts {
         }
     }
 
-    /// Handles a message of another shard or broker.
+    /// Handles a message from another shard or broker.
     pub(super) fn on_cut_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -175,7 +176,7 @@ impl Parts {
         }
     }
 
-    /// Takes a message one hop towards a broker, or delivers it.
+    /// Forwards a message one hop toward a broker, or delivers it.
     fn send_cut(
         &mut self,
         cx: &mut Cx<'_>,

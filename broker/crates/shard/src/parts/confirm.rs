@@ -1,16 +1,16 @@
-//! Only current knowledge gives a final answer.
+//! Ensures that final replies are based only on up-to-date state.
 //!
-//! A broker that was paused or cut off cannot tell that it is out of date. A write finds that out, since it needs a quorum.
-//! A request that may be answered without a write therefore waits here, between `dispatch` and its handler:
+//! A broker that was paused or cut off cannot tell that it is out of date. A write detects this, because it needs a
+//! quorum. A request that may be answered without a write therefore waits here, between `dispatch` and its handler:
 //!
 //! | request | waits until a quorum has confirmed |
 //! | --- | --- |
-//! | about topics, and operations on the cluster | the view, see `cluster/view_check.rs` |
-//! | offsets, deletion of records, a fetch beyond the high watermark | the leadership of their lanes, see `confirmation.rs` in `corelog_replica` |
-//! | lists of transactions and producers | the leadership of their lane |
-//! | about a group or queue, unless from a member or worker at work | the leadership of its lane |
+//! | topic requests and cluster operations | the view, see `cluster/view_check.rs` |
+//! | offsets, record deletion, a fetch beyond the high watermark | the leadership of their lanes, see `confirmation.rs` in `corelog_replica` |
+//! | listing transactions and producers | the leadership of their lane |
+//! | group or queue requests, unless from an active member or worker | the leadership of its lane |
 //!
-//! That costs one round trip and no flush. Without a confirmation the request is refused with a retriable error.
+//! This costs one round trip and no fsync. Without a confirmation, the request is refused with a retriable error.
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER, STOPPING};
 use corelog_api::transaction::TransactionRequest;
@@ -26,7 +26,7 @@ use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
 use crate::wire::loans;
 use crate::{Cx, LaneIndex};
 
-/// Waiting requests that one step looks at.
+/// Maximum number of waiting requests that one step checks.
 const REQUESTS_PER_STEP: usize = 256;
 
 const LEADERSHIP_UNCONFIRMED: Refusal = Refusal {
@@ -35,7 +35,7 @@ const LEADERSHIP_UNCONFIRMED: Refusal = Refusal {
 };
 
 impl Parts {
-    /// Executes a request other than a produce request: at once, or when this broker's knowledge is confirmed.
+    /// Executes a non-produce request, either immediately or once this broker's state is confirmed to be current.
     #[inline(never)]
     pub(super) fn execute_when_confirmed(
         &mut self,
@@ -107,7 +107,7 @@ impl Parts {
         self.merge_parts(cx);
     }
 
-    /// Ends the waiting requests of these callers, except changes.
+    /// Cancels the waiting requests of these callers, except for changes.
     pub(super) fn cancel_unconfirmed(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         for caller in self.unconfirmed.cancel(cx, callers) {
             self.connections.refuse(cx, caller, CANCELED);
@@ -143,8 +143,8 @@ impl Parts {
         })
     }
 
-    /// Returns whether each leadership that the request relies on is confirmed, and asks for the missing tickets. A lane
-    /// whose leadership has ended needs none: the handler refuses it.
+    /// Returns whether every leadership that the request relies on is confirmed, and requests the missing tickets. A
+    /// lane whose leadership has ended needs no ticket, because the handler refuses it.
     fn confirm_lanes(
         &mut self,
         cx: &mut Cx<'_>,
@@ -166,7 +166,7 @@ impl Parts {
         are_confirmed
     }
 
-    /// The replicated lanes that this shard leads, and whose successor might answer the request differently.
+    /// The replicated lanes that this shard leads, and for which a successor might answer the request differently.
     fn lanes_to_confirm(&self, request: &Request) -> Vec<LaneIndex> {
         if is_planted(Bug::LeadershipNotConfirmed) {
             return Vec::new();
@@ -175,7 +175,7 @@ impl Parts {
             let lane = self.partitions.get(partition)?.lane();
             self.lanes[lane].leader().is_some_and(|leader| leader.is_serving()).then_some(lane)
         };
-        // Records up to the high watermark are the same at every later leader.
+        // Records up to the high watermark are the same on every later leader.
         let led_if_beyond_end = |wanted: &FetchPartition| {
             let lane = led(wanted.partition)?;
             let bounds = self.lanes[lane].log().partition(wanted.partition)?;
@@ -220,8 +220,8 @@ impl Parts {
     }
 }
 
-/// Whether a member sends this request while it works. These must stay in order. A member never returns to the leader of
-/// an older epoch, so no later coordinator knows more about it.
+/// Whether this request comes from an active member. Such requests must stay in order. A member never returns to the
+/// leader of an older epoch, so no later coordinator knows more about it.
 fn is_of_member(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::Heartbeat(_) => true,
@@ -230,7 +230,7 @@ fn is_of_member(request: &GroupRequest) -> bool {
     }
 }
 
-/// Whether a worker sends this request while it works. Its final answers wait for a commit, see `write_barrier`.
+/// Whether this request comes from an active worker. Its final replies wait for a commit, see `write_barrier`.
 fn is_of_worker(request: &QueueRequest) -> bool {
     matches!(request, QueueRequest::Fetch(_) | QueueRequest::Watch(_))
 }

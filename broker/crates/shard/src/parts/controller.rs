@@ -1,5 +1,5 @@
-//! Passes events to the controller on shard 0, and its new views to all shards. On other shards nearly all of this does
-//! nothing. "The group" is the metadata's Raft group here.
+//! Passes events to the controller on shard 0, and distributes its new views to all shards. On other shards, nearly all
+//! of this is a no-op. In this file, "the group" means the metadata Raft group.
 
 use std::sync::Arc;
 
@@ -28,7 +28,8 @@ impl Parts {
         }
     }
 
-    /// Asks for a change that the broker itself wants, from any shard. It gets no answer, and asks again if need be.
+    /// Requests a change on the broker's own behalf, from any shard. There is no reply, so the caller asks again if
+    /// necessary.
     pub(super) fn propose_change(&mut self, cx: &mut Cx<'_>, change: Change) {
         match self.controller() {
             Some(mut handler) => handler.on_change(cx, Caller::Broker, change),
@@ -36,7 +37,7 @@ impl Parts {
         }
     }
 
-    /// Handles a request for the status of the cluster.
+    /// Handles a cluster status request.
     pub(super) fn on_cluster_status_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -49,7 +50,7 @@ impl Parts {
         }
     }
 
-    /// Does what a message from the controller of another broker calls for. `None`: this shard has no controller.
+    /// Acts on a message from another broker's controller. `None` means that this shard has no controller.
     pub(super) fn after_controller_message(&mut self, cx: &mut Cx<'_>, received: Option<Received>) {
         match received {
             None => cx.counters.peer_frames_dropped += 1,
@@ -74,7 +75,7 @@ impl Parts {
         if !handler.append_records(cx) {
             return handler.refuse_queued_changes(cx);
         }
-        // Nothing else can be decided before the first lanes exist, and the first admin if there is a key.
+        // Nothing else can be decided until the first lanes exist and, if there is a cluster key, the first admin.
         match handler.propose_first_commands(cx) {
             Some(Ok(())) => return self.process_group_work(cx),
             Some(Err(_)) => return,
@@ -107,7 +108,7 @@ impl Parts {
     }
 
     /// Handles everything that the group has produced: sends messages, writes records, publishes a changed view, and
-    /// answers requests. The answers come last, since they wait for the view.
+    /// replies to requests. The replies come last, since they wait for the view.
     pub(super) fn process_group_work(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
         let dropped = handler.run_group(cx);
@@ -123,7 +124,7 @@ impl Parts {
             handler.answer_decided(cx, dropped);
         }
 
-        // The group may have confirmed the view, for which some requests wait.
+        // The group may have confirmed the view, which some requests are waiting for.
         self.unconfirmed.wake();
     }
 
@@ -134,7 +135,8 @@ impl Parts {
         for shard in cx.other_shards() {
             cx.send_to_shard(shard, ShardMessage::View(Arc::clone(&view)));
         }
-        // The view may tell that this broker has failed or was removed. Its controller then has no more ticks.
+        // The view may show that this broker has failed or was removed, in which case its controller gets no more
+        // ticks.
         self.unconfirmed.wake();
         let version = view.version();
         self.on_view(cx, view);
@@ -147,7 +149,7 @@ impl Parts {
         }
     }
 
-    /// Recovery has found an entry that is not a record batch.
+    /// Called when recovery finds an entry that is not a record batch.
     pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, entry: &Replayed) {
         let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
@@ -156,7 +158,7 @@ impl Parts {
         cx.memory.release(entry.body.slot);
     }
 
-    /// Recovery has replayed all of lane 0.
+    /// Called when recovery has replayed all of lane 0.
     pub(super) fn on_metadata_recovered(&mut self, cx: &mut Cx<'_>, report: &RecoveryReport) {
         let random = Random::new(cx.random.next_u64());
         if self.controller().is_some_and(|mut handler| handler.on_recovered(cx, report, random)) {
@@ -164,14 +166,14 @@ impl Parts {
         }
     }
 
-    /// All entries of lane 0 through this LSN are durable.
+    /// Called when all entries of lane 0 through this LSN are durable.
     pub(super) fn on_metadata_durable(&mut self, cx: &mut Cx<'_>, through: Lsn) {
         if self.controller().is_some_and(|mut handler| handler.on_durable(through)) {
             self.process_group_work(cx);
         }
     }
 
-    /// One tick of the group has passed.
+    /// Called on each Raft tick.
     pub(super) fn tick_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(controller) = &mut self.controller else { return };
         controller.on_tick();
@@ -196,7 +198,7 @@ impl Parts {
         }
     }
 
-    /// Takes the report of a replica on this shard to the controller leader.
+    /// Delivers the report of a replica on this shard to the controller leader.
     pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, report: LaneReport) {
         let Some(mut handler) = self.controller() else {
             return cx.send_to_shard(ShardId(0), ShardMessage::LaneReport(report));
@@ -218,7 +220,7 @@ impl Parts {
             }
             commands.next();
         }
-        // After the first refusal no later command is proposed, which keeps their order. They become due again.
+        // To keep the commands in order, propose none after the first refusal. They will become due again.
         if let Some(controller) = &mut self.controller {
             commands.for_each(|command| controller.on_lane_command_dropped(&command));
         }
@@ -241,7 +243,7 @@ impl Parts {
     fn follow_pools(&mut self, cx: &mut Cx<'_>) {
         let controller = self.controller.as_mut().filter(|_| !self.lifecycle.is_stopping());
         let command = controller.and_then(|controller| controller.due_pool_command(cx.config));
-        // If this fails, the next report about a broker's disks makes it due again.
+        // If this fails, the next disk report makes it due again.
         if let Some(command) = command
             && self.propose(cx, Proposer::Unattended, &command).is_ok()
         {
@@ -255,13 +257,13 @@ impl Parts {
         else {
             return;
         };
-        // If this fails, the next change of the metadata makes it due again.
+        // If this fails, the next metadata change makes it due again.
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             tracing::info!("adding a lane for each shard, because all lanes have many partitions");
         }
     }
 
-    /// Begins the next steps of healing, if any are due.
+    /// Starts the next self-healing steps, if any are due.
     fn heal(&mut self, cx: &mut Cx<'_>) {
         let Some(controller) = &mut self.controller else { return };
         if self.lifecycle.is_transferring() || self.lifecycle.is_stopping() {
@@ -275,8 +277,8 @@ impl Parts {
         }
     }
 
-    /// The process of a broker has exited. Its lanes get other leaders without waiting for `detect`. If it was the
-    /// controller leader, an election starts at once.
+    /// Called when a broker's process has exited. Its lanes get new leaders without waiting for `detect`. If it was the
+    /// controller leader, an election starts immediately.
     pub(super) fn on_broker_exited(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(controller) = &mut self.controller else { return };
         tracing::debug!(%broker, "broker process exited");
@@ -284,14 +286,14 @@ impl Parts {
         self.process_group_work(cx);
     }
 
-    /// A broker has restarted. For its lanes, the new process itself reports that it does not lead them.
+    /// Called when a broker has restarted. The new process itself reports that it no longer leads its lanes.
     pub(super) fn on_former_process_ended(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         if self.controller().is_some_and(|mut handler| handler.on_former_process_ended(broker)) {
             self.process_group_work(cx);
         }
     }
 
-    /// The connection to shard 0 of a broker is lost, and messages in flight with it.
+    /// Called when the connection to a broker's shard 0 is lost, along with any messages in flight.
     pub(super) fn on_metadata_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(mut handler) = self.controller() else { return };
         handler.on_link_lost(broker);
@@ -301,7 +303,7 @@ impl Parts {
         }
     }
 
-    /// The directory of the metadata has failed, or the metadata cannot be read.
+    /// Called when the metadata directory has failed, or the metadata cannot be read.
     pub(super) fn fail_controller(&mut self, cx: &mut Cx<'_>) {
         if let Some(mut handler) = self.controller() {
             handler.fail(cx);
@@ -309,8 +311,8 @@ impl Parts {
         self.unconfirmed.wake();
     }
 
-    /// This broker was removed from the cluster, by its own state or by the report of other brokers. Or it has given up,
-    /// as a second process under the number of a running broker.
+    /// Called when this broker has been removed from the cluster, according to its own state or to other brokers. Also
+    /// called when it gives up because it is a second process with the id of a running broker.
     pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
         if !self.controller().is_some_and(|mut handler| handler.leave_cluster(cx)) {
             return;

@@ -7,7 +7,7 @@ use crate::lanes::replication::Reopen;
 use crate::{Cx, LaneIndex};
 
 impl Parts {
-    /// An entry that was durable cannot be read any more.
+    /// Called when an entry that was durable can no longer be read.
     pub(super) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, lsn: Lsn, sequence: u64) {
         tracing::error!(
             lane = self.lanes[lane].id().0,
@@ -18,7 +18,7 @@ impl Parts {
         self.resolve_damage(cx, lane);
     }
 
-    /// The log has repaired a range with `filled` copies of entries and `marked_lost` marks that one is lost.
+    /// Called when the log has repaired a range by copying `filled` entries and marking `marked_lost` entries as lost.
     pub(super) fn on_repaired(
         &mut self,
         cx: &mut Cx<'_>,
@@ -41,12 +41,12 @@ impl Parts {
             self.on_replica_durable(cx, lane);
             self.resolve_damage(cx, lane);
         } else if !self.lifecycle.is_stopping() {
-            // A dormant log is recovered a second time, and finds more.
+            // Recover a dormant log a second time, since recovery will now find more entries.
             target.stop_to_reopen(cx, Reopen::Unchanged);
         }
     }
 
-    /// An entry cannot be repaired in place.
+    /// Called when an entry cannot be repaired in place.
     pub(super) fn on_unrepairable(
         &mut self,
         cx: &mut Cx<'_>,
@@ -63,8 +63,8 @@ impl Parts {
         self.resolve_damage(cx, lane);
     }
 
-    /// Handles damage that is located and cannot be repaired in place: a leader steps down, a follower truncates its
-    /// log.
+    /// Handles damage that has been located and cannot be repaired in place. A leader steps down, and a follower
+    /// truncates its log.
     pub(super) fn resolve_damage(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         let mut is_resolved = false;
         self.with_replica(cx, lane, |replica, log, now| {
@@ -73,8 +73,9 @@ impl Parts {
         cx.counters.repairs += u64::from(is_resolved);
     }
 
-    /// A consumer has met an unreadable entry on this leader. True if the consumer should try again instead of getting
-    /// an error: the entry may soon be repaired, or another replica that has it will lead.
+    /// Called when a consumer hits an unreadable entry on this leader. Returns true if the consumer should retry
+    /// instead of getting an error, because the entry may soon be repaired or another replica that has it will take
+    /// over.
     pub(super) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         let target = &self.lanes[lane];
         if target.log().is_repairing() || target.log().is_locating_damage() {

@@ -1,4 +1,4 @@
-//! Answers the requests that the rules do not allow.
+//! Replies to requests that the ACL rules do not allow.
 
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::{Caller, Denied, DenyReason, Invalid, Refusal, Request};
@@ -9,7 +9,8 @@ use crate::Cx;
 use crate::route::unknown_partition;
 
 impl Parts {
-    /// Refuses a request. One for several partitions is answered for each, so its allowed partitions are served.
+    /// Refuses a request. A multi-partition request is answered per partition, so its allowed partitions are still
+    /// served.
     #[cold]
     #[inline(never)]
     pub(super) fn on_denied(
@@ -44,7 +45,7 @@ impl Parts {
     }
 }
 
-/// An unknown id gets the same answer as in a cluster without a key.
+/// An unknown id gets the same reply as in a cluster without a key.
 pub(super) fn refusal_of(cx: &Cx<'_>, objection: &DenyReason) -> Refusal {
     match objection {
         DenyReason::Missing(denial) => denial.refusal(),

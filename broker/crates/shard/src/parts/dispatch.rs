@@ -1,12 +1,13 @@
-//! The one way in: every request passes [`Parts::dispatch`], whether a client sent it or another shard forwarded it.
+//! The single entry point: every request goes through [`Parts::dispatch`], whether a client sent it or another shard
+//! forwarded it.
 //!
 //! ```text
 //! dispatch ─▶ check ─▶ admit ─▶ route ─┬─▶ confirm ─▶ execute ─▶ handler ─▶ Connections::reply
 //!  count      rights   validate        ├─▶ forward to the shard that owns the subject
 //!                      limits, state   └─▶ fan out to several shards, and check each part
 //! ```
-//! The rights come first, so that the answer to a forbidden request depends on nothing else (I20). A forwarded request
-//! was checked by the shard that has its client, and enters at `admit`.
+//! Permissions are checked first, so that the reply to a forbidden request depends on nothing else (I20). A forwarded
+//! request was checked by the shard that has its client, and enters at `admit`.
 //!
 //! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
 //! the steps for a new kind of request.
@@ -34,14 +35,14 @@ use crate::wire::{Flow, ReaderId, loans, rights};
 enum Route {
     Here,
     Shard(ShardId),
-    /// The request's partitions belong to several shards, or every shard has a part in it.
+    /// The request's partitions belong to several shards, or the request involves every shard.
     Split,
 }
 
 impl Parts {
     /// Handles a request. Unless the result is `Flow::Wait`, the caller gets exactly one reply, now or later.
     ///
-    /// This and its steps are inlined into the receive loop, since every batch passes them.
+    /// This function and its steps are inlined into the receive loop, because every batch goes through them.
     #[inline(always)]
     pub(super) fn dispatch(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         let within_limit = self.connections.begin_request(cx, caller);
@@ -110,7 +111,8 @@ impl Parts {
         Flow::Done
     }
 
-    /// Handles a request that another broker has relayed over the link `conn`. That broker has the client, and logs the change.
+    /// Handles a request that another broker has relayed over the link `conn`. That broker has the client's connection,
+    /// and logs the change.
     #[inline(never)]
     pub(super) fn dispatch_relayed(
         &mut self,
@@ -138,7 +140,7 @@ impl Parts {
         cx.set_payer(None);
     }
 
-    /// Checks whether this shard takes the request in its present state.
+    /// Checks whether this shard accepts the request in its current state.
     #[inline(always)]
     pub(super) fn admit(
         &self,
@@ -149,13 +151,13 @@ impl Parts {
     ) -> Result<(), Refusal> {
         if let Request::Admin(request) = request {
             if !caller.is_client() && request.is_report() {
-                // The shard that has the client has admitted the report.
+                // The client's shard has already admitted the report request.
                 return Ok(());
             }
             access::check_enabled(cx, request)?;
             freshness::check(cx, self.controller.as_ref(), &self.links, request)?;
-            // These requests wait for one confirmation at most, and so hold next to nothing.
-            // Clients need their answers most when this broker turns them away. A stopping broker confirms no view.
+            // These requests wait for at most one confirmation, so they hold almost no memory. Clients need the replies
+            // most when this broker is turning them away. However, a stopping broker cannot confirm its view.
             if matches!(request.route(), AdminRoute::Here | AdminRoute::View)
                 && !(self.lifecycle.is_stopping() && freshness::needs_confirmed_view(cx, request))
             {
@@ -165,7 +167,7 @@ impl Parts {
         if self.lifecycle.is_stopping() {
             return Err(STOPPING);
         }
-        // A producer is told `NotLeader` instead, and so looks for the new leader.
+        // A producer gets `NotLeader` instead, so that it looks for the new leader.
         if !matches!(request, Request::Produce(_))
             && caller.is_client()
             && cx.view.is_self_removed()
@@ -249,7 +251,7 @@ impl Parts {
 
     /// Passes a request to its handler on this shard.
     pub(super) fn execute(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Allowed) {
-        // The client may have left while the request waited for a confirmation.
+        // The client may have disconnected while the request waited for a confirmation.
         if self.is_abandoned_read(cx, caller, &request) {
             return self.connections.refuse(cx, caller, CANCELED);
         }
@@ -301,7 +303,8 @@ impl Parts {
         }
     }
 
-    /// Splits a request. Each part passes the check by itself, so the request may have forbidden partitions.
+    /// Splits a request. Each part goes through the permission check separately, so the request may include forbidden
+    /// partitions.
     #[inline(never)]
     pub(super) fn fan_out(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) {
         let mut check = |operation, partition| {
@@ -366,14 +369,14 @@ impl Parts {
         }
     }
 
-    /// Makes a fetch answer with the records that it has found, wherever it runs.
+    /// Forces a fetch to reply with the records found so far, on whichever shard it runs.
     pub(super) fn finish_fetch(&mut self, cx: &mut Cx<'_>, caller: Caller) {
         self.forwards.finish_fetch(cx, caller);
         self.fetches.force_complete_for(Callers::One(caller));
         self.unconfirmed.finish_fetch(caller);
     }
 
-    /// Takes memory back from its largest holders while it is short. Their long polls are answered early.
+    /// Reclaims memory from the largest holders while memory is short. Their long polls are completed early.
     pub(super) fn recall_memory(&mut self, cx: &mut Cx<'_>) {
         for conn in self.intake.claims().recall(cx, self.connections.sessions_mut()) {
             let callers = Callers::OfConnection(conn);
@@ -385,7 +388,7 @@ impl Parts {
         }
     }
 
-    /// A connection is closed: ends its reads. Batches stay in the log, and other changes go on too.
+    /// Cancels the reads of a closed connection. Batches stay in the log, and other changes also proceed.
     pub(super) fn cancel_requests(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let callers = Callers::OfConnection(conn);
         self.cancel_reads(cx, callers);
@@ -396,8 +399,8 @@ impl Parts {
         }
     }
 
-    /// A connection will close once its last replies have left, or its last writes are read. Its reads end now, on all
-    /// shards, because that may take long (I21).
+    /// Called when a connection will close once its last replies are sent or its last writes are read. That may take a
+    /// long time, so its reads are canceled now, on all shards (I21).
     pub(super) fn on_client_leaving(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if !self.connections.sessions().contains(conn) {
             return;
@@ -411,7 +414,7 @@ impl Parts {
         self.forwards.cancel_reads(cx, conn);
     }
 
-    /// Ends the fetches and lookups of these callers on this shard.
+    /// Cancels the fetches and lookups of these callers on this shard.
     pub(super) fn cancel_reads(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         let mut canceled = self.fetches().abandon(cx, callers);
         canceled.extend(self.offsets.abandon(cx, callers));
@@ -420,14 +423,14 @@ impl Parts {
         }
     }
 
-    /// Whether this is a read of a connection that is about to close.
+    /// Whether this is a read on a connection that is about to close.
     #[inline]
     fn is_abandoned_read(&self, cx: &Cx<'_>, caller: Caller, request: &Request) -> bool {
         matches!(request, Request::Fetch(..) | Request::Offsets(_))
             && self.connections.quotas().is_leaving(cx, caller)
     }
 
-    /// Ends the requests of these callers that wait at a group, a queue or a transaction coordinator.
+    /// Cancels the requests of these callers that are waiting at a group, a queue or a transaction coordinator.
     pub(super) fn cancel_hosted(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups().cancel(cx, callers);
         self.queues().cancel(cx, callers);

@@ -1,5 +1,5 @@
-//! The end of each step: handles the events of the logs, runs fetches, sends replies, and orders the next turn and
-//! deadline. Unless the step has a slice, only prompt work runs here: see `step/turns.rs`.
+//! The end of each step: handles log events, runs fetches, sends replies, and requests the next turn and deadline.
+//! Unless the step has a time slice, only prompt work runs here (see `step/turns.rs`).
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
@@ -29,12 +29,12 @@ impl Parts {
         if cx.bucket.take_wake() {
             self.poll_bucket_work(cx);
         }
-        // The event of one lane can cause an event of an earlier one, as when a directory fails.
+        // An event in one lane can cause an event in an earlier lane, for example when a directory fails.
         while self.handle_log_events(cx) {}
         let mut has_read = self.watches.has_work(&self.partitions, cx.now.monotonic);
         if has_read {
             self.watches().run(cx);
-            // A fetch session reads its changed partitions in the step that has committed them.
+            // A fetch session reads its changed partitions in the same step that committed them.
             self.run_exchanges(cx);
         }
         if self.unconfirmed.demand() == Demand::Prompt {
@@ -93,7 +93,7 @@ impl Parts {
         cx.work.end_step();
     }
 
-    /// Runs the queues that are due. One run serves all requests since the last turn, with one batch of the journal.
+    /// Runs the queues that are due. One run serves all requests since the last turn, with one journal batch.
     pub(super) fn run_queues(&mut self, cx: &mut Cx<'_>) {
         let follow_up = self.queues().run_due(cx);
         for lane in follow_up.damaged_lanes {
@@ -173,7 +173,7 @@ impl Parts {
                 // The shard rebuilds no state from the entries of data lanes, so no log has to retain entries for that.
                 _ => {
                     self.lanes[lane].log_mut().set_needed_from(first_lsn);
-                    // A follower may have copied batches of a topic that is deleted by now.
+                    // A follower may have copied batches of a topic that has since been deleted.
                     self.lanes[lane].drop_deleted_partitions(cx.view);
                 }
             },
@@ -267,7 +267,7 @@ impl Parts {
         }
     }
 
-    /// A read from the disk is complete.
+    /// Called when a disk read completes.
     pub(super) fn on_fetch_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -320,7 +320,7 @@ impl Parts {
         }
     }
 
-    /// A write or flush in this directory failed: no shard writes to it any more.
+    /// Stops all shards from writing to this directory, because a write or fsync in it failed.
     pub(super) fn fail_directory_everywhere(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
         self.lanes.fail_directory(directory);
         for shard in cx.other_shards() {
@@ -328,7 +328,7 @@ impl Parts {
         }
     }
 
-    /// Wakes the readers of a load. The hosted states ask again by themselves.
+    /// Wakes the readers of a load. Hosted state machines retry on their own.
     fn on_loaded(&mut self, lane: LaneIndex, load: LoadId) {
         for reader in self.lanes[lane].take_load_readers(load) {
             match reader {
@@ -339,7 +339,7 @@ impl Parts {
         }
     }
 
-    /// A read is complete: repeats the reads that the log refused for lack of capacity.
+    /// After a read completes, retries the reads that the log refused for lack of capacity.
     fn retry_reads(&mut self, lane: LaneIndex) {
         for reader in self.lanes[lane].take_postponed_reads() {
             match reader {
@@ -350,7 +350,8 @@ impl Parts {
         }
     }
 
-    /// Schedules the ticks that are wanted. All lanes are active in the step of a tick, so a resting lane keeps its ticks.
+    /// Schedules the ticks that are needed. All lanes are active during a tick's step, so an inactive lane keeps its
+    /// ticks.
     fn schedule_ticks(&mut self, cx: &Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {

@@ -1,6 +1,7 @@
-//! Collects a shard's inventory for the health and the metrics, in slices between which the shard serves its clients.
+//! Collects a shard's inventory for health checks and metrics. It works in slices, so that the shard can serve its
+//! clients in between.
 //!
-//! So the parts of an inventory are from slightly different moments. No decision of the shard depends on them.
+//! The parts of an inventory are therefore from slightly different moments. No decision in the shard depends on them.
 
 use std::collections::BTreeMap;
 
@@ -16,25 +17,25 @@ use crate::data::transactions;
 use crate::step::effect::Effects;
 use crate::{Cx, LaneIndex, Shard};
 
-/// Partitions that one slice looks at.
+/// Number of partitions that one slice visits.
 const SLICE_ITEMS: usize = 2_048;
-/// The summary of a group takes about 3 µs, and so counts as this many partitions.
+/// Summarizing a group takes about 3 µs, so a group counts as this many partitions.
 const ITEMS_PER_GROUP: usize = 32;
-/// Problems that one shard reports: of groups, and again of queues.
+/// Maximum number of problems that one shard reports, separately for groups and for queues.
 const FAULTS_MAX: usize = 8;
 
-/// An inventory in the making.
+/// An inventory that is still being collected.
 #[derive(Debug, Default)]
 pub(super) struct PartialInventory {
     next: Stage,
-    /// The last group that was collected of the current home.
+    /// The last group collected from the current coordinator partition.
     last_group: String,
     inventory: Inventory,
     live_bytes: BTreeMap<LaneId, u64>,
     queue_faults: Vec<Fault>,
 }
 
-/// The place at which the next slice begins.
+/// Where the next slice starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Partitions { lane: LaneIndex, position: usize },
@@ -64,7 +65,7 @@ impl Shard {
 }
 
 impl Parts {
-    /// Returns the inventory, and first collects the slices that were not prepared.
+    /// Returns the inventory, after collecting any slices that were not prepared in advance.
     pub(super) fn take_inventory(&mut self, cx: &Cx<'_>, groups_max: usize) -> Inventory {
         while !self.collect_slice(cx, groups_max) {}
 
@@ -97,7 +98,7 @@ impl Parts {
         false
     }
 
-    /// Like the next two, moves the stage on and returns the number of items that it has looked at.
+    /// Like the next two methods, advances the stage and returns the number of items visited.
     fn collect_partitions(&mut self, index: LaneIndex, position: usize, room: usize) -> usize {
         let partial = &mut self.inventory;
         if index >= self.lanes.next_index() {

@@ -1,4 +1,4 @@
-//! Passes Kafka's requests to `dispatch`: the batches of producers, and the calls of the exchanges in `wire/kafka/`.
+//! Passes Kafka requests to `dispatch`: both producers' batches and the calls made by the exchanges in `wire/kafka/`.
 
 use corelog_api::{Caller, Request};
 
@@ -8,7 +8,8 @@ use crate::step::work::cost;
 use crate::wire::{Flow, KafkaBatch, Unparsed};
 
 impl Parts {
-    /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number consumed.
+    /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number of bytes
+    /// consumed.
     #[inline(never)]
     pub(super) fn handle_kafka_bytes(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
         while let Some(KafkaBatch { caller, request, bytes }) =
@@ -44,8 +45,8 @@ impl Parts {
         }
     }
 
-    /// Sends the responses of the exchanges that have got their results in this step. Further calls wait for the next
-    /// turn, since the handlers have finished this step.
+    /// Sends the responses of the exchanges that received their results in this step. Further calls wait for the next
+    /// turn, because the handlers have already finished this step.
     #[inline(never)]
     pub(super) fn answer_exchanges(&mut self, cx: &mut Cx<'_>) {
         let mut with_calls = Vec::new();

@@ -1,15 +1,15 @@
-//! Start of a shard, its lanes, and its end.
+//! A shard's startup, its lanes, and its shutdown.
 //!
-//! **Start**: shard 0 recovers the metadata and sends it to the other shards. Then each shard recovers its lanes and reports
-//! that it is ready.
+//! **Startup**: shard 0 recovers the metadata and sends it to the other shards. Then each shard recovers its lanes and
+//! reports that it is ready.
 //!
 //! **New metadata** opens and closes lanes (`placement.rs`) and partitions.
 //!
-//! **End**, in two phases:
-//! 1. Controlled shutdown, in a cluster only: the broker transfers its leaderships to other brokers and keeps serving, for
-//!    at most `STOP_DRAIN_MS`.
-//! 2. Stop: refuse new requests, answer those in flight, make the logs durable, close the connections. After
-//!    `STOP_GRACE_MS` unanswered requests are given up.
+//! **Shutdown** has two phases:
+//! 1. Controlled shutdown, in a cluster only: the broker transfers its leaderships to other brokers and keeps serving,
+//!    for at most `STOP_DRAIN_MS`.
+//! 2. Stop: refuse new requests, answer those in flight, make the logs durable, and close the connections. Requests
+//!    that are still unanswered after `STOP_GRACE_MS` are abandoned.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl Parts {
         }
     }
 
-    /// Reports once that connections are welcome, when recovery has ended on all lanes.
+    /// Reports, once, that the shard is ready to accept connections, when recovery has finished on all lanes.
     pub(super) fn check_ready(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.is_ready() || !self.lifecycle.is_started() {
             return;
@@ -132,12 +132,13 @@ impl Parts {
         self.progress_controlled_shutdown(cx);
     }
 
-    /// Stops the broker once it leads nothing any more, or when the time is up. Returns whether that happened now.
+    /// Stops the broker once it no longer leads anything, or when the timeout expires. Returns whether this call
+    /// stopped it.
     pub(super) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(until) = self.lifecycle.transfers_until() else { return false };
         let has_others = self.links.links_up() > 0;
         let leads = leads_lanes(cx) || cx.config.is_clustered() && self.is_leading_metadata();
-        // All shards stop together, on a message of shard 0.
+        // All shards stop together, on a message from shard 0.
         let follows_shard_zero = cx.config.is_clustered() && cx.config.shard != ShardId(0);
         if cx.now.monotonic < until && (follows_shard_zero || has_others && leads) {
             return false;
@@ -160,7 +161,7 @@ impl Parts {
     }
 
     fn begin_stop(&mut self, cx: &mut Cx<'_>) {
-        // Acceptances since the last turn still reach the log.
+        // Make sure that acceptances since the last turn still reach the log.
         cx.work.begin_last_slice();
         self.run_queues(cx);
         self.lifecycle.begin_stop(cx);
@@ -193,13 +194,14 @@ impl Parts {
             && self.lanes.close_votes(cx)
             && self.placement.is_idle();
         if are_logs_stopped || is_late {
-            // No commit can come any more. This shard does not wait for its own forwarded requests first: the other shard
-            // may be waiting for these replies in turn.
+            // Nothing more can be committed. This shard does not wait for its own forwarded requests first, because the
+            // other shard may in turn be waiting for these replies.
             self.groups().close_all(cx);
             self.queues().close_all(cx);
             self.coordinators().close_all(cx);
             self.participants.close_all(cx, &mut self.connections);
-            // The results of Kafka's requests become responses only in a poll, and their connections may close below.
+            // The results of Kafka requests are turned into responses only when polled, and their connections may close
+            // below.
             cx.work.begin_last_slice();
             self.answer_exchanges(cx);
         }
@@ -209,7 +211,7 @@ impl Parts {
             && self.unconfirmed.is_empty()
             && self.lanes.iter().all(|lane| lane.waiting().is_empty())
             && self.controller.as_ref().is_none_or(|controller| controller.is_idle());
-        // A hanging disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
+        // A hung disk never completes its operations. Clients are disconnected at the deadline, so that they turn to
         // other brokers.
         if stage == StopStage::Answering && (are_logs_stopped && is_answered || is_late) {
             stage = StopStage::Disconnecting;

@@ -1,4 +1,4 @@
-//! Connects the links to other brokers with the rest of the shard: when links change, and when frames arrive on them.
+//! Connects the links to other brokers with the rest of the shard, by handling link changes and incoming frames.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::wire::{LinkInput, PeerMessage, PeerShard};
 use crate::{Cx, cluster};
 
 impl Parts {
-    /// Computes the links again if the view has changed, and dials those that are due. A single broker has none.
+    /// Recomputes the links if the view has changed, and dials those that are due. A standalone broker has no links.
     pub(super) fn dial_due_links(&mut self, cx: &mut Cx<'_>) {
         if !cx.config.is_clustered() || !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {
             return;
@@ -46,7 +46,7 @@ impl Parts {
             && self.links.unknown_successor(cx, broker).is_none()
     }
 
-    /// Host names in the configuration or the metadata resolve to new addresses.
+    /// Called when host names in the configuration or the metadata resolve to new addresses.
     pub(super) fn on_addresses_resolved(
         &mut self,
         cx: &mut Cx<'_>,
@@ -66,8 +66,8 @@ impl Parts {
         self.dial_due_links(cx);
     }
 
-    /// No process listens at the broker's address. If all connections with the broker have just ended as well, its
-    /// process has exited. Then it can be replaced at once, without waiting for a timeout.
+    /// Called when no process is listening at a broker's address. If all connections to that broker have also just
+    /// closed, its process has exited, so it can be replaced immediately without waiting for a timeout.
     pub(super) fn on_dial_refused(&mut self, cx: &mut Cx<'_>, dial: DialId) {
         let lost = self.links.lost_destination(dial);
         self.links.note_dial_result(dial, true);
@@ -172,14 +172,15 @@ impl Parts {
         }
     }
 
-    /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
-    /// reject each other would otherwise dial without pause.
+    /// Dials a broker's links immediately when a new process of that broker is running. This happens only once per
+    /// process, because two brokers that reject each other would otherwise dial in a tight loop.
     fn on_broker_started(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         self.links.redial_now(cx, broker);
         self.on_former_process_ended(cx, broker);
     }
 
-    /// Sends a frame to the process that keeps this new one out, if there is one. That ends the link to a dead process.
+    /// Sends a frame to the registered process that is blocking this new one, if there is one. If that process is dead,
+    /// sending closes its link.
     fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
         if new.cluster == cx.config.cluster
             && self.links.would_displace(cx, (new.broker, ShardId(0)), new.life)
@@ -190,7 +191,7 @@ impl Parts {
         }
     }
 
-    /// A link is established. Messages sent over the previous one may be lost.
+    /// Called when a link is established. Messages sent over the previous link may have been lost.
     fn on_peer_up(&mut self, cx: &mut Cx<'_>, (broker, shard): PeerShard) {
         cx.counters.peer_links_made += 1;
         self.standings.on_link_up();
@@ -202,7 +203,7 @@ impl Parts {
         }
     }
 
-    /// An established link is lost. It is dialed again soon.
+    /// Called when an established link is lost. It is redialed soon.
     pub(super) fn on_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId, shard: ShardId) {
         cx.counters.peer_links_lost += 1;
         self.on_lanes_peer_down(cx, broker, shard);
@@ -219,15 +220,16 @@ impl Parts {
             .map_or(PeerRelation::Known, |controller| controller.relation_to(broker))
     }
 
-    /// The dialed broker rejected this one.
+    /// Called when the dialed broker has rejected this one.
     fn on_hello_refused(&mut self, cx: &mut Cx<'_>, dialed: PeerShard, error: &ErrorReply) {
-        // Only the answer of shard 0 to shard 0 counts: the other shards do not know whether a removed broker still has
-        // to vote.
+        // Only shard 0's reply to shard 0 counts, because the other shards do not know whether a removed broker still
+        // has to vote.
         let Some(controller) = self.controller.as_ref().filter(|_| dialed.1 == ShardId(0)) else {
             return;
         };
 
-        // The cluster may know this number with other data directories. The answer to the claim says more.
+        // The cluster may know this broker id with different data directories. The reply to the claim will tell us
+        // more.
         let is_empty = controller.is_at_first_start();
         if is_empty && self.links.plan_claim(cx, error) {
             return;

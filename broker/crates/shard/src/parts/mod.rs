@@ -1,24 +1,24 @@
-//! The wiring: [`Parts`] has all owners of a shard's state, and passes each event to those that it concerns.
+//! The wiring: [`Parts`] holds all owners of a shard's state, and passes each event to the owners that it concerns.
 //!
-//! Only this folder sees all owners. It decides little by itself: it calls them in the right order.
+//! Only this folder sees all owners. It makes few decisions itself, and mostly calls them in the right order.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `receive` | the loop over the frames of a connection |
-//! | `kafka` | the same for Kafka's clients, and the turns of their exchanges |
-//! | `dispatch` | the one way in for requests |
-//! | `admin` | the handler of each admin request |
-//! | `denial` | requests that the rules do not allow |
+//! | `receive` | the loop over a connection's frames |
+//! | `kafka` | the same for Kafka clients, and the scheduling of their exchanges |
+//! | `dispatch` | the single entry point for requests |
+//! | `admin` | the handler for each admin request |
+//! | `denial` | requests that the ACL rules do not allow |
 //! | `confirm` | requests that wait until this broker knows that it is up to date |
-//! | `finish_step` | the end of each step: events of the logs, prompt work, sends |
-//! | `waiters` | the one list of all work that waits |
-//! | `turn` | commits first, then one slice; the next turn and deadline |
-//! | `replication`, `damage` | inputs and orders of the lanes' replicas |
-//! | `transactions` | requests and messages of transactions |
-//! | `bucket` | orders to the bucket, and the messages of restore points |
+//! | `finish_step` | the end of each step: log events, prompt work, sends |
+//! | `waiters` | the single list of all pending work |
+//! | `turn` | write groups first, then one time slice; the next turn and deadline |
+//! | `replication`, `damage` | the inputs and actions of the lanes' replicas |
+//! | `transactions` | transaction requests and messages |
+//! | `bucket` | bucket requests and restore point messages |
 //! | `controller`, `links`, `standings` | the metadata, and other brokers |
-//! | `lifecycle` | start, new views, stop |
-//! | `observe`, `inventory`, `test_access` | what health and tests see of a shard |
+//! | `lifecycle` | startup, new views, shutdown |
+//! | `observe`, `inventory`, `test_access` | what health checks and tests see of a shard |
 
 mod admin;
 mod bucket;
@@ -112,10 +112,10 @@ pub(crate) struct Parts {
     queues: Queues,
     coordinators: Coordinators,
     participants: Participants,
-    /// Messages of coordinators and participants that this step has not sent yet.
+    /// Messages from coordinators and participants that this step has not sent yet.
     commit_messages: Vec<CommitMessage>,
     cuts: Cuts,
-    /// The memory of uploads and of reads from the bucket that counts against the budget.
+    /// Memory used by uploads and bucket reads that counts against the budget.
     bucket_bytes: usize,
     bucket_reads: bucket::ArrivedReads,
     /// Requests with parts on several shards.
@@ -124,7 +124,7 @@ pub(crate) struct Parts {
     forwards: Forwards,
     /// The same for other brokers. Only on shard 0.
     relays: Relays,
-    /// Takes part in the metadata's Raft group. Only on shard 0.
+    /// Participates in the metadata Raft group. Only on shard 0.
     controller: Option<Controller>,
     timers: Timers,
     turn_order: TurnOrder,
@@ -217,7 +217,7 @@ impl Parts {
         }
     }
 
-    /// Borrows what changes when partitions come and go.
+    /// Borrows the state that changes when partitions are opened or closed.
     fn assignment(&mut self) -> Assignment<'_> {
         Assignment {
             lanes: &mut self.lanes,
@@ -321,7 +321,7 @@ impl Parts {
         if OpIds::owner(op) == LEFTOVERS_OWNER {
             return self.on_leftovers_disk(cx, done);
         }
-        // The number of an order names the lane whose log or vote file gave it.
+        // A disk request's id identifies the lane whose log or vote file issued it.
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {
             return self.on_vote_disk(cx, lane, done);
         }

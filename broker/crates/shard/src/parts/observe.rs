@@ -1,5 +1,5 @@
-//! Copies facts out of a shard, between two steps, for the health evaluation and for metrics. Only the quotas on disk
-//! space depend on an observation.
+//! Copies data out of a shard between steps, for the health evaluation and for metrics. Only the disk space quotas
+//! depend on an observation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,9 +28,9 @@ const SLOWEST_OF_LATE: SlowRequests = SlowRequests { within_ms: 2_000 };
 /// A follower answers several heartbeats in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
-/// An eviction of a producer is reported for this long, so that a scrape every 15 s sees it.
+/// A producer eviction is reported for this long, so that a scrape every 15 s sees it.
 const EVICTION_REPORT_MS: u64 = 16_000;
-/// Longest cause of a failure of the bucket in a report.
+/// Maximum length of a bucket failure's cause in a report.
 const CAUSE_BYTES_MAX: usize = 500;
 
 impl Shard {
@@ -85,7 +85,7 @@ impl Shard {
         observation
     }
 
-    /// Returns the counters of a status reply.
+    /// Returns the counters for a status reply.
     pub fn status(&mut self, now: Now, memory: &mut dyn Memory) -> Vec<(String, u64)> {
         let mut effects = Effects::default();
         let (parts, cx) = &self.split(now, memory, &mut effects);
@@ -99,7 +99,7 @@ impl Shard {
 }
 
 impl Parts {
-    /// Live bytes of the partitions that have got records.
+    /// Live bytes of the partitions that have received records.
     fn grown_partitions(&self, traffic: &[(PartitionId, Traffic)]) -> Vec<(PartitionId, u64)> {
         let size_of = |partition| {
             let lane = self.partitions.get(partition)?.lane();
@@ -124,7 +124,7 @@ impl Parts {
                 inspection: status.inspection,
             });
 
-        // A broker without the bucket soon leads no lane, so no upload would show its failure.
+        // A broker that cannot reach the bucket soon leads no lane, so no upload would reveal its failure.
         let own_failure = self.standings.own_bucket_failure(cx.now.monotonic);
         let upload_failure =
             own_failure.map(|error| (LaneId::METADATA, short_cause(&error.to_string())));
@@ -198,7 +198,7 @@ fn observe_tier(lane: &Lane) -> BucketReport {
     BucketReport { lanes: vec![used], upload_failure, read_failure, ..BucketReport::default() }
 }
 
-/// A cause may quote a server's answer of any length.
+/// A cause may quote a server response of any length.
 fn short_cause(cause: &str) -> Box<str> {
     cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
 }

@@ -1,10 +1,10 @@
-//! Keeps the replicas on this shard as the metadata places them: opens, closes, moves and deletes them, and reports
-//! their use of the disks.
+//! Reconciles this shard's replicas with the placement in the metadata: opens, closes, moves and deletes them, and
+//! reports their disk usage.
 //!
-//! A replica is open in one directory, either replicated or as the only copy. If the metadata changes one of the two, the
-//! log stops and the lane is opened anew. The closed lane keeps its entry in the list until the process ends, since disk
-//! orders refer to it by index. Which lanes belong to a shard follows from the shards and pools, which may differ from boot
-//! to boot.
+//! A replica is open in one directory, either replicated or as the only replica. If the metadata changes the directory
+//! or the mode, the log stops and the lane is opened anew. The closed lane keeps its entry in the list until the
+//! process exits, because disk requests refer to it by index. Which lanes belong to a shard depends on the shards and
+//! pools, which may differ from boot to boot.
 
 use std::sync::Arc;
 
@@ -24,16 +24,17 @@ use crate::lanes::leftovers::{Disposal, LaneFolder, Leftovers};
 use crate::step::log_config::{LaneCounts, log_config, reserve_bytes};
 use crate::{Cx, LaneIndex};
 
-/// Ticks between two reports about a replica that is being copied or erased: a second.
+/// Ticks between reports about a replica that is being copied or erased (one second).
 const REPORT_TICKS: u64 = 1_000 / REPLICA_TICK_MS;
 
 #[derive(Debug, Default)]
 pub(super) struct PlacementState {
     leftovers: Leftovers,
-    /// The replicas are as the metadata says, and none is being copied, erased or deleted. No ticks are needed then.
+    /// Whether the replicas match the metadata, and none is being copied, erased or deleted. If so, no ticks are
+    /// needed.
     is_settled: bool,
     ticks: u64,
-    /// The lanes by which the open logs have their shares of the memory.
+    /// The lane counts from which the open logs' memory shares were computed.
     counts: LaneCounts,
 }
 
@@ -42,7 +43,7 @@ impl PlacementState {
         !self.is_settled
     }
 
-    /// True if no disk order is in flight, besides those of the lanes.
+    /// Whether no disk request is in flight, other than those of the lanes.
     pub fn is_idle(&self) -> bool {
         self.leftovers.is_idle()
     }
@@ -51,7 +52,7 @@ impl PlacementState {
 /// Whether the view may decide where lanes are opened.
 fn may_open_lanes(cx: &Cx<'_>) -> bool {
     let is_current = !cx.view.may_have_stale_placement() || cx.is_view_caught_up();
-    // Corrupt metadata may only have lost the command that has set the version.
+    // Corrupt metadata may simply have lost the command that set the version.
     let is_too_old = cx.view.state().is_too_old() && !cx.view.is_incomplete();
     is_current
         && !is_too_old
@@ -71,7 +72,7 @@ impl Parts {
             return;
         }
         let is_first = !self.lifecycle.are_lanes_created();
-        // Metadata that is not completely readable may be outdated. It only serves to open the lanes at a start.
+        // Metadata that is not fully readable may be outdated, so it is used only to open the lanes at startup.
         if cx.view.is_incomplete() && !is_first {
             self.placement.is_settled = true;
             return;
@@ -104,7 +105,7 @@ impl Parts {
             is_settled && (cx.is_view_caught_up() || view.is_self_removed());
     }
 
-    /// Gives the open logs new shares of the memory, if lanes have come or gone.
+    /// Redistributes memory among the open logs if lanes were added or removed.
     fn divide_memory(&mut self, cx: &Cx<'_>) {
         let counts = LaneCounts::of(cx.config, cx.view);
         if std::mem::replace(&mut self.placement.counts, counts) == counts {
@@ -117,7 +118,7 @@ impl Parts {
         }
     }
 
-    /// Reports the moves to other disks that have ended. True if no copy runs, and all removed lanes are closed.
+    /// Reports the disk moves that have finished. Returns true if no copy is running and all removed lanes are closed.
     fn report_ended_moves(&mut self, cx: &mut Cx<'_>) -> bool {
         let mut is_settled = true;
         for index in self.lanes.indexes() {
@@ -172,7 +173,7 @@ impl Parts {
         }
     }
 
-    /// Opens the lane's replica here, unless it has to wait. True if it was opened.
+    /// Opens the lane's replica here, unless it has to wait. Returns true if it was opened.
     fn open_lane(&mut self, cx: &mut Cx<'_>, record: &LaneRecord) -> bool {
         let Some(Placement { directory, is_replicated, disk_move }) =
             record.placement(cx.config.broker)
@@ -183,7 +184,7 @@ impl Parts {
             lane.id() == record.id && (!lane.is_closed() || lane.copy_target().is_some())
         };
         let folder = LaneFolder { lane: record.id, directory };
-        // An earlier process may have reported a complete copy. The registration of this one makes that report void.
+        // An earlier process may have reported a complete copy. This process's registration invalidates that report.
         let may_be_switched = disk_move.is_some() && !cx.is_view_caught_up();
         if self.lanes.iter().any(is_in_the_way)
             || self.placement.leftovers.is_deleting(folder)
@@ -211,7 +212,7 @@ impl Parts {
         config.replicated = is_replicated;
         config.is_clock_confirmed = cx.fitness.is_clock_confirmed;
         config.bucket = bucket_access(cx).filter(|_| id != LaneId::METADATA);
-        // A single broker takes its first topic only when its first lanes have started.
+        // A standalone broker accepts its first topic only after its first lanes have started.
         let has_served_alone = !cx.config.is_clustered()
             && state.is_first_lane(id)
             && state.topics().values().next().is_some();
@@ -269,7 +270,8 @@ impl Parts {
         self.place_lanes(cx);
     }
 
-    /// Tells the controller how this shard's replicas use the disks. Shard 0 also tells how much room these have.
+    /// Reports the disk usage of this shard's replicas to the controller. Shard 0 also reports how much space the disks
+    /// have.
     pub(super) fn report_usage(&mut self, cx: &mut Cx<'_>) {
         if !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {
             return;
@@ -301,7 +303,7 @@ impl Parts {
             lane.drop_deleted_partitions(cx.view);
         }
         let (id, log) = (lane.id(), lane.log());
-        // The old files of a move may have the erased bytes too, and so may the bucket.
+        // The old files of a move may also contain the erased bytes, and so may the bucket.
         let is_elsewhere = |number| {
             let is_in_bucket =
                 cx.view.state().bucket().is_some_and(|bucket| bucket.awaits_erasure(id, number));
@@ -357,7 +359,7 @@ fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
     if placement.directory == folder.directory {
         return Disposal::Keep;
     }
-    // An earlier attempt has left a part of a copy.
+    // An earlier attempt has left a partial copy.
     if placement.disk_move.is_some_and(|disk_move| disk_move.to == folder.directory) {
         return Disposal::DeleteNow;
     }

@@ -1,5 +1,5 @@
-//! The receive loop: takes the frames of a connection from `wire`, and passes each to `dispatch` or to the handlers for
-//! other brokers. Also continues the connections that had to wait.
+//! The receive loop: takes a connection's frames from `wire`, and passes each to `dispatch` or to the handlers for
+//! other brokers. Also resumes the connections that had to wait.
 
 use corelog_api::{Caller, Callers, Request};
 use corelog_base::io::connection::Conn;
@@ -35,7 +35,7 @@ impl Parts {
         self.on_client_gone(cx, ConnectionId { shard: cx.config.shard, conn });
     }
 
-    /// Starts the grace of the members and workers on a closed connection.
+    /// Starts the grace period for the members and workers on a closed connection.
     pub(super) fn on_client_gone(&mut self, cx: &Cx<'_>, connection: ConnectionId) {
         self.groups.on_connection_closed(connection);
         self.queues.on_connection_closed(cx.now.monotonic, connection);
@@ -110,8 +110,8 @@ impl Parts {
             Ok(demand) => demand,
             Err(Throttled::Paused) => return Flow::Wait(Wait::Quota),
             Err(Throttled::Refused(refusal)) => {
-                // The reply ends the count of the request. The limit of open requests does not
-                // matter for a refusal.
+                // Count the request as open, because the reply uncounts it. The limit on open requests does not matter
+                // for a refusal.
                 let _ = self.connections.begin_request(cx, caller);
                 self.connections.refuse(cx, caller, refusal);
                 return Flow::Done;
@@ -124,7 +124,7 @@ impl Parts {
         flow
     }
 
-    /// Whether a dispatched request stays in its buffer. If so, the connection is queued for the end of the wait.
+    /// Whether a dispatched request stays in its buffer. If so, the connection is queued to resume when the wait ends.
     #[inline(always)]
     pub(super) fn waits(&mut self, unparsed: &mut Unparsed, flow: Flow) -> bool {
         let Flow::Wait(wait) = flow else { return false };
@@ -141,7 +141,7 @@ impl Parts {
 
     /// Gives the rest of the slice to the batches that wait for a lane.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
-        // Each slice begins at another queue, since the first one may use it up.
+        // Start each slice at a different queue, because the first queue may use it up.
         let first = self.turn_order.next_batch_slice();
         let lane_count = self.lanes.len() as u64;
         for position in first..first + 2 * lane_count {
@@ -186,9 +186,9 @@ impl Parts {
         }
     }
 
-    /// Gives a session its turn, if it still waits for `wait`. Returns whether it has consumed any bytes.
+    /// Resumes a session, if it is still waiting for `wait`. Returns whether it consumed any bytes.
     fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> bool {
-        // A long list of sessions without progress must end the slice, too.
+        // A long list of sessions that make no progress must also use up the slice.
         cx.work.add(cost::FRAME);
         if !self.connections.sessions().is_waiting(conn, wait) {
             return false;
@@ -198,7 +198,7 @@ impl Parts {
             .is_some_and(|unparsed| self.handle_frames(cx, unparsed) > 0)
     }
 
-    /// Continues the work that has waited for the helper thread.
+    /// Resumes the work that was waiting for the helper thread.
     pub(super) fn on_offloaded(&mut self, cx: &mut Cx<'_>) {
         let Some((account, owner)) = cx.finish_offload() else { return };
         match owner {
@@ -222,7 +222,7 @@ impl Parts {
         if !self.lanes[lane].is_busy() && self.lanes[lane].has_room_for_bulk() {
             return;
         }
-        // The lane still has no room: each connection waits again at the end of the queue, unless its deadline has passed.
+        // The lane is still full, so each connection rejoins the back of the queue, unless its deadline has passed.
         for conn in self.lanes[lane].waiting_mut().take_connections() {
             self.resume(cx, conn, Wait::Lane(lane));
         }

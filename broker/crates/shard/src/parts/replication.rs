@@ -1,6 +1,6 @@
-//! Connects the replicated lanes with the rest of the shard. Gives every input to the lane's replica
-//! ([`Parts::with_replica`]), and executes the replica's orders at once. Orders concern acknowledgments to producers, long
-//! polls of consumers, and reports to the controller.
+//! Connects the replicated lanes with the rest of the shard. Feeds every input to the lane's replica
+//! ([`Parts::with_replica`]), and executes the replica's actions immediately. Actions affect producer acknowledgments,
+//! consumer long polls, and reports to the controller.
 
 use corelog_api::Refusal;
 use corelog_base::io::disk::DiskDone;
@@ -22,7 +22,7 @@ use crate::lanes::replication::{
 use crate::step::pause::QuietCommit;
 use crate::{Cx, LaneIndex};
 
-/// The outcome of the batch is open: the next leader may have it or not.
+/// The batch's outcome is unknown: the next leader may or may not have it.
 const LEADER_CHANGED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "leadership changed before the batch was committed: it may or may not be stored",
@@ -30,7 +30,7 @@ const LEADER_CHANGED: Refusal = Refusal::new(
 
 /// Inputs for the replicas.
 impl Parts {
-    /// A disk order for a vote file is complete.
+    /// Called when a disk request for a vote file completes.
     pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, done: DiskDone) {
         match self.lanes[lane].on_vote_disk(cx, done) {
             VoteEvent::None => {}
@@ -64,7 +64,7 @@ impl Parts {
         }
     }
 
-    /// Gives a lane's replica an input, then executes its orders.
+    /// Feeds an input to a lane's replica, then executes its actions.
     pub(super) fn with_replica(
         &mut self,
         cx: &mut Cx<'_>,
@@ -95,7 +95,7 @@ impl Parts {
         }
     }
 
-    /// The log is recovered, or was reopened as ordered.
+    /// Called when the log has been recovered, or reopened as requested.
     pub(super) fn on_log_open(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if self.lanes[lane].on_log_open(cx) {
             return self.create_replica(cx, lane);
@@ -103,7 +103,7 @@ impl Parts {
         self.with_replica(cx, lane, |replica, log, now| replica.on_log_open(log, now));
     }
 
-    /// The log has stopped. True if it is being opened again.
+    /// Called when the log has stopped. Returns true if it is being reopened.
     pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         if self.lifecycle.is_stopping() || self.lanes.is_removed(lane) {
             return false;
@@ -113,21 +113,21 @@ impl Parts {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                // Coordinators and queues end with their leadership.
+                // Coordinators and queues are dropped when their leadership ends.
                 ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
             }
         }
         true
     }
 
-    /// A flush of the lane's log has completed.
+    /// Called when an fsync of the lane's log has completed.
     pub(super) fn on_replica_durable(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.with_replica(cx, lane, |replica, log, now| replica.on_durable(log, now));
         self.produce().on_replication_progress(cx, lane);
         self.on_more_committed(lane);
     }
 
-    /// The log has room for entries again.
+    /// Called when the log has space for entries again.
     pub(super) fn on_log_room(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         if self.lanes[lane].is_replicated() {
             if let Some(epoch) = self.lanes[lane].pending_epoch_start() {
@@ -137,7 +137,8 @@ impl Parts {
         }
     }
 
-    /// The data directory failed, or the lane left this broker: its replica takes no part any more.
+    /// Called when the data directory has failed or the lane was removed from this broker. Its replica stops
+    /// participating.
     pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.with_replica(cx, lane, |replica, _, _| replica.fail());
     }
@@ -228,7 +229,7 @@ impl Parts {
         }
     }
 
-    /// Entries of the leader have arrived. They are appended, unless earlier ones still wait for room.
+    /// Appends entries received from the leader, unless earlier ones are still waiting for space.
     fn on_entries(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, entries: ReceivedEntries) {
         if self.lanes[lane].update_reserve_permission(&entries) {
             self.append_held(cx, lane);
@@ -257,8 +258,8 @@ impl Parts {
         self.execute_orders(cx, lane);
     }
 
-    /// The log may have room again: appends the entries that wait for it. If any were dropped, requests them from the
-    /// leader.
+    /// Appends the entries that are waiting for space, now that the log may have some again. If any were dropped,
+    /// requests them from the leader.
     fn append_held(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         while let Some(outcome) = self.lanes[lane].append_held(cx) {
             match outcome {
@@ -273,7 +274,7 @@ impl Parts {
         self.execute_orders(cx, lane);
     }
 
-    /// More committed entries are readable on this follower: wakes the long polls that wait for them.
+    /// Wakes the long polls on this follower when more committed entries become readable.
     fn on_more_committed(&mut self, lane: LaneIndex) {
         let target = &mut self.lanes[lane];
         let committed_end = target.log().committed_end();
@@ -284,7 +285,7 @@ impl Parts {
         }
     }
 
-    /// A disk read for a follower, or for a repair, is complete.
+    /// Called when a disk read for a follower or for a repair completes.
     pub(super) fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -305,7 +306,7 @@ impl Parts {
         self.replicate_lane(cx, lane);
     }
 
-    /// At the end of a step: sends new entries to followers at the latest when they go to the disk.
+    /// Called at the end of a step. Sends new entries to followers no later than they are written to disk.
     pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
         let mut cursor = LaneCursor::default();
         while let Some(lane) = self.lanes.next_active(&mut cursor) {
@@ -323,7 +324,7 @@ impl Parts {
         }
     }
 
-    /// Runs every `REPLICA_TICK_MS`: heartbeats, repeated messages, timeouts.
+    /// Runs every `REPLICA_TICK_MS` to handle heartbeats, retries and timeouts.
     pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
         for lane in self.lanes.iter_mut() {
             lane.send_commit_updates(cx, &mut self.links.sender(&mut self.connections));
@@ -338,7 +339,7 @@ impl Parts {
             self.lanes[lane]
                 .request_missing_entry(cx, &mut self.links.sender(&mut self.connections));
             if self.lanes[lane].log().is_damaged() {
-                // This damage may have been found beyond repair while another entry was being repaired.
+                // This damage may have turned out to be unrepairable while another entry was being repaired.
                 self.resolve_damage(cx, lane);
             }
         }
@@ -358,8 +359,8 @@ impl Parts {
         }
     }
 
-    /// A disk that stalls for one lane stalls for all lanes in the same directory, including those without writes now.
-    /// Steps down for all of them.
+    /// Steps down from all lanes on a stalled disk. A disk that stalls for one lane stalls for every lane in the same
+    /// directory, including those that are not writing right now.
     fn step_down_on_stalled_disks(&mut self, cx: &mut Cx<'_>) {
         if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
             return;
@@ -372,10 +373,10 @@ impl Parts {
     }
 }
 
-/// Orders of the replicas.
+/// Actions from the replicas.
 impl Parts {
-    /// Executes the replica's orders. Then sends a due acknowledgment and entries for followers, and completes the long
-    /// polls of a lane that this follower no longer serves. Their consumers go to the leader.
+    /// Executes the replica's actions. Then sends any due acknowledgment and entries for followers, and completes the
+    /// long polls on a lane that this follower no longer serves, so that their consumers go to the leader.
     pub(super) fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         loop {
             let Some(replica) = self.lanes[lane].replica_mut() else { return };
@@ -457,7 +458,7 @@ impl Parts {
         }
     }
 
-    /// Appends the epoch-start entry. If the log has no room, tries again as soon as it has.
+    /// Appends the epoch-start entry. If the log has no space, retries as soon as it does.
     fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, epoch: Epoch) {
         match self.lanes[lane].begin_epoch(cx, epoch) {
             EpochStart::Appended(lsn) => self.with_replica(cx, lane, |replica, log, now| {

@@ -9,7 +9,7 @@ use crate::step::fitness::Fitness;
 use crate::step::message::ShardMessage;
 
 impl Parts {
-    /// Takes a standing or a health report.
+    /// Handles a peer's standing or health report.
     pub(super) fn on_peer_health(&mut self, cx: &mut Cx<'_>, from: BrokerId, message: &[u8]) {
         match Standing::decode(message) {
             Ok(standing) => self.standings.on_standing(from, standing, cx.now.monotonic),
@@ -50,7 +50,7 @@ impl Parts {
         self.on_fitness(cx, fitness);
     }
 
-    /// The replicas learn of it at their next tick.
+    /// The replicas see the change on their next tick.
     pub(super) fn on_fitness(&mut self, cx: &mut Cx<'_>, fitness: Fitness) {
         for lane in self.lanes.iter_mut() {
             lane.log_mut().set_clock_confirmed(fitness.is_clock_confirmed);

@@ -1,5 +1,5 @@
-//! Access to a shard for tests in the simulator, besides events: a look at its queues, and a few states that events reach
-//! only by rare timing. The driver uses none of this.
+//! Direct access to a shard for simulator tests, in addition to events. Tests can inspect its queues, and force a few
+//! states that events reach only with rare timing. The driver uses none of this.
 
 use corelog_base::account::{Account, Ledger};
 use corelog_base::io::connection::Conn;
@@ -17,18 +17,18 @@ use crate::wire::loans;
 /// A change of a shard's state that a test makes directly.
 #[derive(Clone, Copy, Debug)]
 pub enum Intervention<'a> {
-    /// The partition's lane is as if its directory had failed during the recovery.
+    /// Puts the partition's lane into the state that it would have if its directory had failed during recovery.
     FailRecovery(PartitionId),
     /// The log of the partition's lane reports space although it has too little.
     ReportRoom(PartitionId),
-    /// Sends any bytes as a lane message to shard 0 of a broker. The payload leaves in two pieces.
+    /// Sends arbitrary bytes as a lane message to a broker's shard 0. The payload is sent in two pieces.
     SendLaneMessage { to: BrokerId, control: &'a [u8], payload: &'a [u8] },
     /// Handles a lane message as if shard 0 of a broker had sent it.
     ReceiveLaneMessage { from: BrokerId, control: &'a [u8], payload: &'a [u8] },
 }
 
 impl Shard {
-    /// The other brokers that wait with empty data directories, as the health sees them.
+    /// The other brokers that are waiting with empty data directories, as the health check sees them.
     pub fn waiting_claims(&self, now: Monotonic) -> Vec<(BrokerId, AdmissionWait)> {
         self.parts
             .controller
@@ -85,12 +85,12 @@ impl Shard {
         is_sent
     }
 
-    /// Length of a partition's list of long polls, with the entries of those that have ended.
+    /// Length of a partition's long poll list, including entries for long polls that have finished.
     pub fn fetch_waiter_count(&self, partition: PartitionId) -> usize {
         self.parts.partitions.get(partition).expect("served").waiter_count()
     }
 
-    /// Connections that wait for space in the partition's lane, first in line first.
+    /// The connections waiting for space in the partition's lane, in queue order.
     pub fn connections_waiting_for(&self, partition: PartitionId) -> Vec<Conn> {
         self.lane_of(partition).waiting().connections().collect()
     }
@@ -106,12 +106,12 @@ impl Shard {
         self.parts.lanes[index].log().segment_count()
     }
 
-    /// Whether a lane is refused, or still being copied again, because it has lost a file.
+    /// Whether a lane is refused, or still being re-copied, because it has lost a file.
     pub fn has_lost_file(&self) -> bool {
         self.parts.lanes.iter().any(|lane| lane.log().lost_file().is_some())
     }
 
-    /// Whether files of this lane in this directory are a copy that is being written, and not a log.
+    /// Whether this lane's files in this directory are a copy in progress rather than a log.
     pub fn is_copying(&self, lane: LaneId, to: DirectoryId) -> bool {
         self.parts.lanes.iter().any(|it| it.id() == lane && it.copy_target() == Some(to))
     }
@@ -131,14 +131,14 @@ impl Shard {
         loans::borrower(self.parts.connections.sessions(), conn)
     }
 
-    /// As [`Self::is_idle`], for a shard whose groups have members or offsets. These outlive all connections.
+    /// Like [`Self::is_idle`], but for a shard whose groups have members or offsets, which outlive all connections.
     pub fn is_idle_but_for_groups(&self) -> bool {
         self.parts.is_idle()
             && self.held_bytes()
                 == self.parts.groups.held_bytes() + self.parts.coordinators.held_bytes()
     }
 
-    /// Whether a queue stays in memory so that the health can report its problem, such as lost jobs.
+    /// Whether a queue stays in memory so that the health check can report its problem, such as lost jobs.
     pub fn has_queue_problems(&self) -> bool {
         self.parts.queues.has_problems()
     }

@@ -1,6 +1,7 @@
-//! Connects the coordinators of transactions with the lanes: passes requests on, and carries the messages between both.
+//! Connects the transaction coordinators with the lanes: routes requests, and carries the messages between the two.
 //!
-//! A message goes to the leader of a lane, on this shard, on another one, or on another broker. Any message may be lost.
+//! A message goes to a lane's leader, which may be on this shard, another shard, or another broker. Any message may be
+//! lost.
 
 use corelog_api::refusal::NOT_LEADER;
 use corelog_api::transaction::{Addressee, CommitMessage, TransactionRequest};
@@ -14,7 +15,7 @@ use crate::data::transactions::ParticipantHandler;
 use crate::hosted::transactions::CoordinatorsHandler;
 use crate::step::message::ShardMessage;
 
-/// Rounds of messages within this shard that one step handles. Each message between two commits needs at most one answer.
+/// Rounds of shard-local messages that one step handles. Between two commits, each message needs at most one reply.
 const ROUNDS_MAX: usize = 4;
 
 impl Parts {
@@ -111,7 +112,8 @@ impl Parts {
             || !self.commit_messages.is_empty()
     }
 
-    /// At the end of a step: lets coordinators and lanes do what has become possible, and sends their messages.
+    /// Called at the end of a step. Lets coordinators and lanes run the work that is no longer blocked, and sends their
+    /// messages.
     #[inline(never)]
     pub(super) fn run_transactions(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..ROUNDS_MAX {

@@ -1,7 +1,8 @@
 //! Decides what an `Event::Turn` does, and when the shard needs the next one.
 //!
-//! Effects apply only after their step, so a slice would delay the writes of its turn. A turn therefore does nothing else
-//! if commits are due. The following turn then belongs to the waiters, however many commits are due again.
+//! Effects are applied only after their step, so running a time slice would delay the writes of the same turn. A turn
+//! in which write groups are due therefore does nothing else. The following turn then goes to the waiters, however many
+//! write groups are due again.
 
 use corelog_base::io::time::Monotonic;
 
@@ -14,16 +15,16 @@ use crate::step::turns::Demand;
 pub(super) struct TurnOrder {
     /// Whether a waiter had work at the end of the last step.
     has_demand: bool,
-    /// Since the last slice, a turn has only closed commits, although a waiter had work.
+    /// Whether, since the last slice, a turn only closed write groups even though a waiter had work.
     has_skipped_waiters: bool,
     /// Position of the waiter with which the next slice begins.
     first_waiter: usize,
-    /// Slices that the batches in the lanes' queues have had.
+    /// Number of slices that the batches in the lanes' queues have had.
     batch_slices: u64,
 }
 
 impl TurnOrder {
-    /// Numbers a slice for waiting batches.
+    /// Returns the sequence number of the next slice for waiting batches.
     pub fn next_batch_slice(&mut self) -> u64 {
         self.batch_slices += 1;
         self.batch_slices
@@ -45,17 +46,18 @@ impl Parts {
         self.lanes.close_commits(cx);
     }
 
-    /// Whether a log wants to write its open commit, or to offer it to the followers.
+    /// Whether a log wants to write its open write group, or to offer it to the followers.
     #[inline]
     fn are_commits_due(&self) -> bool {
         self.lanes.active().any(|lane| lane.log().wants_turn())
     }
 
-    /// Gives one slice to all waiters together. The next slice begins behind the waiter that has used this one up.
+    /// Runs one time slice, shared by all waiters. The next slice starts after the waiter that used this one up.
     #[inline(never)]
     fn run_waiters(&mut self, cx: &mut Cx<'_>) {
         cx.work.begin_slice(cx.now.monotonic);
-        // During a pause the backlogs get no slice, so they are still owed one. Otherwise pauses and commits could starve them.
+        // During a pause the backlogs get no slice, so they are still owed one. Otherwise pauses and write groups could
+        // starve them.
         if cx.work.has_slice() {
             self.turn_order.has_skipped_waiters = false;
         }
@@ -82,7 +84,7 @@ impl Parts {
         }
     }
 
-    /// Asks the driver for a turn if work can go on now, and tells it the earliest deadline.
+    /// Asks the driver for a turn if work can proceed now, and tells it the earliest deadline.
     pub(super) fn order_turn_and_wake(&mut self, cx: &mut Cx<'_>) {
         let mut demand = Demand::None;
         let mut earliest = Monotonic::NEVER;
@@ -96,7 +98,7 @@ impl Parts {
         self.turn_order.has_demand = demand != Demand::None;
 
         let pause_end = cx.work.review_pause(cx.now.monotonic, |commit| {
-            // A follower has done its part with its own flush.
+            // A follower's part is done once its own fsync completes.
             let log = self.lanes[commit.lane].log();
             let is_leader = commit.producer.is_some();
             commit.end <= if is_leader { log.committed_end() } else { log.durable_end() }

@@ -1,6 +1,7 @@
-//! The one list of all work that waits in a shard. Turns, the timer and the test for idleness all follow from it.
+//! The single list of all pending work in a shard. Turns, the timer and the idle check are all derived from it.
 //!
-//! A *waiter* is one kind of such work. It is asked for its state after each step, so no handler has to remember to wake it.
+//! Each waiter represents one kind of pending work. It is polled after each step, so no handler has to remember to wake
+//! it.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::LANE_WAKE_MS_MIN;
@@ -12,7 +13,7 @@ use crate::lanes::lane::Lane;
 use crate::step::turns::Demand;
 
 pub(super) struct Waiter {
-    /// Runs in each step, as does `deadline`. Without work, both may only read a few fields.
+    /// Runs in each step, as does `deadline`. When there is no work, both must read no more than a few fields.
     pub demand: fn(&Parts, &Cx<'_>) -> Demand,
     /// Continues the work in a turn that meets its demand.
     pub on_turn: fn(&mut Parts, &mut Cx<'_>),
@@ -23,12 +24,13 @@ pub(super) struct Waiter {
     pub is_idle: fn(&Parts) -> bool,
 }
 
-/// Visits the waiters in the order in which a request passes them, so that one slice can take it all the way.
+/// Visits the waiters in the order in which a request passes through them, so that one slice can take it all the way.
 ///
-/// These are calls and not an array, so that the compiler inlines each function and drops the empty ones.
+/// These are calls rather than an array, so that the compiler inlines each function and drops the empty ones.
 #[inline(always)]
 pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
-    // The queues come right before the batches, so that waiting producers cannot keep a busy log from their journal.
+    // The queues come right before the batches, so that waiting producers cannot lock the queues' journal out of a busy
+    // log.
     visit(QUEUES);
     visit(BATCHES);
     visit(CONNECTIONS);
@@ -50,7 +52,7 @@ pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
     visit(SHUTDOWN);
 }
 
-/// A waiter without `on_turn` or `on_woken` needs just some step, since `finish_step` continues its work.
+/// A waiter without `on_turn` or `on_woken` only needs any step to run, because `finish_step` continues its work.
 const DEFAULTS: Waiter = Waiter {
     demand: |_, _| Demand::None,
     on_turn: |_, _| {},
@@ -174,19 +176,20 @@ const ROUTED: Waiter = Waiter {
 };
 
 const LOGINS: Waiter = Waiter {
-    // No pause may delay the end of a revoked right.
+    // A pause must not delay revoking a permission.
     demand: |parts, _| Demand::prompt_if(parts.intake.is_reviewing()),
     deadline: |parts, _| parts.intake.logins().next_wake(),
     on_woken: |parts, cx| parts.intake.login(&mut parts.connections).wake(cx),
     ..DEFAULTS
 };
 
-/// The upkeep of the logs, and the batches that wait for their commit.
+/// Log housekeeping, and the batches that are waiting to be committed.
 const LOGS: Waiter = Waiter {
     deadline: |parts, cx| {
         parts.lanes.active().map(|lane| lane_deadline(lane, cx.now.monotonic)).min()
     },
-    // The timer has forgotten the deadlines of the resting lanes. This makes all lanes active, so it learns them again.
+    // The timer has forgotten the deadlines of the inactive lanes. This activates all lanes, so the timer picks them up
+    // again.
     on_woken: |parts, cx| {
         parts.lanes.check_resting();
         for lane in parts.lanes.indexes() {
@@ -214,7 +217,7 @@ const SHUTDOWN: Waiter =
 fn lane_deadline(lane: &Lane, now: Monotonic) -> Monotonic {
     let mut due = lane.log().next_deadline().unwrap_or(Monotonic::NEVER);
     if due <= now {
-        // A log with a past deadline waits for the disk. Waking it at once would change nothing.
+        // A log whose deadline has passed is waiting for the disk. Waking it immediately would change nothing.
         due = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
     }
     due.min(lane.pending().deadline_min())

@@ -1,7 +1,7 @@
 //! Fan-out: a request with parts on several shards. The parts run in parallel, and the client gets one reply.
 //!
 //! Each part is an ordinary request whose caller is `Caller::FanOut`. It runs on this shard, or is forwarded. A fetch
-//! answers as soon as one part has found records: the other parts then return their records so far.
+//! replies as soon as one part has found records, at which point the other parts return what they have so far.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{
@@ -17,9 +17,9 @@ use super::{CallerIndex, reading_shard};
 use crate::Cx;
 use crate::wire::{Connections, PartResult};
 
-/// Estimate of one shard's part of a report: its counters, its slowest requests or its disk space.
+/// Estimated size of one shard's part of a report: its counters, its slowest requests or its disk space.
 pub(super) const REPORT_BYTES: usize = 32 << 10;
-/// Reports in flight below which a report needs no room in the budget.
+/// While fewer reports than this are in flight, a report is admitted regardless of the memory budget.
 const REPORTS_MIN: usize = 16;
 
 /// The requests of this shard's clients that wait for parts.
@@ -33,9 +33,9 @@ pub(crate) struct FanOuts {
 #[derive(Debug)]
 struct FanOut {
     caller: Caller,
-    /// For each part: the positions of its partitions in the request. `None` once it has answered.
+    /// The positions of each part's partitions in the request, or `None` once that part has replied.
     open_parts: Vec<Option<Vec<u16>>>,
-    /// The open parts were told to answer now.
+    /// Whether the open parts have been asked to reply now.
     is_finishing: bool,
     merge: Merge,
 }
@@ -48,10 +48,10 @@ pub(crate) struct Part {
     pub request: Request,
 }
 
-/// The caller's task after the result of a part.
+/// What the caller has to do after a part's result is merged.
 pub(crate) enum Merged {
     Nothing,
-    /// The fetch has something to report. These parts must answer now.
+    /// The fetch has something to report. These parts must reply now.
     FinishParts(Vec<Caller>),
 }
 
@@ -81,7 +81,7 @@ impl FanOuts {
             fetch.any_replica,
             check,
         );
-        // The parts share the byte limits. A Kafka client gets the shares of idle shards in its further rounds.
+        // The parts share the byte limits. A Kafka client gets the shares of idle shards in its later sub-fetches.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
         let reply_bytes_max = dialect.reply_bytes_max(&fetch, cx.config.frame_bytes_max);
@@ -114,7 +114,7 @@ impl FanOuts {
     /// Returns the same request for every shard, this one first.
     ///
     /// # Errors
-    /// The budget has no room for the replies.
+    /// The budget has no capacity for the replies.
     pub fn split_report(
         &mut self,
         cx: &Cx<'_>,
@@ -125,7 +125,7 @@ impl FanOuts {
             unreachable!("{request:?} has one subject")
         };
 
-        // An operator needs these answers most when memory is short, so a few are always admitted.
+        // An operator needs these replies most when memory is short, so a few are always admitted.
         if self.report_count >= REPORTS_MIN
             && !cx.can_hold(usize::from(cx.config.shards) * REPORT_BYTES)
         {
@@ -181,7 +181,7 @@ impl FanOuts {
         Merged::FinishParts(fan_out.open_callers(id))
     }
 
-    /// The callers of the parts for which these callers wait.
+    /// The callers of the parts that these callers are waiting for.
     pub fn open_parts(&self, callers: Callers) -> Vec<Caller> {
         let ids = self.by_caller.jobs_of(callers).into_iter();
         ids.filter_map(|id| Some(self.jobs.get(id)?.open_callers(id))).flatten().collect()
@@ -217,7 +217,7 @@ fn part_caller(client: Caller, id: JobId, part: u16) -> Caller {
     Caller::FanOut { conn: client.conn().expect("only requests of clients are split"), id, part }
 }
 
-/// Sorts the partitions of a request by the shard that serves them. `any_replica`: a follower may serve.
+/// Groups a request's partitions by the shard that serves them. `any_replica` means that a follower may serve them.
 fn shares(
     cx: &Cx<'_>,
     partitions: impl Iterator<Item = PartitionId>,

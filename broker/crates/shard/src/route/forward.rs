@@ -25,7 +25,7 @@ use crate::step::loan::{Loan, Places};
 use crate::step::message::ShardMessage;
 use crate::wire::{Connections, loans};
 
-/// Estimate of a forwarded request without its lists, in bytes.
+/// Estimated size of a forwarded request without its lists, in bytes.
 const REQUEST_BYTES: usize = 512;
 
 const TOO_MANY_FORWARDS: Refusal = Refusal::retry_soon(
@@ -43,10 +43,10 @@ pub(crate) struct Forwards {
     jobs: Jobs<Forward>,
     places: Places<FORWARDS_MAX>,
     long_poll_places: Places<FORWARDS_MAX>,
-    /// The requests that may wait on the other shard, and have not been told to finish.
+    /// The requests that may be waiting on the other shard and have not been asked to finish.
     waiting: CallerIndex,
-    /// The shards to which each open connection has sent reads, or heartbeats of a group's member. They must learn when it
-    /// closes.
+    /// The shards to which each open connection has sent reads or group member heartbeats. They must be notified when
+    /// it closes.
     interested_shards: BTreeMap<Conn, BTreeSet<ShardId>>,
 }
 
@@ -57,7 +57,7 @@ struct Forward {
     /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
     loan: Loan,
     _place: Charge,
-    /// The request changes nothing.
+    /// Whether the request changes nothing.
     is_read_only: bool,
 }
 
@@ -78,7 +78,7 @@ impl Forwards {
         let request = &*allowed;
         assert!(shard != cx.config.shard, "a shard asks itself nothing");
         let held_bytes = held_bytes(request);
-        // These kinds may be large. The other kinds are small, or had their room checked when they were admitted.
+        // These kinds may be large. The other kinds are small, or had their memory checked when they were admitted.
         let needs_room = matches!(
             request,
             Request::Produce(_)
@@ -88,7 +88,7 @@ impl Forwards {
                 | Request::Queue(_)
                 | Request::Transaction(_)
         );
-        // Fetches, watches and joins wait for seconds, and must leave room for the requests that end their wait.
+        // Fetches, watches and joins wait for seconds, and must leave capacity for the requests that end their wait.
         let may_wait_long = matches!(request, Request::Fetch(..))
             || request.class() == RequestClass::Watch
             || matches!(request, Request::KafkaGroup(request) if request.may_be_parked());
@@ -136,22 +136,22 @@ impl Forwards {
         cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed, read_payer });
     }
 
-    /// Tells the shards that read for a connection to stop. They still reply to the requests.
+    /// Tells the shards that are reading for a connection to stop. They still reply to the requests.
     pub fn cancel_reads(&self, cx: &mut Cx<'_>, conn: Conn) {
         for &shard in self.interested_shards.get(&conn).into_iter().flatten() {
             cx.send_to_shard(shard, ShardMessage::CancelReads { conn });
         }
     }
 
-    /// Tells the other shard to answer a part of a fetch now.
+    /// Tells the other shard to reply to its part of a fetch now.
     pub fn finish_fetch(&mut self, cx: &mut Cx<'_>, part: Caller) {
         for (job, shard) in self.take_waiting(Callers::One(part)) {
             cx.send_to_shard(shard, ShardMessage::FinishFetch { token: token_of(part, job) });
         }
     }
 
-    /// Tells each shard on which requests of this connection wait, or which has its reads, members or workers, once. The shard still
-    /// replies to the requests.
+    /// Notifies, once each, the shards that have this connection's waiting requests, reads, members or workers. Those
+    /// shards still reply to the requests.
     pub fn on_connection_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let waiting = self.take_waiting(Callers::OfConnection(conn));
         let mut shards = self.interested_shards.remove(&conn).unwrap_or_default();
@@ -161,7 +161,7 @@ impl Forwards {
         }
     }
 
-    /// Returns the waiting requests of these callers, each with its shard, and only once.
+    /// Takes the waiting requests of these callers, each with its shard. Each request is returned only once.
     fn take_waiting(&mut self, callers: Callers) -> Vec<(JobId, ShardId)> {
         let mut taken = Vec::new();
         for id in self.waiting.jobs_of(callers) {
@@ -172,7 +172,7 @@ impl Forwards {
         taken
     }
 
-    /// Another shard has answered.
+    /// Handles a reply from another shard.
     pub fn on_reply(
         &mut self,
         cx: &mut Cx<'_>,
@@ -189,7 +189,7 @@ impl Forwards {
         let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
         if bytes > 0 {
             cx.send_to_shard(from, ShardMessage::ReplyTaken { bytes });
-            // Many replies can arrive at once, for a client that reads none of them.
+            // Drop the payload if the client is not reading, so that replies cannot pile up.
             if bytes
                 > loans::room_for_replies(cx, connections.sessions_mut(), token.conn, &forward.loan)
             {
@@ -204,7 +204,7 @@ fn token_of(caller: Caller, job: JobId) -> Token {
     Token { conn: caller.conn().expect("only requests of clients are forwarded"), job }
 }
 
-/// Returns what a client gets in place of a reply that the budget has no room for.
+/// Returns what a client gets in place of a reply that does not fit into the budget.
 fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> {
     let Reply::Fetched { mut partitions, .. } = reply else {
         // Records that a queue has leased are delivered again when their lease ends.
@@ -217,7 +217,7 @@ fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> 
     Ok(Reply::Fetched { partitions, payload: Payload::Copied(Vec::new()) })
 }
 
-/// Estimate of the heap bytes that a request needs while it waits, or while another shard has it.
+/// Estimated heap bytes that a request needs while it waits, or while another shard is handling it.
 pub(crate) fn held_bytes(request: &Request) -> usize {
     match request {
         // The other shard keeps the batch in a slot of its pool.

@@ -12,9 +12,9 @@ use crate::Cx;
 #[derive(Debug)]
 pub(super) enum Merge {
     Fetch(FetchMerge),
-    /// In the order of the queries. An answer is an error until its part replaces it.
+    /// In query order. Each answer is an error until its part replaces it.
     Offsets(Vec<OffsetsAnswer>),
-    /// The sum of the shards' reports. `None` until the first, which is that of this shard.
+    /// The sum of the shards' reports. `None` until the first report arrives, which is this shard's.
     Report(Report, Option<Result<Reply, Refusal>>),
 }
 
@@ -110,7 +110,7 @@ impl FetchMerge {
     ) -> bool {
         let bytes: usize = partitions.iter().map(|fetched| fetched.bytes as usize).sum();
         let ends_wait = bytes > 0 || partitions.iter().any(|fetched| fetched.error.is_some());
-        // Clients rotate their partitions, so a large batch gets its turn if the earliest partition wins.
+        // Clients rotate their partitions, so if the earliest partition wins, a large batch eventually gets its turn.
         let is_too_large = self.bytes > 0 && self.bytes + bytes > self.bytes_max;
         if is_too_large && !self.comes_first(&partitions) {
             // The client gets these records with a later fetch.
@@ -127,7 +127,7 @@ impl FetchMerge {
         ends_wait
     }
 
-    /// Whether the request names the first records of a new part before the first records that were kept so far.
+    /// Whether a new part's first records come earlier in the request than the first records kept so far.
     fn comes_first(&self, part: &[FetchedPartition]) -> bool {
         let first_position = |results: &[FetchedPartition]| {
             let first = results.iter().find(|fetched| fetched.bytes > 0)?;

@@ -1,5 +1,5 @@
-//! Takes a request to the shards that own its subject, and brings the replies back. Clients that know the cluster
-//! connect to the right shard, and need this only for changes of the metadata and for reports.
+//! Routes a request to the shards that own its subject, and brings the replies back. Clients that know the cluster
+//! connect to the right shard, and need this only for metadata changes and for reports.
 //!
 //! | file | subject |
 //! | --- | --- |

@@ -18,8 +18,8 @@ pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<Sha
     }
 }
 
-/// The shard that answers a reader of a partition. `any_replica`: a follower may serve. If no shard of this broker
-/// serves the partition, this one refuses it.
+/// The shard that responds to a reader of a partition. `any_replica` means that a follower may serve the read. If no
+/// shard of this broker serves the partition, this shard refuses it.
 pub(crate) fn reading_shard(cx: &Cx<'_>, partition: PartitionId, any_replica: bool) -> ShardId {
     let leader = partition_owner(cx, partition).ok();
     let follower =
@@ -38,7 +38,7 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
         // This shard has not opened the partition's lane yet.
         _ => return RECOVERING,
     }
-    // Ids are never used again, so a deletion is final. Any other partition may be newer than this view.
+    // Ids are never reused, so a deletion is final. Any other partition may be newer than this view.
     if cx.config.is_clustered() && !cx.view.state().is_deleted(partition) {
         return Refusal { message: "this broker does not know the partition yet", ..NOT_LEADER };
     }

@@ -31,9 +31,9 @@ const UNANSWERED: Refusal = Refusal::new(
 /// The requests to other brokers that are not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Relays {
-    /// The open requests by token. Tokens grow, so the first request has the earliest deadline.
+    /// The open requests by token. Tokens increase, so the first request has the earliest deadline.
     open: BTreeMap<u64, OpenRelay>,
-    /// Replies come on the connection of their request, so those for an earlier process never arrive.
+    /// Replies arrive on the same connection as their request, so replies meant for an earlier process never arrive.
     last_token: u64,
     places: Places<OPEN_MAX>,
 }

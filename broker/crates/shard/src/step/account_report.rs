@@ -1,4 +1,4 @@
-//! Copies the ledgers and the counts of work: by resource for the health, and by account for tools and metrics.
+//! Snapshots the ledgers and work counts: by resource for health checks, and by account for tools and metrics.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ impl Cx<'_> {
         let mut parts = Vec::new();
         for work in self.work.by_account(self.now.monotonic).into_iter().take(CLIENT_ACCOUNTS_MAX) {
             if matches(&work.account) || accounts.contains(&work.account) {
-                // Ten milliseconds in each second are one percent of a core.
+                // Ten milliseconds per second is one percent of a core.
                 let work_percent = (work.per_second.as_millis() / 10) as u32;
                 parts.push(AccountUse {
                     account: work.account.to_string(),

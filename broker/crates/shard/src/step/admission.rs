@@ -1,15 +1,15 @@
-//! Memory budget of a shard, and each account's room in it (I12, I24).
+//! A shard's memory budget, and how much of it each account may use (I12, I24).
 //!
-//! The budget counts the buffers of the pool, and the heap bytes of waiting requests and stored state. An account may
-//! borrow its *share*: three quarters of what all other uses leave below the first line. So the largest holder runs out
-//! of room first. Above that line, the less a client holds, the further it may fill the budget:
+//! The budget counts the pool's buffers, and the heap bytes of waiting requests and stored state. An account may borrow
+//! its share, which is three quarters of what all other uses leave free below the first threshold, so the largest
+//! holder runs out first. Above that threshold, the less a client holds, the further it may fill the budget:
 //!
 //! ```text
 //! 64ths  0 ─ shares ─ 42 ─ quiet ─ 43 ─ modest ─ 47 ─ heartbeats, ─ 48 ─ small ─ 52 ─ admins ─ 56 ─ replication, ─ 64
 //!                        connections   accounts       own work         accounts                     commits, replies
 //! ```
 //!
-//! While `dispatch` handles a request, its client is the *payer*, and `Cx::can_hold` answers for that client.
+//! While `dispatch` handles a request, its client is the payer, and `Cx::can_hold` refers to that client.
 
 use corelog_base::account::{Account, Use, share};
 use corelog_base::io::memory::slot_bytes;
@@ -19,8 +19,8 @@ use corelog_base::planted::{Bug, is_planted};
 use super::context::Cx;
 use super::loan::{Loan, Priority, QUIET_BYTES};
 
-/// The lines of the picture above. Of two lines for accounts, the higher one needs a tenant that holds as little.
-/// So a client with many client ids cannot use up the reserve of other addresses.
+/// The thresholds in the diagram above. Where there are two thresholds for accounts, the higher one requires that the
+/// whole tenant holds as little, so a client with many client ids cannot use up the reserve of other addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Line {
     Shares = 42,
@@ -35,7 +35,8 @@ pub(crate) enum Line {
 
 /// The budget as a whole.
 impl Cx<'_> {
-    /// Whether the payer has room for this many more bytes. Without a payer: whether the broker's own work has.
+    /// Whether the payer has capacity for this many more bytes. If there is no payer, checks the capacity for the
+    /// broker's own work.
     #[inline]
     pub fn can_hold(&self, bytes: usize) -> bool {
         bytes < self.room()
@@ -85,7 +86,7 @@ impl Cx<'_> {
         self.payer = payer;
     }
 
-    /// Names the payer as the holder of these bytes. Without a payer, the broker holds them.
+    /// Creates a loan of these bytes for the payer, or for the broker if there is no payer.
     pub fn loan(&self, purpose: Use, bytes: usize) -> Loan {
         let mut loan = match &self.payer {
             Some(payer) => payer.sibling(purpose),
@@ -95,7 +96,7 @@ impl Cx<'_> {
         loan
     }
 
-    /// Bytes that the holder of a loan may add: by its share, or from a reserve.
+    /// Bytes that the holder of a loan may add, from its share or from a reserve.
     #[inline(never)]
     pub fn room_for(&self, loan: &Loan) -> usize {
         if is_planted(Bug::BudgetIgnored) {
@@ -116,12 +117,13 @@ impl Cx<'_> {
         share.room().max(by_priority).max(by_account).max(self.room_as_light(loan, &share))
     }
 
-    /// Bytes that the holder may add to its watches. They stay for long, and so leave a part of the share to requests.
+    /// Bytes that the holder may add to its watches. Watches are long-lived, so they leave part of the share for
+    /// requests.
     pub fn room_for_watches(&self, loan: &Loan) -> usize {
         self.lasting_room(loan, self.config.memory_bytes / 16)
     }
 
-    /// The same for fetch sessions. A session without watches saves little, so sessions run out of room first.
+    /// The same for fetch sessions. A session without watches saves little, so sessions hit their limit first.
     pub fn room_for_sessions(&self, loan: &Loan) -> usize {
         self.lasting_room(loan, self.config.memory_bytes / 8)
     }
@@ -134,24 +136,25 @@ impl Cx<'_> {
 
     /// Whether this connection's account has nearly used up its share, which shrinks as the shard fills.
     ///
-    /// A small tenant is never short (I24). Its accounts count together, because client ids cost nothing.
+    /// A small tenant is never short of memory (I24). Its accounts count together, because client ids cost nothing.
     pub fn is_short_of_memory(&self, loan: &Loan) -> bool {
         self.share_of(loan.charge().held_by_account()).room() < self.config.memory_bytes / 16
             && loan.charge().held_by_tenant() > self.small_bytes()
     }
 
-    /// Whether this connection holds much of such an account.
+    /// Whether this connection is not quiet, and its account is both short of memory and larger than modest.
     pub fn is_large_holder(&self, loan: &Loan) -> bool {
         let held = loan.charge().held_by_account();
         self.is_short_of_memory(loan) && held > self.modest_bytes() && !loan.is_quiet()
     }
 
-    /// An account with at most so many bytes is *small*, and such a connection is *light*: 384 KiB of 256 MiB.
+    /// An account holding at most this many bytes counts as small, and such a connection counts as light: 384 KiB out
+    /// of 256 MiB.
     pub fn small_bytes(&self) -> usize {
         share::small(self.ledgers.borrowed.capacity()).max(RECEIVE_BYTES)
     }
 
-    /// An account with at most so many bytes is *modest*: 6 MiB of 256 MiB.
+    /// An account holding at most this many bytes counts as modest: 6 MiB out of 256 MiB.
     pub fn modest_bytes(&self) -> usize {
         self.ledgers.borrowed.capacity() / 32
     }
@@ -163,15 +166,16 @@ impl Cx<'_> {
     }
 
     fn share_of(&self, held_by_account: usize) -> Share {
-        // Replies to several connections can lie in the same buffer, so loans may add up to more than is used.
+        // Replies to several connections can share a buffer, so loans may add up to more than is used.
         let used_bytes = self.used_bytes();
         let held = held_by_account.min(used_bytes);
         let ceiling = share::ceiling(self.ledgers.borrowed.capacity(), used_bytes - held);
         Share { held, ceiling }
     }
 
-    /// A careless application and its victim often have one account, by their host and a default client id. So the
-    /// heavy connections of an account run out of room before its light ones, and those before its quiet ones.
+    /// A careless application and its victim often share an account, because they have the same host and a default
+    /// client id. An account's heavy connections therefore hit their limit before its light ones, and those before its
+    /// quiet ones.
     fn room_as_light(&self, loan: &Loan, share: &Share) -> usize {
         let held = loan.connection_bytes();
         let light_ceiling = share.ceiling + share.ceiling / 8;

@@ -1,4 +1,5 @@
-//! Configuration of one shard. Fixed while the shard lives, except `age` and the addresses in `cluster_brokers`.
+//! Configuration of one shard. It is fixed for the shard's lifetime, except for `age`, `advertise` and the addresses in
+//! `cluster_brokers`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -19,39 +20,40 @@ use corelog_protocol::pool::ShardLayout;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::Secret;
 
-/// Settings of a shard. A plain list that nothing changes but [`super::event::Event::DirectoriesAged`]; hence its many fields.
+/// A shard's settings. This is a plain list, hence the many fields.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
     pub shard: ShardId,
     /// Number of shards of this broker, at least 1. May differ from boot to boot.
     pub shards: u16,
     pub cluster: ClusterId,
-    /// The cluster that the headers of this broker's segments name. Another one than `cluster` after a recovery.
+    /// The cluster named in the headers of this broker's segments. Differs from `cluster` after a recovery.
     pub files_cluster: ClusterId,
-    /// The metadata with which a recovered broker begins its new cluster, unless it has done so before.
+    /// The metadata with which a recovered broker bootstraps its new cluster, unless it has already done so.
     pub recovered_metadata: Option<State>,
     pub incarnation: Incarnation,
-    /// Number of data directories that this broker has had, at least 1.
+    /// Number of data directories that this broker has ever had, at least 1.
     pub directories: u16,
-    /// The data directories that it no longer has.
+    /// The data directories that this broker no longer has.
     pub missing_directories: Vec<DirectoryId>,
     pub metadata_directory: DirectoryId,
     /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
     pub volumes: Vec<Volume>,
     pub log: LogSettings,
-    /// For the simulator: metadata segments are no larger than data segments, so that a run fills many of them. They
-    /// may be too small for a snapshot of all metadata that a broker can hold.
+    /// For the simulator: makes metadata segments no larger than data segments, so that a run fills many of them. They
+    /// may then be too small for a snapshot of all the metadata that a broker can hold.
     pub has_small_metadata: bool,
-    /// Batching while the disk is busy: with n commits of a lane in flight, the next one starts after n times this many
-    /// bytes.
+    /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next one starts after n
+    /// times this many bytes.
     pub gather_bytes: usize,
-    /// Work up to which a batch is opened within a step. Only tests lower it, so that ordinary batches are offloaded.
+    /// Maximum work spent unpacking a batch within a step. Only tests lower it, so that ordinary batches are offloaded.
     pub batch_work_max: u64,
-    /// Free space of each data directory that batches leave to the cleaner. The logs keep a smaller reserve in any case.
+    /// Free space in each data directory that batches must leave for the cleaner. The logs keep a smaller reserve in
+    /// any case.
     pub free_bytes_min: u64,
     /// Interval at which retention, compaction and the cleaner look for work.
     pub retention_every: Nanos,
-    /// Memory budget in bytes, for everything that the shard holds for clients and commits.
+    /// Memory budget in bytes, for everything that the shard holds for clients and write groups.
     pub memory_bytes: usize,
     /// The lanes' tail caches may use the idle part of that budget. Tests turn this off to reach the disk with few records.
     pub lends_idle_memory: bool,
@@ -61,29 +63,30 @@ pub struct ShardConfig {
     pub connections_max: u32,
     /// Client connections of this shard from one IP address.
     pub connections_per_address_max: u32,
-    /// This broker's id in its cluster. 1 for a single broker.
+    /// This broker's id in its cluster. 1 for a standalone broker.
     pub broker: BrokerId,
-    /// Random number drawn at each start of the broker, the same for all its shards. Distinguishes the processes of one
+    /// Random number drawn at each broker startup and shared by all its shards. Distinguishes the processes of one
     /// broker.
     pub life: u64,
-    /// Drawn from the operating system at each start, for this shard alone. Whatever a client must not predict is
-    /// derived from it: the nonces of segments and logins, and the names of connections.
+    /// Drawn from the operating system at each startup, for this shard alone. Everything that a client must not be able
+    /// to predict is derived from it: segment and login nonces, and connection names.
     pub secret: Secret,
-    /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0: unknown.
+    /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0 means unknown.
     pub age: u32,
-    /// Brokers that found the cluster, or existing members if this broker joins. Includes this broker; sorted by id.
-    /// The address is `None` until the host name resolves, see [`super::event::Event::AddressesResolved`]. Empty for a
-    /// single broker.
+    /// The cluster's founding brokers, or its existing members if this broker is joining. Includes this broker; sorted
+    /// by id. The address is `None` until the host name resolves, see [`super::event::Event::AddressesResolved`]. Empty
+    /// for a standalone broker.
     pub cluster_brokers: Vec<(BrokerId, Option<SocketAddr>)>,
-    /// Join an existing cluster: without metadata of its own, this broker never founds a new one.
+    /// Whether to join an existing cluster. If set, a broker without metadata of its own never bootstraps a new one.
     pub join: bool,
-    /// How long a broker without metadata waits for members that it does not list, before it founds a cluster.
+    /// How long a broker without metadata waits for members that it does not list before it bootstraps a cluster.
     pub founding_delay: Nanos,
-    /// The operator gives up the records that only lost files had. Otherwise their lanes are not served.
+    /// Whether the operator accepts losing the records that existed only in lost files. Otherwise their lanes are not
+    /// served.
     pub accepts_lost_files: bool,
     /// Address that other brokers and clients connect to.
     pub advertise: SocketAddr,
-    /// Where Kafka's clients reach this broker. `None`: it does not listen for them, and is no node to them.
+    /// Where Kafka clients reach this broker. If `None`, it does not listen for them, and they do not see it as a node.
     pub kafka_endpoint: Option<KafkaEndpoint>,
     /// The settings that this broker registers.
     pub options: BrokerOptions,
@@ -93,23 +96,26 @@ pub struct ShardConfig {
     pub replicas_default: u8,
     /// A broker that has been unreachable for this long loses its leaderships.
     pub detect: Nanos,
-    /// How this broker balances lane leaders by load while it leads the metadata. `None`: not at all.
+    /// How this broker balances lane leaders by load while it leads the metadata. `None` disables balancing.
     pub balance: Option<BalanceConfig>,
-    /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None`: no healing at all.
+    /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None` disables
+    /// self-healing.
     pub replace_after: Option<Nanos>,
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
     /// Keep histograms of stage times, and the slowest requests.
     pub records_requests: bool,
-    /// Present if the broker has a cluster key. Then every client must log in, and every request needs a rule.
+    /// Present if the broker has a cluster key. In that case every client must log in, and every request must be
+    /// allowed by an ACL rule.
     pub security: Option<SecurityConfig>,
 }
 
 /// Settings of a broker that has a cluster key.
 #[derive(Clone, Debug)]
 pub struct SecurityConfig {
-    /// The secret behind the salts of unknown users. It comes from the cluster key, so all brokers and restarts share it.
+    /// The secret from which the salts of unknown users are derived. It comes from the cluster key, so it is the same
+    /// on all brokers and across restarts.
     pub cluster_secret: Secret,
     pub first_admin: FirstAdmin,
     /// Whether clients may log in with SCRAM on a connection without TLS.
@@ -128,7 +134,8 @@ pub struct FirstAdmin {
 }
 
 impl ShardConfig {
-    /// Configuration of a single broker as tests need it. The driver fills in the operator's settings.
+    /// Configuration of a standalone broker, with the defaults that tests need. The driver fills in the operator's
+    /// settings.
     pub fn new(shard: ShardId, shards: u16, cluster: ClusterId, incarnation: Incarnation) -> Self {
         Self {
             shard,
@@ -195,16 +202,17 @@ impl ShardConfig {
         !self.cluster_brokers.is_empty()
     }
 
-    /// Whether this broker gives up lost or corrupt metadata, and copies it from the other brokers. That takes a quorum
-    /// without this broker, and so a cluster of three. The configuration may list fewer brokers than the cluster has.
+    /// Whether this broker discards lost or corrupt metadata, and copies it from the other brokers. That requires a
+    /// quorum without this broker, and therefore a cluster of three. The configuration may list fewer brokers than the
+    /// cluster has.
     pub fn may_copy_metadata(&self) -> bool {
         self.cluster_brokers.len() >= 3 || self.is_clustered() && self.accepts_lost_files
     }
 
-    /// The part of the budget from which caches, work tables and the limits of one connection take their sizes.
+    /// The part of the budget from which caches, work tables and per-connection limits are sized.
     ///
-    /// It is the same for all default budgets from 256 MiB to 4 GiB. A larger tail cache makes writes slower (decision 5),
-    /// and a larger table takes a longer step to drop.
+    /// It is the same for all default budgets from 256 MiB to 4 GiB. A larger tail cache makes writes slower (decision
+    /// 5), and a larger table takes a longer step to drop.
     #[inline]
     pub(crate) fn working_bytes(&self) -> usize {
         limits::SHARD_MEMORY_BYTES_DEFAULT.clamp(self.memory_bytes / 16, self.memory_bytes)
@@ -263,7 +271,7 @@ impl ShardConfig {
     }
 }
 
-/// Bounds of transactions. Only tests lower them.
+/// Transaction limits. Only tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionSettings {
     /// The last epoch of a transactional producer id.
@@ -274,7 +282,7 @@ pub struct TransactionSettings {
 
 impl Default for TransactionSettings {
     fn default() -> Self {
-        // Kafka's clients expect that their epoch can always be raised once more.
+        // Kafka clients expect that their epoch can always be bumped once more.
         Self { epoch_max: PRODUCER_EPOCH_MAX - 1, lane_items_max: LANE_TRANSACTION_ITEMS_MAX }
     }
 }

@@ -1,4 +1,4 @@
-//! The context that a step lends to the parts of a shard.
+//! The context that a step lends to a shard's components.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::message::ShardMessage;
 use super::offload::Offloads;
 use super::work::Work;
 
-/// The state that all parts of a shard have in common. A step lends it out as a [`Cx`].
+/// The state that all components of a shard have in common. A step lends it out as a [`Cx`].
 pub(crate) struct Common {
     config: ShardConfig,
     view: Arc<View>,
@@ -122,15 +122,16 @@ impl Common {
     }
 }
 
-/// The state that a handler may use without owning it: the arguments of `Shard::step`, and the state that all parts share.
+/// The state that a handler may use without owning it: the arguments of `Shard::step`, and the state that all
+/// components share.
 pub(crate) struct Cx<'a> {
     pub now: Now,
     pub memory: &'a mut dyn Memory,
     pub effects: &'a mut Effects,
     pub config: &'a mut ShardConfig,
-    /// The metadata that is in force on this shard.
+    /// The metadata that is in effect on this shard.
     pub view: &'a mut Arc<View>,
-    /// The use of the quotas on disk space, as last measured.
+    /// Disk space quota usage, as last measured.
     pub disk_quotas: &'a mut Arc<DiskQuotas>,
     pub fitness: &'a mut Fitness,
     pub counters: &'a mut ShardCounters,
@@ -140,12 +141,12 @@ pub(crate) struct Cx<'a> {
     pub ledgers: &'a Ledgers,
     /// The client whose request is being dispatched.
     pub(super) payer: Option<Loan>,
-    /// Issues the numbers of disk orders.
+    /// Issues the ids of disk requests.
     pub ops: &'a mut OpIds,
     pub work: &'a mut Work,
     pub(super) offloads: &'a mut Offloads,
     pub random: &'a mut Random,
-    /// Collects the orders of all work on the bucket. It has no URL: see [`Bucket::at`].
+    /// Collects the requests of all bucket work. It has no URL, see [`Bucket::at`].
     pub bucket: &'a Bucket,
 }
 
@@ -159,20 +160,20 @@ impl Cx<'_> {
         self.effects.push(Effect::SendToShard { to, message: Box::new(message) });
     }
 
-    /// All shards of this broker but this one.
+    /// This broker's other shards.
     pub fn other_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
         let own = self.config.shard;
         (0..self.config.shards).map(ShardId).filter(move |shard| *shard != own)
     }
 
-    /// Whether the view contains everything decided before this broker started. That is so once the view contains the
-    /// registration of this process; until then, a topic missing here may exist.
+    /// Whether the view contains everything decided before this broker started. This is the case once the view contains
+    /// this process's registration. Until then, a topic that is missing here may still exist.
     pub fn is_view_caught_up(&self) -> bool {
         self.config.is_view_caught_up(self.view)
     }
 
-    /// Whether former data directories of this broker had a replica of the lane. If the present ones have no files of it,
-    /// these count as lost, not as new.
+    /// Whether this broker's former data directories had a replica of the lane. If the current ones have no files for
+    /// it, the files count as lost rather than the replica as new.
     pub fn is_inherited(&self, lane: LaneId) -> bool {
         self.view.state().is_inherited(self.config.broker, lane) && !is_planted(Bug::EmptyDiskVotes)
     }

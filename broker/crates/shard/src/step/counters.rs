@@ -1,8 +1,9 @@
-//! Counters of a shard. The names are part of the product: they are on the wire in the status reply.
+//! A shard's counters. Their names are part of the public interface, because they appear on the wire in the status
+//! reply.
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counts since the start of the shard. Values never decrease, except `age_registered`.
+        /// Counts since shard startup. Values never decrease, except `age_registered`.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct ShardCounters {
             $($(#[$doc])* pub $name: u64,)*
@@ -22,7 +23,7 @@ counters! {
     steps,
     connections_opened,
     connections_closed,
-    /// Connections closed at once because of a connection limit.
+    /// Connections closed immediately because of a connection limit.
     connections_refused,
     /// Connections closed because a hello or the rest of a frame was late.
     connections_timed_out,
@@ -34,24 +35,25 @@ counters! {
     connections_revoked,
     /// Connections closed because their token, certificate or previous password has expired.
     connections_expired,
-    /// Successful logins, with repeated ones on an open connection.
+    /// Successful logins, including reauthentications on an open connection.
     logins,
     /// Logins with wrong credentials, or without any.
     logins_failed,
-    /// Logins that were told to try again: the broker was recovering or busy, or their address had failed too often.
+    /// Logins that were asked to retry because the broker was recovering or busy, or because their address had failed
+    /// too often.
     logins_postponed,
     /// Logins that had to wait because their address had failed often.
     logins_delayed,
-    /// Connections closed because the bytes received were no frame.
+    /// Connections closed because the bytes received were not a valid frame.
     frames_garbled,
     frames_too_large,
     frames_unsupported,
     frames_malformed,
-    /// Requests of Kafka's clients.
+    /// Requests from Kafka clients.
     kafka_requests,
-    /// Connections of Kafka's clients that were closed in place of a response. The log has the reasons.
+    /// Kafka client connections that were closed instead of getting a response. The reasons are in the log.
     kafka_disconnects,
-    /// Slices that were encoded for lists of all topics, and responses that have used such a list.
+    /// Slices encoded for lists of all topics, and responses that used such a list.
     kafka_topic_list_slices,
     kafka_topic_lists_sent,
     frames_in,
@@ -63,33 +65,34 @@ counters! {
     batches_in,
     records_in,
     batch_bytes_in,
-    /// Commits that became durable while batches of producers waited: without padding, and without copies of a follower.
+    /// Write groups that became durable while producers' batches were waiting. Excludes padding and a follower's
+    /// replicated writes.
     commits_led,
     batches_invalid,
     batches_duplicate,
     batches_out_of_sequence,
-    /// Batches of Kafka clients that were appended although the lane may have forgotten their producer. Each may be a
+    /// Batches from Kafka clients that were appended although the lane may have forgotten their producer. Each may be a
     /// duplicate.
     batches_unknown_producer,
-    /// Batches that had to meet the rules of their topic or of Kafka's protocol just before the append.
+    /// Batches that were checked against the rules of their topic or of the Kafka protocol just before the append.
     batches_inspected,
     /// Batches that were too costly for a step, and went to the helper thread.
     batches_offloaded,
-    /// Times that the batch of a bulk producer waited for a flush, for the sake of a quiet producer.
+    /// Times that a bulk producer's batch waited for an fsync to protect a quiet producer.
     bulk_waits,
     acks_out,
     errors_out,
-    /// Requests that waited in vain for a quorum to confirm this broker's leadership or metadata.
+    /// Requests for which a quorum failed to confirm this broker's leadership or metadata.
     requests_unconfirmed,
-    /// Requests of which the rules did not allow all.
+    /// Requests that the ACL rules denied in whole or in part.
     requests_denied,
-    /// Connections closed because a change of the rules took away a right while requests were waiting.
+    /// Connections closed because an ACL change revoked a permission while requests were waiting.
     connections_rights_lost,
     /// Times that a connection was paused because its principal exceeded a quota.
     quota_pauses,
     /// Requests that got `QuotaExceeded`.
     quota_refusals,
-    /// Batches that were refused under a full quota on disk space.
+    /// Batches that were refused because a disk space quota was full.
     quota_disk_refusals,
     /// Connections refused or closed because their principal had too many.
     quota_connections_refused,
@@ -97,7 +100,7 @@ counters! {
     group_commits,
     /// Topic names that were matched against the pattern of a subscription.
     group_pattern_matches,
-    /// Times that the targets of a group's members were computed.
+    /// Times that the target assignment of a group's members was computed.
     group_assignments,
     /// Turns in which groups continued work that did not fit into one step.
     group_slices,
@@ -105,15 +108,15 @@ counters! {
     transaction_snapshots,
     /// Transactions within one lane that were committed without a coordinator.
     atomic_writes,
-    /// Homes of groups that were replayed after a start or an election.
+    /// Group coordinator partitions that were replayed after a startup or an election.
     group_loads,
     /// Loads that skipped records which no replica can read.
     group_losses,
     group_snapshots,
-    /// Records that queues have sent to workers, and those among them that were delivered before.
+    /// Records that queues sent to workers, and how many of those were redeliveries.
     queue_deliveries,
     queue_redeliveries,
-    /// Answers of workers whose lease had ended.
+    /// Acknowledgments from workers whose lease had ended.
     queue_acks_refused,
     queue_dead_letters,
     /// Partitions whose queues were replayed.
@@ -123,11 +126,11 @@ counters! {
     queue_snapshots,
     fetches,
     fetch_waits,
-    /// Requests that watch partitions. Each fetch that continues a session of Kafka's makes one.
+    /// Requests that watch partitions. Each fetch that continues a Kafka fetch session makes one.
     watches,
     /// Partitions that those requests have reported as changed.
     watch_changes,
-    /// Times that all watches of a connection were ended: for lack of memory, or because the rules had changed.
+    /// Times that all watches of a connection were canceled, for lack of memory or because the ACL rules had changed.
     watch_resets,
     /// Reads of a partition that this broker served as a follower.
     follower_reads,
@@ -138,7 +141,7 @@ counters! {
     /// The produce requests among those.
     produces_adopted,
     requests_overloaded,
-    /// Times that a connection was not read until its next request had room.
+    /// Times that reading from a connection was paused until there was memory for its next request.
     memory_waits,
     /// Times that a connection had to give up its long polls, watches and fetch session.
     memory_recalls,
@@ -166,9 +169,9 @@ counters! {
     /// Lane replicas added to this broker while it ran, and replicas removed.
     lanes_adopted,
     lanes_parted,
-    /// Replicas whose files were deleted, since they have left for another broker or disk.
+    /// Replicas whose files were deleted because they moved to another broker or disk.
     replicas_freed,
-    /// Replica logs that resumed after a start, and logs that truncated uncommitted entries.
+    /// Replica logs that resumed after startup, and logs that truncated uncommitted entries.
     lane_resumes,
     lane_truncations,
     /// Replica logs rebuilt from a snapshot, because the leader had already deleted the entries that they needed.
@@ -180,14 +183,14 @@ counters! {
     copy_bytes_in,
     /// Entries from a leader that failed validation.
     copies_refused,
-    /// Replicas that take no part in replication because their vote file cannot be read.
+    /// Replicas that do not participate in replication because their vote file cannot be read.
     votes_lost,
     metadata_commands,
     /// Leadership transfers started to balance the load.
     leaders_balanced,
-    /// Copies, transfers and additions of lanes that healing has begun.
+    /// Lane copies, transfers and additions started by self-healing.
     healing_steps,
-    /// Cuts that the controller has begun, and restore points that came of them.
+    /// Restore point attempts that the controller started, and restore points that resulted from them.
     restore_point_attempts,
     restore_points,
     /// Age of the data directories as the metadata knows it. Only on shard 0 in a cluster.

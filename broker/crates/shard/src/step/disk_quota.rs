@@ -1,4 +1,4 @@
-//! Refuses new batches under a full quota on disk space. `corelog_health::disk_quotas` measures the use.
+//! Refuses new batches while a disk space quota is full. `corelog_health::disk_quotas` measures the usage.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::Detail;
@@ -8,20 +8,21 @@ use corelog_protocol::ids::PartitionId;
 
 use crate::Cx;
 
-/// Final, since a quota may stay full for days. Retries would fill the producer's buffer, and hold up its other topics.
+/// Not retriable, because a quota may stay full for days. Retries would fill the producer's buffer and hold up its
+/// other topics.
 const FULL: Refusal = Refusal::new(
     ErrorCode::LimitReached,
     "the disk quota is full, so nothing was appended: delete records or raise the quota; see `corelog quota list`",
 );
 
 impl Cx<'_> {
-    /// The refusal of new records, if a quota of the partition's topic is full.
+    /// The refusal for new records, if a quota that applies to the partition's topic is full.
     #[inline]
     pub fn disk_quota_refusal(&self, partition: PartitionId) -> Option<Refusal> {
         self.refusal_if_still_full(self.disk_quotas.full_quota_of(partition)?)
     }
 
-    /// Compares the measured use with the current limit, so that a raised or removed quota takes effect at once.
+    /// Compares the measured usage with the current limit, so that a raised or removed quota takes effect immediately.
     #[cold]
     fn refusal_if_still_full(&self, used: &DiskQuotaUse) -> Option<Refusal> {
         let entity = QuotaEntity::Topics(used.topics.clone());

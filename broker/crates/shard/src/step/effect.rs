@@ -1,8 +1,8 @@
-//! Effects: orders of a shard to its driver.
+//! Effects: a shard's requests to its driver.
 //!
-//! The effects of one step are unordered, with one exception. `Send`s of one connection leave in the order given, and
-//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names; the driver
-//! releases it on completion. Exception: the target of `Receive` stays the shard's.
+//! The effects of one step are unordered, with one exception: a connection's `Send`s are sent in the order given, and
+//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names, which the
+//! driver releases on completion. Only the target of `Receive` remains owned by the shard.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -21,13 +21,13 @@ use crate::step::message::ShardMessage;
 
 #[derive(Debug)]
 pub enum Effect {
-    /// Read from the connection. Without a target: into the shared receive buffer, until `Pause`. With a target: into
-    /// that range, once; after its `Received` the shard orders the next read.
+    /// Read from the connection. Without a target, read into the shared receive buffer until `Pause`. With a target,
+    /// read into that range once; the shard requests the next read after the resulting `Received`.
     Receive {
         conn: Conn,
         target: Option<Piece>,
     },
-    /// Stop reading until the next `Receive`. The remote side feels TCP back-pressure.
+    /// Stop reading until the next `Receive`. The remote side sees TCP backpressure.
     Pause {
         conn: Conn,
     },
@@ -52,7 +52,7 @@ pub enum Effect {
     Dial {
         dial: DialId,
         address: SocketAddr,
-        /// With a cluster key, the other side must prove this number.
+        /// With a cluster key, the other side must prove that it has this broker id.
         broker: BrokerId,
         shard: ShardId,
     },
@@ -71,7 +71,7 @@ pub enum Effect {
         op: OpId,
         order: DiskOrder,
     },
-    /// Carry out an order on the bucket at this URL, on another thread, and report `Bucket` exactly once.
+    /// Execute a request against the bucket at this URL, on another thread, and report `Bucket` exactly once.
     Bucket(Box<PendingOrder>),
     SendToShard {
         to: ShardId,
@@ -85,7 +85,7 @@ pub enum Effect {
     },
     /// Recovery is complete: accept connections.
     Ready,
-    /// All logs are durable and closed. The shard takes no more events.
+    /// All logs are durable and closed. The shard accepts no more events.
     Stopped,
 }
 
@@ -101,7 +101,7 @@ impl Effects {
         self.list.push(effect);
     }
 
-    /// Orders these pieces to be sent on the connection.
+    /// Requests that these pieces be sent on the connection.
     pub fn send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>) {
         let start = self.pieces.len() as u32;
         self.pieces.extend(pieces);

@@ -22,18 +22,18 @@ pub enum Event {
     Start,
     /// A client or broker has connected to this shard. The driver has already read the preamble, which names the shard.
     Opened(Accepted),
-    /// A client has connected to a port for Kafka's protocol, and this shard serves it. No byte was read yet.
+    /// A client has connected to a Kafka protocol port, and this shard serves it. No bytes have been read yet.
     KafkaOpened(Accepted),
     /// Result of `Effect::Dial`; `conn` is `None` if it failed. The driver has sent the preamble and nothing else.
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.
     DialRefused { dial: DialId },
-    /// Bytes from a connection. They lie in the shared receive buffer, which the shard may read only during this step,
+    /// Bytes from a connection. They are in the shared receive buffer, which the shard may read only during this step,
     /// or in the target of the connection's last `Effect::Receive`.
     Received { conn: Conn, piece: Piece },
     /// The connection's oldest `Effect::Send` was handed to the kernel in full.
     Sent { conn: Conn },
-    /// In the last seconds, the kernel has taken a part of a send, or a part of a TLS record has arrived.
+    /// Within the last few seconds, the kernel has accepted part of a send, or part of a TLS record has arrived.
     Progressed { conn: Conn },
     /// The remote side has closed a connection that the shard has paused. Its last bytes can still be read, and `Closed`
     /// follows them. May be repeated.
@@ -43,7 +43,7 @@ pub enum Event {
     Closed { conn: Conn },
     /// Result of `Effect::Verify`. The connection may have closed meanwhile.
     Verified { conn: Conn, verdict: Verdict },
-    /// The task of an `Effect::Offload` has ended.
+    /// The task of an `Effect::Offload` has finished.
     Offloaded,
     /// A disk operation is complete.
     Disk { op: OpId, done: DiskDone },
@@ -53,26 +53,28 @@ pub enum Event {
     FromShard { from: ShardId, message: Box<ShardMessage> },
     /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep theirs.
     AddressesResolved { brokers: Vec<(BrokerId, SocketAddr)> },
-    /// The driver has raised the age stored in the data directories, and flushed it. Only for shard 0. A directory with
-    /// an outdated age was restored from an old copy.
+    /// The driver has incremented the age stored in the data directories, and fsynced it. Only for shard 0. A directory
+    /// with an outdated age was restored from an old copy.
     DirectoriesAged { age: u32 },
-    /// A file of this data directory was removed or replaced while the broker runs. Nothing more may be written there.
+    /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
+    /// there.
     DirectoryLost { directory: DirectoryId },
     /// This broker has a new health report for the other brokers. Only for shard 0.
     HealthReported { report: Vec<u8> },
-    /// The health evaluation has a new answer for clients.
+    /// The health evaluation has a new result for clients.
     HealthEvaluated { reply: Box<HealthReply> },
-    /// The same evaluation has added up the use of the quotas on disk space.
+    /// The same evaluation has totaled the disk space quota usage.
     DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
-    /// The same evaluation has found these followers far behind. Only for shard 0.
+    /// The same evaluation has found that these followers are far behind. Only for shard 0.
     SyncMeasured { out_of_sync: Arc<OutOfSync> },
-    /// Each data directory by its number, measured every few seconds. For reports to the operator and to the controller.
+    /// Measurements of each data directory, indexed by its number and taken every few seconds. Used in reports to the
+    /// operator and to the controller.
     SpaceMeasured { directories: Vec<DirectoryMeasure> },
-    /// The shard's use of its core, sampled ten times per second. Only for reports to the operator.
+    /// The shard's CPU usage, sampled ten times per second. Only for reports to the operator.
     CoreSampled(CoreSample),
     /// The driver's own counters have changed. Always the same names in the same order. Only for reports to the operator.
     DriverCounted { counters: Vec<(&'static str, u64)> },
-    /// Answer to `Effect::Turn`, at the end of a pass of the driver's loop. Under load, input may still be unread.
+    /// Response to `Effect::Turn`, at the end of a pass of the driver's loop. Under load, input may still be unread.
     Turn,
     /// The deadline of the last `Effect::Wake` has passed.
     Woken,
@@ -87,12 +89,12 @@ pub struct Accepted {
     pub peer: RemoteAddr,
     pub transport: Transport,
     pub listener: ListenerName,
-    /// Time that the TLS handshake has taken. It counts towards the deadline of the login.
+    /// Time that the TLS handshake took. It counts toward the login deadline.
     pub handshake: Nanos,
 }
 
 impl Accepted {
-    /// A connection to the main listener whose handshake has taken no time.
+    /// A connection to the main listener whose handshake took no time.
     pub fn new(conn: Conn, peer: RemoteAddr, transport: Transport) -> Self {
         Self { conn, peer, transport, listener: ListenerName::MAIN, handshake: Nanos(0) }
     }
@@ -112,8 +114,8 @@ pub struct CoreSample {
     pub elapsed: Nanos,
     /// Time on the core.
     pub busy: Nanos,
-    /// Time in which the thread was ready to run, but did not.
+    /// Time during which the thread was runnable but not running.
     pub stolen: Nanos,
-    /// Number of times that the thread got the core.
+    /// Number of times that the thread was scheduled onto the core.
     pub wake_ups: u64,
 }

@@ -8,11 +8,11 @@ use super::config::ShardConfig;
 /// One ledger for each resource. `docs/internals/SHARED.md` lists what is charged to them.
 #[derive(Debug)]
 pub struct Ledgers {
-    /// Bytes that the shard cannot take back: groups, queues and transactional ids. The capacity is half of `borrowed`'s.
+    /// Bytes that the shard cannot reclaim: groups, queues and transactional ids. The capacity is half of `borrowed`'s.
     pub stored: Ledger,
-    /// Bytes that end with a request or a connection.
+    /// Bytes that are released when a request or a connection ends.
     pub borrowed: Ledger,
-    /// Connections of clients.
+    /// Client connections.
     pub connections: Ledger,
 }
 

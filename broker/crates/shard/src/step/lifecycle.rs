@@ -1,4 +1,4 @@
-//! [`Lifecycle`]: how far a shard has come between its start and its end. `parts/lifecycle.rs` takes the steps.
+//! [`Lifecycle`]: a shard's progress from startup to shutdown. `parts/lifecycle.rs` drives the transitions.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
@@ -12,7 +12,7 @@ pub(crate) struct Lifecycle {
     /// A view was applied. It may be empty if the metadata could not be read.
     has_view: bool,
     are_lanes_created: bool,
-    /// `Effect::Ready` was ordered.
+    /// Whether `Effect::Ready` was emitted.
     is_ready: bool,
     shutdown: Shutdown,
 }
@@ -30,21 +30,21 @@ enum Shutdown {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopping {
-    /// When waiting for requests and clients ends.
+    /// When to stop waiting for requests and clients.
     pub deadline: Monotonic,
-    /// When this broker leaves the metadata's Raft group at the latest, even if its disk hangs. Until then a leader would
-    /// keep the other members from electing a new one.
+    /// The latest time at which this broker leaves the metadata Raft group, even if its disk hangs. Until then, a
+    /// leader would keep the other members from electing a new one.
     pub group_exit_at: Monotonic,
     pub stage: StopStage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StopStage {
-    /// Requests in flight are answered, and the logs stop.
+    /// In-flight requests are being answered, and the logs are stopping.
     Answering,
     /// The connections are being closed.
     Disconnecting,
-    /// `Effect::Stopped` was ordered.
+    /// `Effect::Stopped` was emitted.
     Stopped,
 }
 
@@ -85,7 +85,7 @@ impl Lifecycle {
         self.is_ready = true;
     }
 
-    /// Begins the controlled shutdown. Returns false if the shutdown has begun before.
+    /// Starts the controlled shutdown. Returns false if the shutdown has already started.
     pub fn begin_transfers(&mut self, now: Monotonic) -> bool {
         let is_first = matches!(self.shutdown, Shutdown::No);
         if is_first {
@@ -95,7 +95,7 @@ impl Lifecycle {
         is_first
     }
 
-    /// End of the controlled shutdown, while this broker transfers its leaderships.
+    /// Deadline of the controlled shutdown, while this broker is transferring its leaderships.
     pub fn transfers_until(&self) -> Option<Monotonic> {
         match self.shutdown {
             Shutdown::Transferring { until } => Some(until),
@@ -103,7 +103,7 @@ impl Lifecycle {
         }
     }
 
-    /// Whether this broker transfers its leaderships before it stops.
+    /// Whether this broker is transferring its leaderships before it stops.
     pub fn is_transferring(&self) -> bool {
         self.transfers_until().is_some()
     }
@@ -137,7 +137,7 @@ impl Lifecycle {
         }
     }
 
-    /// The next time at which the shutdown goes on without any other event.
+    /// The next time at which the shutdown advances without any other event.
     #[inline]
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         match &self.shutdown {
@@ -149,7 +149,7 @@ impl Lifecycle {
         }
     }
 
-    /// Whether this broker must lead nothing: it is shutting down, draining or removed.
+    /// Whether this broker must not lead anything, because it is shutting down, draining or removed.
     pub fn must_not_lead(&self, cx: &Cx<'_>) -> bool {
         let (state, me) = (cx.view.state(), cx.config.broker);
         self.is_transferring() || state.is_draining(me) || state.is_removed(me)

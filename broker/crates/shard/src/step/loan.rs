@@ -1,4 +1,4 @@
-//! [`Loan`]: memory that a connection holds, in the name of its account. [`Places`]: a table with a bounded length.
+//! [`Loan`]: memory that a connection holds on behalf of its account. [`Places`]: a table with a bounded length.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,7 +7,8 @@ use corelog_api::Refusal;
 use corelog_base::account::{Account, Charge, Ledger, Use};
 use corelog_protocol::ErrorCode;
 
-/// A connection with at most so many bytes is *quiet*. That is enough for a heartbeat, a commit or a few small records.
+/// A connection holding at most this many bytes counts as quiet. That is enough for a heartbeat, a commit or a few
+/// small records.
 pub const QUIET_BYTES: usize = 16 << 10;
 
 const NO_PLACE: Refusal = Refusal::retry_soon(
@@ -15,13 +16,13 @@ const NO_PLACE: Refusal = Refusal::retry_soon(
     "the client's account has too many waiting requests of this kind: wait for their replies",
 );
 
-/// Bytes that count for an account and for one of its connections, until the loan is dropped.
+/// Bytes charged to an account and to one of its connections, until the loan is dropped.
 ///
-/// A loan only names the holder. The pool or `Cx::hold` counts the same bytes against the budget.
+/// A loan only identifies the holder. The pool or `Cx::hold` counts the same bytes against the budget.
 #[derive(Debug)]
 pub struct Loan {
     charge: Charge,
-    /// The sum of the connection's loans. `None` if another shard has the connection, and limits it.
+    /// The sum of the connection's loans. `None` if the connection is on another shard, which enforces its limit.
     connection_bytes: Option<Rc<Cell<usize>>>,
     priority: Priority,
 }
@@ -31,7 +32,7 @@ pub struct Loan {
 pub enum Priority {
     Ordinary,
     Heartbeat,
-    /// A batch whose receive buffer was granted. Its copy takes the place of that buffer.
+    /// A batch whose receive buffer was granted. Its copy replaces that buffer.
     GrantedBatch,
     Admin,
 }
@@ -49,7 +50,7 @@ impl Loan {
         Self { charge, connection_bytes: Some(Rc::default()), priority: Priority::Ordinary }
     }
 
-    /// Another empty loan of the same holder. This needs no lookup and no allocation.
+    /// Creates another empty loan for the same holder, without a lookup or an allocation.
     pub fn sibling(&self, purpose: Use) -> Self {
         Self {
             charge: self.charge.sibling(purpose),
@@ -110,7 +111,7 @@ impl Drop for Loan {
     }
 }
 
-/// Shares the places of a table among accounts. Such a table has a bound of its own because steps walk over it.
+/// Shares a table's capacity among accounts. Such a table has its own limit because steps scan it.
 #[derive(Debug)]
 pub struct Places<const COUNT: usize>(Ledger);
 
@@ -121,7 +122,7 @@ impl<const COUNT: usize> Default for Places<COUNT> {
 }
 
 impl<const COUNT: usize> Places<COUNT> {
-    /// Takes a place for the holder of this loan, until the result is dropped.
+    /// Reserves a table entry for the holder of this loan, until the result is dropped.
     pub fn take(&self, holder: &Loan) -> Result<Charge, Refusal> {
         let mut place = self.0.charge(holder.account(), Use::Requests);
 

@@ -1,4 +1,4 @@
-//! Settings of a lane's log, from the settings of its shard: sizes, and shares of the memory.
+//! Derives the settings of a lane's log, such as sizes and memory shares, from the settings of its shard.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::{
@@ -18,7 +18,8 @@ use super::config::ShardConfig;
 pub(crate) struct LaneCounts {
     /// Lanes with a replica on the shard.
     hosted: usize,
-    /// Its share of their leaderships. A transfer does not change it, so that no failover shrinks a table of producers.
+    /// The shard's share of those lanes' leaderships. A transfer does not change it, so that a failover never shrinks a
+    /// producer table.
     led: usize,
 }
 
@@ -39,8 +40,8 @@ pub(crate) fn log_config(
     let mut config =
         LogConfig::new(&shard.log, id, directory, shard.files_cluster, shard.incarnation, owner);
     let is_metadata = id == LaneId::METADATA;
-    // The metadata of a cluster comes back from the other brokers. That of a single broker never goes on with a gap:
-    // new topics would get the ids of lost ones, and with them their records.
+    // In a cluster, the metadata is restored from the other brokers. A standalone broker never continues with a missing
+    // range in its metadata, because new topics would get the ids of lost topics, and with them their records.
     config.accepts_lost_files =
         if is_metadata { shard.may_copy_metadata() } else { shard.accepts_lost_files };
     let metadata_bytes = metadata_segment_bytes(shard);
@@ -64,11 +65,11 @@ pub(crate) fn log_config(
         false => (shard.working_bytes() / 32 / lanes as usize).max(4 * BLOCK_BYTES),
     };
     config.keeps_cache_surplus = shard.lends_idle_memory && !is_metadata;
-    // An eighth of the memory for reads from the disk, so that lagging consumers do not crowd out producers.
+    // Use an eighth of the memory for disk reads, so that lagging consumers do not crowd out producers.
     config.read_bytes_max = shard.memory_bytes / 8 / lanes as usize;
-    // Commits must leave room for everything else if the memory budget is small.
+    // Write groups must leave memory for everything else if the budget is small.
     let share = shard.memory_bytes / 4 / lanes as usize;
-    // A commit is never larger than its segment.
+    // A write group is never larger than its segment.
     let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
     config.commits_in_flight_max = (share / commit_bytes).clamp(1, config.commits_in_flight_max);
     config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
@@ -79,12 +80,13 @@ pub(crate) fn log_config(
     }
     config.disk_bytes =
         shard.volumes.get(usize::from(directory.0)).and_then(|volume| volume.total_bytes);
-    // The producer table must fit into an eighth of a segment as a checkpoint, and into a fifth of the memory. This bound
-    // holds for all replicas while this one leads.
+    // The producer table must fit into an eighth of a segment when checkpointed, and into a fifth of the memory. This
+    // limit applies to all replicas while this one is the leader.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
         .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);
-    // Transactions have a sixteenth of a segment as a checkpoint, and a sixteenth of the memory. An item takes up to 128 bytes.
+    // Transactions get a sixteenth of a segment when checkpointed, and a sixteenth of the memory. An item takes up to
+    // 128 bytes.
     let items =
         (config.segment_bytes as usize / 16 / 40).min(shard.memory_bytes / 16 / led_lanes / 128);
     config.transaction_items_max = shard.transactions.lane_items_max.min(items.max(256));
@@ -98,7 +100,7 @@ pub(crate) fn log_config(
     config
 }
 
-/// Free bytes of a data directory that new records must leave.
+/// Bytes of a data directory that new records must leave free.
 pub(crate) fn reserve_bytes(shard: &ShardConfig) -> u64 {
     let for_segments = (8 * shard.log.segment_bytes).min(2 * (RESERVE_BYTES_MAX as u64 / 3));
     (metadata_reserve_bytes(shard) + for_segments).max(shard.free_bytes_min)

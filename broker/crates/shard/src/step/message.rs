@@ -22,12 +22,12 @@ use super::fitness::Fitness;
 /// Clients that connect to the right shard cause no such messages, except for metadata changes and reports.
 #[derive(Debug)]
 pub enum ShardMessage {
-    /// A request whose subject belongs to the receiver. The sender has checked its rights.
-    /// It is answered exactly once, with `Reply` and the same token.
+    /// A request whose subject belongs to the receiver. The sender has already checked permissions. It is answered
+    /// exactly once, with `Reply` and the same token.
     Request {
         token: Token,
         request: Allowed,
-        /// The entity whose quota limits the reads of the disk and the bucket, if the request may cause some.
+        /// The entity whose quota limits disk and bucket reads, if the request may cause any.
         read_payer: Option<QuotaEntity>,
     },
     Reply {
@@ -38,12 +38,12 @@ pub enum ShardMessage {
     FinishFetch {
         token: Token,
     },
-    /// A connection of the sender is about to close. Its forwarded reads must be answered now.
+    /// One of the sender's connections is about to close. Its forwarded reads must be answered now.
     CancelReads {
         conn: Conn,
     },
-    /// A connection of the sender is closed. Its forwarded reads and requests of groups and queues must be answered now,
-    /// and the grace of its members begins.
+    /// One of the sender's connections has closed. Its forwarded reads, group requests and queue requests must be
+    /// answered now, and the grace period of its members starts.
     ConnectionClosed {
         conn: Conn,
     },
@@ -56,25 +56,25 @@ pub enum ShardMessage {
     Commit(CommitMessage),
     /// Between the controller and a lane, for a restore point.
     Cut(CutAddress, CutMessage),
-    /// To shard 0: an order to the bucket has failed.
+    /// To shard 0: a bucket request has failed.
     BucketFailed,
     /// From shard 0: the comparison with the other brokers has a new result.
     Fitness(Fitness),
-    /// To shard 0: a change of the metadata that needs no answer.
+    /// To shard 0: a metadata change that needs no reply.
     Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.
     View(Arc<View>),
-    /// To shard 0: this version is in force on the sender.
+    /// To shard 0: this version is in effect on the sender.
     ViewApplied {
         version: u64,
     },
     /// To shard 0: a replica's report for the leader of the metadata group.
     LaneReport(LaneReport),
-    /// To all other shards: the sender's use of quotas since its last report.
+    /// To all other shards: the sender's quota usage since its last report.
     QuotaUses(Arc<[QuotaUse]>),
     /// From shard 0: this broker stops now. All shards stop together, so that forwarded requests are still answered.
     Stop,
-    /// A write or flush in this data directory failed: every lane in it fails.
+    /// A write or fsync in this data directory failed, so every lane in it fails.
     DirectoryFailed {
         directory: DirectoryId,
     },
@@ -83,7 +83,7 @@ pub enum ShardMessage {
 /// Between the shard that has a connection and a shard whose partitions it watches.
 #[derive(Debug)]
 pub enum WatchMessage {
-    /// The sender has checked the rights. Answered with `ReplyTaken`.
+    /// The sender has checked the permissions. Answered with `ReplyTaken`.
     Add {
         conn: Conn,
         account: Account,
@@ -100,12 +100,12 @@ pub enum WatchMessage {
     },
 }
 
-/// The use of one entity's quotas on one shard.
+/// One entity's quota usage on one shard.
 #[derive(Clone, Debug)]
 pub struct QuotaUse {
     pub entity: QuotaEntity,
     /// Bytes in, bytes out, requests, producer ids, work, and bytes read.
     pub amounts: [u64; 6],
-    /// Connections opened, less those closed.
+    /// Connections opened minus connections closed.
     pub connections: i64,
 }

@@ -1,6 +1,7 @@
-//! [`Offloads`]: opens costly batches on the shard's helper thread, one at a time. Accounts take turns by their work there.
+//! [`Offloads`]: unpacks costly batches on the shard's helper thread, one at a time. Accounts are scheduled fairly, based on their work on that thread.
 //!
-//! A handler first tries a batch within its step, with [`Cx::batch_effort`]. Only if that is exhausted, it offloads a copy.
+//! A handler first tries to process a batch within its step, using [`Cx::batch_effort`]. It offloads a copy only if
+//! that budget is exhausted.
 
 use corelog_api::Caller;
 use corelog_base::account::{Account, Charge, FairQueue, Use};
@@ -17,18 +18,18 @@ use crate::{Cx, LaneIndex};
 #[derive(Debug, Default)]
 pub(crate) struct Offloads {
     waiting: FairQueue<(Task, Offload)>,
-    /// The result is the work of the task.
+    /// The result is the amount of work that the task did.
     running: Option<(Pending<u64>, Offload)>,
 }
 
 #[derive(Debug)]
 struct Offload {
     owner: TaskOwner,
-    /// The copy of the batch.
+    /// The charge for the copy of the batch.
     input: Charge,
 }
 
-/// The work that continues when a task has ended.
+/// The work that resumes when a task finishes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum TaskOwner {
     Batch { lane: LaneIndex, partition: PartitionId, caller: Caller, producer: Option<ProducerId> },
@@ -37,12 +38,12 @@ pub(crate) enum TaskOwner {
 }
 
 impl Cx<'_> {
-    /// The work that a handler may spend on opening batches, within this step.
+    /// The work that a handler may spend on unpacking batches within this step.
     pub fn batch_effort(&self) -> Effort {
         Effort::up_to(self.config.batch_work_max)
     }
 
-    /// Whether an account may add an input of this size. One large input that waits is enough to keep the thread busy.
+    /// Whether an account may add an input of this size. One large queued input is enough to keep the thread busy.
     pub fn may_offload(&self, account: &Account, input_bytes: usize) -> bool {
         let is_short = self.is_memory_short();
         let mut inputs = self.offloads.waiting.items().map(|(_, offload)| &offload.input);
@@ -52,13 +53,13 @@ impl Cx<'_> {
                 || !inputs.any(|input| is_large(input) && input.account() == account);
         }
 
-        // Another tenant may have queued small inputs for hours of work, so these must not keep this one out.
+        // Another tenant may have queued hours of work in small inputs, which must not lock this tenant out.
         let tenant = account.tenant();
         let is_own = |input: &Charge| input.amount() > 0 && input.account().tenant() == tenant;
         input_bytes == 0 || !inputs.any(|input| is_large(input) || is_own(input))
     }
 
-    /// Queues a task. Its input counts against the budget until it has ended.
+    /// Queues a task. Its input counts against the budget until it finishes.
     pub fn offload(&mut self, account: &Account, owner: TaskOwner, input_bytes: usize, task: Task) {
         let mut input = self.ledgers.borrowed.charge(account, Use::Requests);
         input.set(input_bytes);
@@ -69,7 +70,7 @@ impl Cx<'_> {
         self.start_offload();
     }
 
-    /// Handles `Event::Offloaded`. `None` if the task was that of a log, which looks for its result by itself.
+    /// Handles `Event::Offloaded`. Returns `None` if the task belonged to a log, which polls for its own result.
     pub fn finish_offload(&mut self) -> Option<(Account, TaskOwner)> {
         let work = self.offloads.running.as_mut().and_then(|(work, _)| work.take())?;
         let (_, Offload { owner, input }) = self.offloads.running.take()?;

@@ -1,7 +1,7 @@
-//! [`Pause`]: the time in which no slice begins, because the small commit of a quiet producer is in flight.
+//! [`Pause`]: a period in which no time slice starts, because a quiet producer's small write group is in flight.
 //!
-//! Such a commit needs the shard three more times: for its write, its flush and its acknowledgment. Without a pause it
-//! would wait for a slice each time.
+//! Such a write group needs the shard three more times: for its write, its fsync and its acknowledgment. Without a
+//! pause, it would wait for a slice each time.
 
 use std::rc::Rc;
 
@@ -11,9 +11,9 @@ use corelog_protocol::ids::Lsn;
 use super::work::Payer;
 use crate::LaneIndex;
 
-/// A slice adds little to a commit that takes longer than this.
+/// A slice adds little to a write group that takes longer than this.
 const PAUSE_MAX: Nanos = Nanos::from_millis(1);
-/// The gap after a pause is this many times as long. So pauses take at most a third of the time.
+/// The interval after a pause is this many times as long as the pause, so pauses take at most a third of the time.
 const GAP_FACTOR: u64 = 2;
 
 /// The entries that a pause waits for.
@@ -34,7 +34,8 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// Begins a pause unless it is too early. A running pause waits for the newer commit, but keeps its deadline.
+    /// Starts a pause unless it is too soon after the last one. A running pause switches to waiting for the newer write
+    /// group, but keeps its deadline.
     pub fn begin(&mut self, now: Monotonic, commit: QuietCommit) {
         if now < self.gap_until {
             return;
@@ -50,14 +51,15 @@ impl Pause {
         self.awaited.as_ref()
     }
 
-    /// The latest end of the running pause.
+    /// The latest time at which the running pause ends.
     #[inline]
     pub fn deadline(&self) -> Option<Monotonic> {
         self.awaited.as_ref().map(|_| self.began_at + PAUSE_MAX)
     }
 
     pub fn end(&mut self, now: Monotonic) {
-        // A late timer lengthens the gap too. But a pause without a backlog has no timer, and may end much later.
+        // A late timer also lengthens the interval after the pause. Cap it, because a pause without a backlog has no
+        // timer and may end much later.
         let length = now.since(self.began_at).min(2 * PAUSE_MAX.0);
         self.gap_until = now + Nanos(GAP_FACTOR * length);
         self.awaited = None;

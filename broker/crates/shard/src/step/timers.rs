@@ -1,8 +1,8 @@
 //! Deadlines of a shard, reported to the driver as one wake-up time.
 //!
 //! Precise deadlines, such as those of long polls, are sorted by time. Imprecise ones (a missing hello, an incomplete
-//! frame, a client that does not read) are counted in ticks of 1 s, only for the connections concerned. So an idle
-//! connection costs nothing, and a process that was paused does not time out its clients.
+//! frame, a client that does not read) are counted in ticks of 1 s, and only for the affected connections. As a result,
+//! an idle connection costs nothing, and a process that was paused does not time out its clients.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{GROUP_TICK_MS, REPLICA_TICK_MS, TICK_MS};
@@ -17,11 +17,11 @@ pub(crate) enum Tick {
     Connections,
     /// The metadata's Raft group.
     Metadata,
-    /// The replicas, which repeat messages that may have been lost.
+    /// The replicas, which resend messages that may have been lost.
     Replicas,
-    /// Replicas that come, go, move or are erased.
+    /// Replicas that are being added, removed, moved or erased.
     Placement,
-    /// The keeper of the bucket, and the lanes that are cut for a restore point.
+    /// The bucket's keeper, and the lanes that are being cut for a restore point.
     Bucket,
 }
 
@@ -29,9 +29,9 @@ pub(crate) enum Tick {
 pub(crate) struct Timers {
     /// When each kind of tick is due next, or `Monotonic::NEVER`.
     ticks: [Monotonic; 5],
-    /// Deadline that the driver knows.
+    /// The deadline that was last reported to the driver.
     wake_at: Monotonic,
-    /// `Effect::Turn` was ordered, and its event has not come yet.
+    /// Whether `Effect::Turn` was emitted and its event has not arrived yet.
     is_turn_requested: bool,
 }
 
@@ -55,8 +55,8 @@ impl Timers {
         }
     }
 
-    /// Whether a tick is due. It counts once, however late it is: a process that was paused must not count the ticks
-    /// that it missed, and take other brokers for dead.
+    /// Whether a tick is due. It counts once, however late it is, because a process that was paused must not count the
+    /// ticks that it missed and conclude that other brokers are dead.
     pub fn take_due(&mut self, tick: Tick, now: Monotonic) -> bool {
         let is_due = now >= self.ticks[tick as usize];
         if is_due {
@@ -79,7 +79,7 @@ impl Timers {
         self.wake_at = Monotonic::NEVER;
     }
 
-    /// Asks the driver for a turn, unless one is on its way.
+    /// Asks the driver for a turn, unless one is already pending.
     #[inline]
     pub fn order_turn(&mut self, cx: &mut Cx<'_>) {
         if !self.is_turn_requested {

@@ -1,7 +1,8 @@
 //! [`Turns`]: runnable work of one kind, such as fetches.
 //!
-//! A few items of quiet accounts run in the step that has made them runnable. All others form the *backlog*, which runs
-//! only in slices. A limit for each step would bound nothing: every reply causes another step before any socket is read.
+//! A few items from quiet accounts run in the same step that made them runnable. All others form the backlog, which
+//! runs only in time slices. A per-step limit would not bound anything, because every reply causes another step before
+//! any socket is read.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -27,13 +28,14 @@ pub(crate) struct Turn {
     is_in_slice: bool,
 }
 
-/// The condition under which work can go on, in rising order of urgency.
+/// The condition under which work can proceed, in increasing order of urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Demand {
     None,
     /// A backlog needs a slice, and so waits for the end of a pause.
     Slice,
-    /// The work needs no slice. It goes on in this step or the next turn, also during a pause, and must make progress there.
+    /// The work needs no slice. It runs in this step or the next turn, even during a pause, and must make progress
+    /// there.
     Prompt,
 }
 
@@ -81,8 +83,8 @@ impl<T> Turns<T> {
         }
     }
 
-    /// Takes the next item that may run in this step. In a slice, its account is the one that has caused the least work.
-    /// `account_of` returns `None` for an item that has ended meanwhile.
+    /// Takes the next item that may run in this step. In a slice, its account is the one that has caused the least
+    /// work. `account_of` returns `None` for an item that has finished in the meantime.
     #[inline]
     pub fn begin(
         &mut self,

@@ -1,15 +1,15 @@
-//! [`Work`]: counts the work of a shard by account, and decides when an account has had enough for now.
+//! [`Work`]: counts a shard's work per account, and decides when an account has to yield.
 //!
-//! A step has no clock, and a seed must replay. So work is estimated, in units of about a nanosecond.
+//! A step has no clock, and a simulation must be reproducible from its seed, so work is estimated, in units of about a
+//! nanosecond.
 //!
-//! | Word | Meaning |
-//! | --- | --- |
-//! | round | The time from one `Event::Turn` to the next. In each round the driver reads ready sockets for a limited time. |
-//! | slice | The work of a turn for all backlogs, or of one account's new requests in a round. Its last item may exceed the slice. |
-//! | busy | An account that has lately taken more than an eighth of the core. |
-//! | quiet | An account that is not busy, and has no backlog. |
-//! | prompt work | Work that runs in the step that has made it runnable, outside of a slice. |
-//! | payer | The counts of one account. A connection keeps its payer, and so needs no lookup. |
+//! A pass lasts from one `Event::Turn` to the next, and in each pass the driver reads ready sockets for a limited time.
+//! A time slice limits the work that a turn does for all backlogs, and also the work of one account's new requests in a
+//! pass. The last item may overrun the slice. Prompt work runs outside of any slice, in the same step that made it
+//! runnable.
+//!
+//! An account is busy if it has recently used more than an eighth of the core, and quiet if it is not busy and has no
+//! backlog. Each account's counters are in a `Payer`, which a connection holds on to in order to avoid a lookup.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -23,23 +23,26 @@ use corelog_base::planted::{Bug, is_planted};
 
 use super::pause::{Pause, QuietCommit};
 
-/// Prompt work after which a step leaves the rest to a slice. It is enough for the fetches of a few consumers.
+/// Amount of prompt work after which a step defers the rest to a slice. It is enough for the fetches of a few
+/// consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
-/// An account's work is forgotten after this multiple of its duration. The account is busy while more than a slice is left.
+/// An account's work is forgotten after this multiple of its duration. The account is busy while more than a slice of
+/// its work is not yet forgotten.
 const LOAD_FACTOR: u64 = 8;
 const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
-/// An account is no longer busy after a rest of this length, however much it has done.
+/// An account is no longer busy after being idle for this long, however much work it has done.
 const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
-/// Work of all accounts in a round, from which on new requests wait for their turn.
+/// Once all accounts together have done this much work in a pass, new requests wait for their turn.
 const ROUND_WORK: u64 = 8 * SLICE_WORK;
 /// Slices stay short for this long after two successive requests have come from different accounts.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
-/// New payers after which all payers without a connection are removed. Until then they stay for the operator's reports.
+/// All payers without a connection are removed after this many new payers. Until then, they are kept for the operator's
+/// reports.
 const IDLE_PAYERS_MAX: usize = 256;
 /// Reports cover the current period of this length, and the one before it.
 const PERIOD: Nanos = Nanos::from_secs(5);
 
-/// The estimates. Only their order of magnitude matters.
+/// The cost estimates. Only their order of magnitude matters.
 pub(crate) mod cost {
     /// A frame or a batch, without its bytes.
     pub const FRAME: u64 = 400;
@@ -47,9 +50,10 @@ pub(crate) mod cost {
     pub const REQUEST: u64 = 3_000;
     /// A partition in one pass of a fetch.
     pub const PARTITION: u64 = 250;
-    /// A call of the log by a search. It walks the list of the lane's segments, which may be thousands.
+    /// One log call made by a search. It scans the lane's segment list, which may have thousands of entries.
     pub const LOOKUP: u64 = 8_000;
-    /// The first batch of a producer in a partition: the entry with its owner, its place in the table, and an eviction.
+    /// A producer's first batch in a partition: creating the producer entry with its owner, inserting it into the
+    /// table, and an eviction.
     pub const NEW_PRODUCER: u64 = 5_000;
     /// An offset that a group commits, with the encoding of its record for the journal.
     pub const COMMITTED_OFFSET: u64 = 800;
@@ -75,7 +79,8 @@ pub(crate) mod cost {
         30 * count as u64 + copy(bytes.min(1 << 20))
     }
 
-    /// Bytes that a fetch takes from the bucket. They are copied out of its answer, checksummed, and copied into the pool.
+    /// Bytes that a fetch takes from the bucket. They are copied out of the bucket's response, checksummed, and copied
+    /// into the pool.
     pub const fn bucket_read(bytes: u64) -> u64 {
         2 * copy(bytes)
     }
@@ -85,7 +90,7 @@ pub(crate) mod cost {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccountWork {
     pub account: Account,
-    /// Estimated processor time in each of the last 5 to 10 seconds. A whole second is a whole core.
+    /// Estimated CPU time per second, over the last 5 to 10 seconds. A full second equals a full core.
     pub per_second: Nanos,
 }
 
@@ -96,11 +101,11 @@ pub struct Work {
     round: u64,
     total_before_round: u64,
     payers: BTreeMap<Account, Rc<Payer>>,
-    /// Number of payers that the last removal of idle ones has left.
+    /// Number of payers that remained after idle payers were last removed.
     kept_payers: usize,
     /// The payer of the latest request.
     latest: Option<Rc<Payer>>,
-    /// Several accounts are active until then.
+    /// Until this time, several accounts are considered active.
     contested_until: Monotonic,
     /// The latest `load_until` of all payers.
     load_until: Monotonic,
@@ -111,7 +116,7 @@ pub struct Work {
     pause: Pause,
 }
 
-/// The counts of one account.
+/// The counters of one account.
 #[derive(Debug, Default)]
 pub(crate) struct Payer {
     account: Account,
@@ -124,7 +129,7 @@ pub(crate) struct Payer {
     backlog_count: Cell<usize>,
 }
 
-/// The sums of the latest two of some numbered intervals.
+/// Sums for the two most recent intervals in a numbered sequence.
 #[derive(Clone, Copy, Debug, Default)]
 struct Recent {
     interval: u64,
@@ -132,7 +137,7 @@ struct Recent {
     previous: u64,
 }
 
-/// Tells a sender of bulk data from a quiet one. It is a leaky bucket that drains at 4 MB/s.
+/// Distinguishes a bulk sender from a quiet one, using a leaky bucket that drains at 4 MB/s.
 #[derive(Debug, Default)]
 pub(crate) struct Inflow {
     drained_at: Cell<Monotonic>,
@@ -160,7 +165,7 @@ impl Work {
         accounts
     }
 
-    /// Counts work of the current step. The code that has given the turn charges it to an account afterwards.
+    /// Adds work to the current step. The code that granted the turn charges it to an account afterwards.
     #[inline]
     pub(crate) fn add(&mut self, work: u64) {
         self.total += work;
@@ -176,7 +181,8 @@ impl Work {
         self.slice_end = self.total.saturating_add(self.slice(now));
     }
 
-    /// Gives the backlogs a whole round in this step, whatever commits are in flight. For a shard that stops.
+    /// Gives the backlogs a whole pass's worth of work in this step, regardless of write groups in flight. Used at
+    /// shutdown.
     pub(crate) fn begin_last_slice(&mut self) {
         self.pause = Pause::default();
         self.slice_end = self.total + ROUND_WORK;
@@ -191,7 +197,7 @@ impl Work {
     /// Whether a new item of this account may run without a slice.
     #[inline]
     pub(crate) fn is_prompt(&self, now: Monotonic, payer: &Payer) -> bool {
-        // A busy account without a rival delays only itself, but its items keep their order.
+        // A busy account without competition delays only itself, but its items must stay in order.
         let is_contested = now < self.contested_until;
         let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
         let spent = payer.by_round.get().at(self.round).current;
@@ -219,23 +225,23 @@ impl Work {
         self.load_until > now + LOAD_BURST
     }
 
-    /// Pauses the slices for a commit, if its producer is quiet and another account is busy.
+    /// Pauses the slices for a write group, if its producer is quiet and another account is busy.
     pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietCommit) {
         if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
-            // A follower learns only here that the busy account has a rival.
+            // This is the only place where a follower learns that the busy account has competition.
             self.contested_until = now + RIVAL_FOR;
             self.pause.begin(now, commit);
         }
     }
 
     fn gains_from_pause(&self, now: Monotonic, commit: &QuietCommit) -> bool {
-        // The commit may need a message that waits on the link to another broker.
+        // The commit may depend on a message that is waiting on the link to another broker.
         let are_links_waiting =
             self.payers.get(&Account::Reserve).is_some_and(|payer| payer.has_backlog());
         !are_links_waiting && commit.producer.as_ref().is_none_or(|payer| payer.is_quiet(now))
     }
 
-    /// Ends a pause that is of no more use. Returns the deadline of one that goes on.
+    /// Ends a pause that is no longer useful. Returns the deadline if the pause continues.
     #[inline]
     pub(crate) fn review_pause(
         &mut self,
@@ -270,7 +276,7 @@ impl Work {
         payer.by_round.update(|recent| recent.at(self.round).plus(work));
         payer.by_period.update(|recent| recent.at(now.0 / PERIOD.0).plus(work));
 
-        // The links to other brokers carry the commits of all accounts, and so never count as busy.
+        // The links to other brokers carry the writes of all accounts, so they never count as busy.
         if !matches!(payer.account, Account::Reserve) {
             let load = Nanos(LOAD_FACTOR * work);
             payer.load_until.update(|until| (until.max(now) + load).min(now + LOAD_MEMORY));
@@ -283,7 +289,8 @@ impl Work {
         self.charge(now, &payer, work);
     }
 
-    /// Notes that requests of an account have arrived. Returns the work that they may cause without waiting for a turn.
+    /// Records that an account's requests have arrived. Returns the work that they may cause without waiting for a
+    /// turn.
     #[inline]
     pub(crate) fn admit(&mut self, now: Monotonic, payer: &Rc<Payer>) -> u64 {
         if !self.latest.as_ref().is_some_and(|latest| Rc::ptr_eq(latest, payer)) {
@@ -291,12 +298,12 @@ impl Work {
             self.contested_until = now + RIVAL_FOR;
         }
 
-        // Waiting costs a copy of the request. An account without a rival is spared that for a whole round.
+        // Waiting costs a copy of the request. An account without competition is spared that for a whole pass.
         let is_contested = now < self.contested_until;
         let spent = if is_contested { payer.by_round.get().at(self.round).current } else { 0 };
 
-        // The driver reads sockets in the order of their events. If it handled the requests of a busy account on the way,
-        // a quiet account would wait for one request on each of these connections.
+        // The driver reads sockets in event order. If it handled a busy account's requests along the way, a quiet
+        // account would wait for one request on each of those connections.
         if is_contested && payer.is_busy(now) {
             return 0;
         }
@@ -304,12 +311,14 @@ impl Work {
         left_in_round.min(self.slice(now).saturating_sub(spent))
     }
 
-    /// Whether an account may go on beyond its slice. That ends once it has caused the work of a whole round by itself.
+    /// Whether an account may continue beyond its slice. It may do so until it alone has caused a whole pass's worth of
+    /// work.
     pub(crate) fn may_overdraw(&self, payer: &Payer) -> bool {
         payer.by_round.get().at(self.round).current < ROUND_WORK
     }
 
-    /// The work of a slice. Each round costs the driver a poll, so an account without a rival gets longer slices.
+    /// The amount of work in a slice. Each pass costs the driver a poll, so an account without competition gets longer
+    /// slices.
     #[inline]
     pub(crate) fn slice(&self, now: Monotonic) -> u64 {
         if is_planted(Bug::SliceNeverEnds) {
@@ -372,7 +381,7 @@ impl Recent {
 
 impl Inflow {
     const NANOS_PER_BYTE: u64 = 250;
-    /// A burst of 256 KB is no bulk yet.
+    /// A burst of 256 KB does not count as bulk yet.
     const BURST: Nanos = Nanos::from_millis(64);
     /// A sender is quiet again after a pause of this length, however much it has sent.
     const MEMORY: Nanos = Nanos::from_secs(1);

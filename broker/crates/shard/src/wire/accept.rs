@@ -1,4 +1,4 @@
-//! Gives a new connection its session, or closes it at once if the shard has too many.
+//! Creates a session for a new connection, or closes it immediately if the shard has too many.
 
 use corelog_api::{Grants, Subject};
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -21,15 +21,16 @@ pub(crate) struct Acceptor<'a> {
 }
 
 impl Acceptor<'_> {
-    /// Accepts a new connection, or closes it at once.
+    /// Accepts a new connection, or closes it immediately.
     pub fn on_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
         let Accepted { conn, peer, transport, listener, handshake } = accepted;
 
-        // Clients must not use up the connections that other brokers need. Hosts of brokers get a few more, until the
-        // hello identifies the sender.
+        // Clients must not use up the connections that other brokers need. Broker hosts get a few more, until the hello
+        // identifies the sender.
         let reserved =
             if self.links.is_host_of_broker(cx, peer) { PEER_CONNECTIONS_RESERVED } else { 0 };
-        // A few connections above the limit stay until their hello, whose answer tells the client the reason.
+        // A few connections above the limit are kept until their hello, so that the reply can tell the client the
+        // reason.
         let spare = spare_connections(cx);
         let mut session = Session::new(cx, conn, peer, transport);
         session.listener = listener;
@@ -37,7 +38,7 @@ impl Acceptor<'_> {
         self.open(cx, session, reserved + spare, is_stopping);
     }
 
-    /// Accepts the new connection of a Kafka client, or closes it at once.
+    /// Accepts a Kafka client's new connection, or closes it immediately.
     pub fn on_kafka_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
         let Accepted { conn, peer, transport, listener, handshake } = accepted;
 
@@ -50,7 +51,7 @@ impl Acceptor<'_> {
         self.open(cx, session, 0, is_stopping || cx.view.is_self_removed());
     }
 
-    /// `reserved`: the number of connections above the limits that this kind of session may use.
+    /// `reserved` is the number of connections above the limits that this kind of session may use.
     fn open(&mut self, cx: &mut Cx<'_>, mut session: Session, reserved: u32, is_stopping: bool) {
         let (conn, peer) = (session.conn, session.peer);
         let is_full = is_at_connection_limit(cx, self.sessions, peer, reserved);

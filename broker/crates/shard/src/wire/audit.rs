@@ -1,6 +1,6 @@
-//! Reports the events of sessions to the audit log, as `Effect::Audit`. A broker without a key reports none.
+//! Reports session events to the audit log, as `Effect::Audit`. A broker without a cluster key reports none.
 //!
-//! The shard keeps no state for this: the driver merges repeats, and bounds the events that wait.
+//! The shard keeps no state for this, because the driver merges repeated events and bounds the queue.
 
 use corelog_api::Subject;
 use corelog_api::audit::{Actor, AuditEvent, AuditResult};
@@ -17,7 +17,8 @@ impl Session {
         actor(self.peer, &self.transport, self.kafka.is_some(), &self.login)
     }
 
-    /// Reports a login. With the cluster key, the client's name tells a command from the brokers' own clients.
+    /// Reports a login. For a login with the cluster key, the client name distinguishes a command from the brokers' own
+    /// clients.
     pub(super) fn audit_login(&self, cx: &mut Cx<'_>) {
         let mut event = AuditEvent::new(self.actor(), "login", AuditResult::Allowed, "");
         if self.grants.subject() == Some(&Subject::Superuser) {
@@ -26,7 +27,7 @@ impl Session {
         cx.effects.audit(event);
     }
 
-    /// Reports that the broker ends this session.
+    /// Reports that the broker is terminating this session.
     pub(super) fn audit_revocation(&self, cx: &mut Cx<'_>, reason: &str) {
         cx.effects.audit(AuditEvent::new(self.actor(), "session", AuditResult::Revoked, reason));
     }

@@ -1,8 +1,8 @@
-//! Writes one log line for each administrative change: what was requested, by which client, and with what outcome.
-//! With a cluster key, the audit log gets the change too.
+//! Writes one log line for each administrative change: what was requested, by which client, and with what outcome. With
+//! a cluster key, the audit log gets the change too.
 //!
-//! The shard with the client's connection writes the line when it replies. So the origin is known, whichever shard or
-//! broker has executed the change.
+//! The shard with the client's connection writes the line when it replies, so the origin is known no matter which shard
+//! or broker executed the change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,7 @@ use corelog_base::io::connection::{Conn, RemoteAddr};
 use super::session::Session;
 use crate::Cx;
 
-/// Estimate of the heap bytes of an open change besides its description.
+/// Estimated heap bytes of an open change, excluding its description.
 const CHANGE_BYTES: usize = 512;
 
 /// The changes that have no reply yet.
@@ -28,9 +28,9 @@ struct OpenChange {
     origin: RemoteAddr,
     /// `None` without a cluster key.
     actor: Option<Actor>,
-    /// Each part gets a line. A change of users and rules has one for each edit.
+    /// Each part gets a log line. A change to users and ACL rules has one part per edit.
     parts: Vec<ChangeDescription>,
-    /// Another open change has had the same correlation id, so a result may belong to either.
+    /// Whether another open change had the same correlation id, so that a result may belong to either.
     is_ambiguous: bool,
 }
 
@@ -63,7 +63,7 @@ impl ChangeLog {
         changes.push_back(OpenChange { origin: session.peer, actor, parts, is_ambiguous });
     }
 
-    /// Writes the line of a change. Ignores the result of any other request.
+    /// Writes the log line for a change. Ignores the result of any other request.
     #[inline(never)]
     pub fn on_result(&mut self, cx: &mut Cx<'_>, caller: Caller, result: &Result<Reply, Refusal>) {
         let Some(changes) = self.open.get_mut(&caller) else { return };
@@ -80,7 +80,7 @@ impl ChangeLog {
         }
     }
 
-    /// Writes the lines of a closed connection. Its changes go on, but their results may never reach this shard.
+    /// Writes the log lines for a closed connection. Its changes proceed, but their results may never reach this shard.
     pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let closed = self.open.extract_if(Callers::OfConnection(conn).range(), |_, _| true);
         for change in closed.flat_map(|(_, changes)| changes) {
@@ -97,7 +97,7 @@ impl OpenChange {
     fn finish(mut self, cx: &mut Cx<'_>, outcome: ChangeOutcome) {
         cx.release(held_bytes(&self.parts));
 
-        // A refusal has changed nothing, so one line says enough.
+        // A refusal changes nothing, so one line is enough.
         if matches!(outcome, ChangeOutcome::Refused(_)) {
             self.parts.truncate(1);
         }

@@ -1,5 +1,5 @@
-//! The one way out: every result of a request goes through [`Connections::reply`]. `dispatch` has counted the request
-//! against its connection, and the reply ends that count.
+//! The single exit point: every request result goes through [`Connections::reply`]. `dispatch` counts the request as
+//! open on its connection, and the reply removes it from that count.
 
 use std::collections::VecDeque;
 
@@ -41,8 +41,8 @@ pub(crate) struct PartResult {
     pub result: Result<Reply, Refusal>,
 }
 
-/// The owners that a reply changes. The handlers of requests borrow this, and so cannot reach
-/// logins, places, claims or links.
+/// The owners that a reply modifies. Request handlers borrow only this, so they cannot reach logins, connection slots,
+/// claims or links.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(super) sessions: Sessions,
@@ -60,7 +60,7 @@ impl Connections {
     /// Counts a request against its connection, until its reply.
     ///
     /// # Errors
-    /// The connection has too many open requests of this class. The request is counted all the same, and needs a reply.
+    /// The connection has too many open requests of this class. The request is counted anyway, and needs a reply.
     #[inline]
     pub fn begin_request(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
         let Caller::Client(client) = caller else { return Ok(()) };
@@ -88,7 +88,8 @@ impl Connections {
         }
     }
 
-    /// Ends the count of a request. Besides a reply, only a frame that will be dispatched again needs this.
+    /// Removes a request from the open count. Apart from a reply, only a frame that will be dispatched again needs
+    /// this.
     #[inline]
     pub fn end_request(&mut self, caller: Caller) {
         if let Caller::Client(client) = caller
@@ -102,7 +103,7 @@ impl Connections {
     /// dropped.
     #[inline(always)]
     pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
-        // The size of a reply stands for the work of its handler. Batches and fetches count their own.
+        // A reply's size is a proxy for its handler's work. Batches and fetches count their own work.
         match &result {
             Ok(Reply::Produced(_) | Reply::ProducedWithoutAck | Reply::Fetched { .. }) | Err(_) => {
             }
@@ -146,7 +147,7 @@ impl Connections {
         }
     }
 
-    /// Only its encoding shows the size of such a reply, which may be a page of topics.
+    /// The size of such a reply, which may be a page of topics, is known only after encoding it.
     #[inline(never)]
     fn send_admin_result(
         &mut self,
@@ -197,7 +198,7 @@ impl Connections {
         }
     }
 
-    /// Refuses a request for a missing right. A native client learns which one.
+    /// Refuses a request because of a missing permission. The reply to a native client names that permission.
     pub fn deny(&mut self, cx: &mut Cx<'_>, caller: Caller, denial: &Denial) {
         match caller {
             Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
@@ -238,7 +239,7 @@ impl Connections {
         self.denials.note(cx, &self.sessions, conn, denial);
     }
 
-    /// Closes all connections, each after its sends.
+    /// Closes all connections, each after its pending sends.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         self.sessions.close_where(cx, |_| true);
         self.pacing.release(cx);

@@ -19,21 +19,22 @@ use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
-/// Has no time to retry, by which clients tell it from a connection limit.
+/// Carries no retry time, which is how clients distinguish it from a connection limit.
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
-/// A frame counts as arriving for this long after its latest bytes, plus the time that it has taken so far.
-/// A slow link has long pauses, for retransmissions and between TLS records, and a new connection would start over.
+/// A frame is considered to be still arriving for this long after its latest bytes, plus the time that it has taken so
+/// far. A slow link has long pauses for retransmissions and between TLS records, and a new connection would have to
+/// start over.
 const ARRIVING: Nanos = Nanos::from_millis(500);
-/// The most that is added, so that a dead connection is replaced well within a client's delivery timeout.
+/// Cap on the added time, so that a dead connection is replaced well within a client's delivery timeout.
 const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);
 
 /// The bits of a connection's name that hold its index.
 const INDEX_MASK: u64 = (1 << 24) - 1;
 
-/// Name of a connection for its client, never 0. A client of the same principal that knows the name can close the
-/// connection, so the bits above the index are derived from the shard's secret.
+/// The name by which a client knows its connection. Never 0. A client of the same principal that knows the name can
+/// close the connection, so the bits above the index are derived from the shard's secret.
 fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     let [b0, b1, b2, b3, b4, b5, b6, b7, ..] = config.secret.derive(&[
         b"connection",
@@ -69,8 +70,8 @@ pub(super) struct Greeter<'a> {
 }
 
 impl Greeter<'_> {
-    /// Checks a hello, and notes what it says about the client. Returns false if it has refused
-    /// the client and closed the connection.
+    /// Checks a hello, and records what it says about the client. Returns false if the client was refused and the
+    /// connection closed.
     pub(super) fn accept_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -114,8 +115,8 @@ impl Greeter<'_> {
         true
     }
 
-    /// Opens the session of a client that has logged in or needs no login, and sends the `HelloReply`. A session that has
-    /// logged in again is open already. `proof` is the last message of SCRAM.
+    /// Opens the session of a client that has logged in or needs no login, and sends the `HelloReply`. A session that
+    /// has reauthenticated is already open. `proof` is the final SCRAM message.
     pub(super) fn complete_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -144,7 +145,8 @@ impl Greeter<'_> {
         self.sessions.send_message(cx, conn, ticket.number, &reply);
     }
 
-    /// Opens a session, and closes the one that it replaces. Closes the new one instead if a limit keeps it out.
+    /// Opens a session, and closes the one that it replaces. If a limit does not allow the new session, closes that one
+    /// instead.
     fn admit_client(&mut self, cx: &mut Cx<'_>, conn: Conn, ticket: Ticket) {
         let Some(new) = self.sessions.get(conn) else { return };
         let peer = new.peer;
@@ -172,7 +174,7 @@ impl Greeter<'_> {
             return;
         }
         if let Some(replaced) = replaced {
-            // Late bytes of the old connection would put batches of level `none` behind newer ones.
+            // Late bytes from the old connection would put batches with level `none` after newer ones.
             self.sessions.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {

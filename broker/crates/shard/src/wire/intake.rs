@@ -1,7 +1,7 @@
 //! [`Intake`]: the owners that decide which connections and bytes get into a shard.
 //!
-//! It lends them to the handlers of this folder. Three events concern several owners, and this file
-//! gives their order: a tick, a change of the rules, and a closed connection.
+//! It lends them to the handlers in this folder. Three events involve several owners, and this file defines the order
+//! in which they are called: a tick, an ACL change, and a closed connection.
 
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ pub(crate) struct Intake {
     places: Places,
     logins: Logins,
     claims: Claims,
-    /// Indexes of the connections whose grants have not been reviewed since the rules changed.
+    /// Indexes of the connections whose grants have not been reviewed since the ACL rules changed.
     unreviewed: Range<usize>,
     /// This broker was removed from the cluster. Clients are disconnected once forwarded requests
     /// are answered.
@@ -46,7 +46,7 @@ pub(crate) struct Intake {
 /// The consequence of a closed connection for the rest of the shard.
 pub(crate) enum Closed {
     Quietly,
-    /// A client has left requests behind. `at_hosts`: some of them are requests of groups or queues.
+    /// The client left open requests behind. `at_hosts` means that some of them are group or queue requests.
     WithOpenRequests {
         at_hosts: bool,
     },
@@ -64,7 +64,7 @@ impl Intake {
             || self.places.wants_ticks()
     }
 
-    /// Advances the timeouts of connections, of claims, and of lists of topics.
+    /// Advances the timeouts for connections, claims and topic lists.
     pub fn on_tick(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         let Self { places, logins, claims, .. } = self;
         let Connections { sessions, exchanges, pacing, quotas, .. } = connections;
@@ -88,7 +88,7 @@ impl Intake {
         });
     }
 
-    /// The rules have changed. A review that is in progress starts again.
+    /// Called when the ACL rules have changed. A review that is in progress restarts.
     pub fn begin_review(&mut self, sessions: &Sessions) {
         self.unreviewed = 0..sessions.slot_count();
     }
@@ -112,7 +112,7 @@ impl Intake {
         }
     }
 
-    /// Notes that the clients must go, for a later [`Self::close_clients`].
+    /// Marks the clients to be disconnected by a later [`Self::close_clients`].
     pub fn dismiss_clients(&mut self) {
         self.are_clients_dismissed = true;
     }

@@ -1,6 +1,7 @@
-//! Gives a native client the brokers' addresses for its listener.
+//! Gives a native client the broker addresses for its listener.
 //!
-//! Handlers know no connection, and write the main addresses. The shard of the connection replaces them in the reply.
+//! Handlers do not know the connection, so they write the main addresses. The connection's shard then replaces them in
+//! the reply.
 
 use corelog_base::io::connection::ListenerName;
 use corelog_controller::View;

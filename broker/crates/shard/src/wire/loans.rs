@@ -1,4 +1,4 @@
-//! Names the account that pays for the memory of a request, and says how much room it has.
+//! Determines which account pays for a request's memory, and how much capacity that account has left.
 
 use corelog_api::{AdminRoute, Batch, Caller, Request, RequestClass, Rights, Subject};
 use corelog_base::account::{Account, Use};
@@ -13,7 +13,7 @@ use crate::Cx;
 use crate::step::admission::Line;
 use crate::step::loan::{Loan, Priority};
 
-/// A connection with more open requests of groups and queues gets no reserve for its heartbeats.
+/// A connection with more open group and queue requests than this gets no reserve for its heartbeats.
 const HEARTBEATS_OPEN_MAX: u32 = 16;
 
 /// An empty loan for a write that has to wait. A batch has no payer, since most never need one.
@@ -29,7 +29,8 @@ pub(crate) fn loan_for_write(
     }
 }
 
-/// Makes the client of a request the payer. `subject` names its account if another shard or broker has its connection.
+/// Makes a request's client the payer. `subject` identifies the account if the connection is on another shard or
+/// broker.
 #[inline(never)]
 pub(crate) fn name_payer(
     cx: &mut Cx<'_>,
@@ -57,7 +58,7 @@ pub(crate) fn name_payer(
         Request::Produce(produce) if matches!(produce.batch, Batch::Received { piece, .. } if piece.len as usize <= granted_bytes) => {
             Priority::GrantedBatch
         }
-        // Without logins each client has the rights of an admin, so the lookups of topics must not count.
+        // Without logins, every client has admin permissions, so topic lookups must not count as admin requests.
         Request::Admin(request)
             if !matches!(request.route(), AdminRoute::View)
                 && loan.is_quiet()
@@ -73,7 +74,8 @@ pub(crate) fn name_payer(
     cx.set_payer(Some(loan.with_priority(priority)));
 }
 
-/// Whether a received batch has room in a commit, or with `must_wait` in a buffer of its connection.
+/// Whether there is memory for a received batch in a write group or, if `must_wait` is set, in a buffer of its
+/// connection.
 #[inline(never)]
 pub(crate) fn has_room_for_batch(
     cx: &Cx<'_>,
@@ -88,7 +90,7 @@ pub(crate) fn has_room_for_batch(
     let bytes = batch.len as usize;
     match (session.incoming.is_own(batch), must_wait) {
         (true, true) => true,
-        // The copy in the commit takes the place of the buffer.
+        // The copy in the write group replaces the buffer.
         (true, false) => bytes < cx.room_below(Line::SmallTenant),
         (false, _) => bytes < cx.room_for(session.borrowed.loan()),
     }

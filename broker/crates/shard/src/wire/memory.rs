@@ -1,10 +1,11 @@
-//! Paces the connections whose account is short of memory. `step/admission.rs` has the rule for their room.
+//! Applies backpressure to connections whose account is short of memory. `step/admission.rs` defines how much memory
+//! they may use.
 //!
-//! A request that has only partly arrived *claims* all the memory that it will need. Its socket is read only once that
-//! claim is granted, so half-read requests never wait for each other. The buffer still grows only with the bytes that arrive.
+//! A partly received request claims all the memory that it will need up front. Its socket is read only once that claim
+//! is granted, so half-read requests never wait for each other. The buffer still grows only as bytes arrive.
 //!
-//! For example, 30 producers of one account each send 10 MB to a shard with 256 MiB. Seven get their buffers at once.
-//! The others wait in line, and TCP holds their bytes back.
+//! For example, if 30 producers of one account each send 10 MB to a shard with 256 MiB, seven get their buffers
+//! immediately. The others are queued, and TCP holds their bytes back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,16 +24,16 @@ use crate::Cx;
 use crate::step::admission::Line;
 use crate::step::loan::{Loan, QUIET_BYTES};
 
-/// Connections whose memory one tick takes back.
+/// Maximum number of connections whose memory one tick reclaims.
 const RECALLS_PER_TICK_MAX: usize = 16;
 
 /// The result of a claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Grant {
     Now,
-    /// The connection is in line, and must wait with [`Wait::Memory`].
+    /// The connection is queued, and must wait with [`Wait::Memory`].
     Later,
-    /// The request can never fit, has waited too long, or has no room even for the bytes that have arrived.
+    /// The request can never fit, has waited too long, or has no memory even for the bytes that have arrived.
     Refused,
 }
 
@@ -41,7 +42,7 @@ pub(super) enum Grant {
 pub(crate) struct Claims {
     /// No queue is empty.
     by_account: BTreeMap<Account, ClaimQueue>,
-    /// The highest [`load`] since the queues were last looked at.
+    /// The highest [`load`] since the queues were last checked.
     load_max: usize,
 }
 
@@ -56,7 +57,7 @@ struct ClaimQueue {
 struct WaitingClaim {
     conn: Conn,
     bytes: usize,
-    /// Size of the buffer with the start of the request.
+    /// Size of the buffer that holds the start of the request.
     arrived_bytes: usize,
     ticks: u32,
 }
@@ -67,7 +68,7 @@ impl Claims {
         self.by_account.is_empty()
     }
 
-    /// Claims `bytes` for a request of which `arrived` bytes are here. A grant ends when bytes are consumed.
+    /// Claims `bytes` for a request of which `arrived` bytes have been received. A grant ends when bytes are consumed.
     pub(super) fn claim(
         &mut self,
         cx: &mut Cx<'_>,
@@ -78,8 +79,8 @@ impl Claims {
     ) -> Grant {
         let Some(session) = sessions.answerable(conn) else { return Grant::Refused };
 
-        // The limit of connections bounds the sum of the smallest buffers. The messages of brokers may be the ones that
-        // free memory.
+        // The connection limit bounds the total size of the smallest buffers. Messages from brokers may be the ones
+        // that free memory.
         if bytes <= session.borrowed.granted_bytes().max(SLOT_BYTES_MIN)
             || session.role != Role::Client
         {
@@ -98,7 +99,7 @@ impl Claims {
             return Grant::Now;
         }
 
-        // The starts of the waiting requests must leave their account the room to complete one.
+        // The partial data of waiting requests must leave their account enough memory to complete one of them.
         let loan = session.borrowed.loan();
         let arrived_bytes = slot_bytes(arrived);
         let queued_bytes = queue.map_or(0, |queue| queue.arrived_bytes);
@@ -123,7 +124,7 @@ impl Claims {
         Grant::Later
     }
 
-    /// Continues the waiting connections that have room by now. It looks at them only after memory was freed.
+    /// Resumes the waiting connections whose claims now fit. Checks them only after memory has been freed.
     #[inline]
     pub fn grant_freed_memory(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         if self.is_empty() {
@@ -160,8 +161,8 @@ impl Claims {
         *self = Self { by_account, load_max: load(cx) };
     }
 
-    /// Chooses the connections that must give back memory now, and ends their fetch sessions. The caller ends their
-    /// long polls and watches. These are the largest connections of the largest accounts.
+    /// Picks the connections that must give back memory now, which are the largest connections of the largest accounts,
+    /// and drops their fetch sessions. The caller ends their long polls and watches.
     pub fn recall(&self, cx: &mut Cx<'_>, sessions: &mut Sessions) -> Vec<Conn> {
         if self.is_empty() && !cx.is_memory_short() {
             return Vec::new();
@@ -182,7 +183,7 @@ impl Claims {
                 && held >= held_min
         });
 
-        // If buffers and replies cause the shortage, a recall would disturb consumers in vain.
+        // If buffers and replies are causing the shortage, a recall would disrupt consumers for nothing.
         let total_bytes: usize =
             holders.iter().map(|session| session.borrowed.recallable_bytes()).sum();
         let mut missing_bytes =
@@ -211,17 +212,17 @@ impl Claims {
     }
 }
 
-/// Size of the buffer for a frame. It has room for the header of the next one.
+/// Size of the buffer for a frame, including space for the next frame's header.
 pub(super) fn buffer_bytes(frame_bytes: usize) -> usize {
     slot_bytes(frame_bytes + FRAME_HEADER_BYTES)
 }
 
-/// A number that falls whenever an account may have gained room.
+/// A number that decreases whenever an account may have gained free memory.
 fn load(cx: &Cx<'_>) -> usize {
     cx.used_bytes() + cx.ledgers.borrowed.held()
 }
 
-/// Whether memory that this holder takes without room comes out of the reserves of other tenants.
+/// Whether memory that this holder takes beyond its limit comes out of other tenants' reserves.
 pub(super) fn fills_reserves(cx: &Cx<'_>, loan: &Loan) -> bool {
     loan.charge().held_by_tenant() > cx.config.memory_bytes / 4
         && cx.room_below(Line::ModestAccount) == 0
@@ -258,7 +259,7 @@ fn end_wait(cx: &mut Cx<'_>, sessions: &mut Sessions, waiting: WaitingClaim) -> 
 
 /// Closes a connection that has just been paused, if its account would fill the reserves with such connections.
 ///
-/// The bytes of one read arrive without a claim, and the shard can neither give them back nor handle them now.
+/// The bytes of one read arrive without a claim, and the shard can neither push them back nor handle them now.
 #[inline(never)]
 pub(super) fn limit_paused_bytes(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     let Some(session) = sessions.answerable(conn) else { return };

@@ -5,9 +5,9 @@
 //! ```
 //! No other folder sees a session. Only this folder and `cluster` name a kind of frame.
 //!
-//! An *owner* keeps its state in private fields. A *handler* has no state, and borrows the owners
-//! that its work changes. The shard holds the owners in three groups: [`Intake`] for the way in,
-//! [`Connections`] for the way out, and [`Links`] for other brokers.
+//! An owner keeps its state in private fields, while a handler is stateless and borrows the owners that it modifies.
+//! The shard holds the owners in three groups: [`Intake`] for the inbound path, [`Connections`] for the outbound path,
+//! and [`Links`] for other brokers.
 //!
 //! | file | owner | handler | subject |
 //! | --- | --- | --- | --- |
@@ -15,16 +15,16 @@
 //! | `turns`, `timeouts` | | | when a connection may handle its bytes, and when it is too slow |
 //! | `intake` | | | ticks, reviews and closes, which concern several owners |
 //! | `accept`, `places`, `strangers` | `Places` | `Acceptor` | each account's share of the connections |
-//! | `receive`, `memory` | `Claims` | `Receiver` | cuts bytes into frames, and pauses requests without room |
+//! | `receive`, `memory` | `Claims` | `Receiver` | splits bytes into frames, and pauses requests that lack memory |
 //! | `native/` | | `Decoder` | frames to requests, and replies to frames |
 //! | `hello` | | `Greeter` | the first request of a native client |
-//! | `login/` | `Logins` | `LoginHandler` | logins of both protocols, and their end |
+//! | `login/` | `Logins` | `LoginHandler` | logins in both protocols, and their revocation |
 //! | `kafka/` | `Exchanges` | `KafkaReader`, `ExchangeRunner`, `KafkaResponder` | Kafka's requests |
 //! | `pacing` | `Pacing` | `Pacer` | spreads long work for Kafka's clients over turns |
 //! | `quotas/` | `Quotas` | `Metering` | limits on the load of each user and client id |
-//! | `rights` | `Denials` | | the check of each request |
+//! | `rights` | `Denials` | | the permission check for each request |
 //! | `loans` | | | the payer of a request's memory |
-//! | `connections` | | | open requests, and [`Connections::reply`], the one way out for every result |
+//! | `connections` | | | open requests, and [`Connections::reply`], the single exit point for every result |
 //! | `change_log` | `ChangeLog` | | a log line for each administrative change |
 //! | `audit`, `client_list` | | | sessions, as the audit log and the operator see them |
 //! | `links/` | `Links` | `Handshakes`, `LinkSender` | connections to other brokers |

@@ -1,7 +1,8 @@
-//! Spreads the long work of Kafka's exchanges over turns, so that other requests wait for one slice at most.
+//! Spreads the long-running work of Kafka exchanges over turns, so that other requests wait for at most one time slice.
 //!
-//! In each turn one exchange that has asked for a turn continues, one slice of a [`TopicList`] is encoded, and a complete
-//! list goes to a few of its clients. Accounts alternate in both queues. A shortage of memory delays a list, and closes no connection.
+//! In each turn, one exchange that asked for a turn continues, one slice of a [`TopicList`] is encoded, and a complete
+//! list is sent to a few of its clients. Both queues serve accounts round-robin. A memory shortage delays a list, but
+//! never closes a connection.
 
 use corelog_base::account::{Account, FairQueue};
 use corelog_base::io::connection::Conn;
@@ -13,12 +14,13 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::admission::admitted_bytes;
 
-/// Sending takes the shard's time too. So one turn answers clients until their lists have this size together.
+/// Sending also takes the shard's time, so one turn responds to clients only until their lists add up to this size.
 const ANSWERED_BYTES_PER_TURN: usize = 1 << 20;
 const ANSWERS_PER_TURN: usize = 16;
-/// A slice needs so much room in the budget. The largest topic fits.
+/// Memory that must be free in the budget for a slice. It is enough for the largest topic.
 const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Complete lists without clients are kept for later ones: so many, for so many seconds, and only while memory is ample.
+/// Complete lists that no client is waiting for are kept for later clients, up to this count and this many seconds, and
+/// only while memory is ample.
 const KEPT_LISTS_MAX: usize = 4;
 const KEPT_TICKS_MAX: u32 = 10;
 
@@ -28,7 +30,7 @@ pub(crate) struct Pacing {
     turns: FairQueue<Conn>,
     /// Least recently used first. Only the first incomplete list is being encoded.
     lists: Vec<SharedList>,
-    /// A list has begun since the last tick.
+    /// Whether a list has been started since the last tick.
     has_begun_list: bool,
 }
 
@@ -75,7 +77,7 @@ impl Pacing {
         self.drop_unused(cx);
     }
 
-    /// The shard stops, and has closed all connections.
+    /// Called at shutdown, after all connections have been closed.
     pub fn release(&mut self, cx: &mut Cx<'_>) {
         self.lists.drain(..).for_each(|shared| shared.list.release(cx.memory));
     }
@@ -98,7 +100,8 @@ impl Pacing {
         let (position, next) =
             self.lists.iter().enumerate().find(|(_, shared)| !shared.list.is_complete())?;
 
-        // Clients that do not read their lists must not crowd out producers. Nor must producers keep out lists for ever.
+        // Clients that do not read their lists must not crowd out producers, but producers must not starve lists
+        // forever either.
         let may_begin = is_memory_ample(cx) || !self.has_begun_list;
         (cx.can_hold(SLICE_BYTES_MAX) && (may_begin || next.list.bytes() > 0)).then_some(position)
     }
@@ -177,7 +180,7 @@ impl Pacer<'_> {
     }
 
     fn answer_with_list(&mut self, cx: &mut Cx<'_>) {
-        // The list goes to the end, so that lists with a steady stream of clients take turns.
+        // Move the list to the back, so that lists with a steady stream of clients take turns.
         let Some(position) = self.pacing.lists.iter().position(SharedList::has_answers) else {
             return;
         };

@@ -1,7 +1,7 @@
-//! Shares the connections of a shard among accounts.
+//! Shares a shard's connection slots among accounts.
 //!
-//! A connection takes its *place* when its account is known: at its hello, its login, or its first request. An account
-//! that has used up its share gets no further place, and loses the connections that have long been idle.
+//! A connection takes a slot once its account is known: at its hello, its login, or its first request. An account that
+//! has used up its share gets no more slots, and its long-idle connections are closed.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -17,27 +17,27 @@ use super::session::{Session, Wait};
 use super::strangers::Strangers;
 use crate::Cx;
 
-/// A lower limit of connections is not divided: its reserve would be too small to help.
+/// A connection limit below this is not divided among accounts, because its reserve would be too small to help.
 const SHARED_PLACES_MIN: usize = 64;
 
-/// Kafka's default for `connections.max.idle.ms`. Its clients expect to lose such a connection.
+/// Kafka's default for `connections.max.idle.ms`. Kafka clients expect to lose such a connection.
 const IDLE_MIN: Nanos = Nanos::from_secs(600);
 const IDLE_CLOSES_PER_TICK_MAX: usize = 256;
 
-/// The client id of the program `corelog`. Without logins, nothing else tells the operator from an application.
+/// The client id of the `corelog` program. Without logins, nothing else distinguishes the operator from an application.
 const ADMIN_CLIENT_ID: &str = "corelog-cli";
 
 /// Decides which connections a shard keeps when it has too many.
 #[derive(Debug, Default)]
 pub(super) struct Places {
-    /// The connections that have no place yet.
+    /// The connections that have no slot yet.
     strangers: Strangers,
-    /// A connection was refused since the last tick.
+    /// Whether a connection was refused since the last tick.
     are_short: bool,
     warning: OncePerMinute,
 }
 
-/// Number of connections that may be open without a first request. They share the places like one account.
+/// Number of connections that may be open without a first request. Together, they get the share of one account.
 fn silent_connections_max(cx: &Cx<'_>) -> usize {
     let places = &cx.ledgers.connections;
     share::ceiling(places.capacity(), places.held()).max(SHARED_PLACES_MIN)
@@ -62,7 +62,7 @@ pub(super) fn is_at_connection_limit(
 }
 
 impl Places {
-    /// Counts a new session as a stranger until its login. Closes another one if there are too many.
+    /// Counts a new session as unauthenticated until it logs in. Closes another such session if there are too many.
     pub(super) fn await_login(
         &mut self,
         cx: &mut Cx<'_>,
@@ -70,14 +70,14 @@ impl Places {
         conn: Conn,
         address: IpAddr,
     ) {
-        // Strangers get only the descriptors that users leave free.
+        // Unauthenticated clients get only the file descriptors that users leave free.
         let places = cx.config.connections_max.saturating_add(spare_connections(cx));
         let free = places.saturating_sub(sessions.client_count()) as usize;
         let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
         self.add_stranger(cx, sessions, conn, address, count_max);
     }
 
-    /// The same for a client that needs no login. Only its first request names its account.
+    /// The same for a client that needs no login. Its account is unknown until its first request.
     pub(super) fn await_first_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -103,12 +103,12 @@ impl Places {
         }
     }
 
-    /// A session has named its account, has turned out to be a broker, or is closed.
+    /// Called when a session has identified its account, has turned out to be a broker, or has closed.
     pub(super) fn forget_stranger(&mut self, session: &Session) {
         self.strangers.remove(session.peer.socket_address().ip(), session.conn);
     }
 
-    /// Returns the limit that keeps this client out, as a sentence, and logs it once a minute.
+    /// Returns a sentence describing the limit that blocks this client, and logs it once a minute.
     pub(super) fn report_connection_limit(
         &mut self,
         cx: &Cx<'_>,
@@ -132,10 +132,11 @@ impl Places {
         reason
     }
 
-    /// Gives a connection its place, if it has none. `is_replacement`: the client gives up another connection for it.
+    /// Gives a connection a slot, if it has none. `is_replacement` means that the client is giving up another
+    /// connection for it.
     ///
     /// # Errors
-    /// The reason for which the caller must close the connection.
+    /// The reason why the caller must close the connection.
     #[inline(never)]
     pub(super) fn take_place(
         &mut self,
@@ -178,7 +179,8 @@ impl Places {
         Err(reason)
     }
 
-    /// Closes idle connections of the accounts without room, if a connection was refused since the last tick.
+    /// Closes the idle connections of accounts that have used up their share, if a connection was refused since the
+    /// last tick.
     pub(super) fn close_idle(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         if !std::mem::take(&mut self.are_short) {
             return;
@@ -203,7 +205,7 @@ impl Places {
     }
 }
 
-/// Whether this connection's account, its address or the shard would get no further connection.
+/// Whether this connection's account, its address or the shard would be refused another connection.
 pub(super) fn is_short_of_places(cx: &Cx<'_>, session: &Session) -> bool {
     let places = &cx.ledgers.connections;
     session.place.as_ref().is_some_and(|place| {

@@ -1,11 +1,11 @@
 //! From received bytes to frames, for client and broker connections.
 //!
 //! Complete frames are handled in place, in the shared receive buffer. An incomplete frame moves to a buffer of the
-//! session. A session that must wait is not read from, so the remote side feels TCP back-pressure.
+//! session. A session that must wait is not read from, so the remote side sees TCP backpressure.
 //!
-//! A frame is always handled whole. `turns` decides how many frames a session handles before others have their turn.
+//! A frame is always handled whole. `turns` decides how many frames a session handles before it yields to others.
 //!
-//! The caller drives the loop, since it handles each frame with the whole shard:
+//! The caller drives the loop, because it needs the whole shard to handle each frame:
 //!
 //! ```text
 //! on_received or resume ─▶ Unparsed ─▶ next_frame ─▶ (decode, dispatch) ─▶ consume ─┐
@@ -64,12 +64,13 @@ impl Frame {
     }
 }
 
-/// Bytes of one connection that are being cut into frames.
+/// One connection's bytes that are being split into frames.
 pub(crate) struct Unparsed {
     conn: Conn,
-    /// `None`: the connection has no bytes.
+    /// `None` if the connection has no bytes.
     piece: Option<Piece>,
-    /// The bytes are in the session's own buffer. Otherwise they are in the shared one, and a rest must be copied.
+    /// Whether the bytes are in the session's own buffer. Otherwise they are in the shared buffer, and any remainder
+    /// must be copied.
     is_held: bool,
     is_kafka: bool,
     /// Quotas apply to the session.
@@ -115,7 +116,7 @@ impl Unparsed {
         }
     }
 
-    /// Whether the bytes are those of Kafka's protocol.
+    /// Whether the bytes are in the Kafka protocol.
     #[inline]
     pub fn is_kafka(&self) -> bool {
         self.is_kafka
@@ -142,7 +143,8 @@ impl Unparsed {
         self.end = ParseEnd::Waiting(wait);
     }
 
-    /// Returns the bytes that are left, unless there are none or the session has to wait. Drops those of a refused frame.
+    /// Returns the remaining bytes, unless there are none or the session has to wait. Drops the bytes of a refused
+    /// frame.
     #[inline(always)]
     pub(super) fn next_bytes(
         &mut self,
@@ -191,14 +193,14 @@ impl Unparsed {
     }
 }
 
-/// Cuts the bytes of connections into frames, and keeps those that must wait.
+/// Splits connections' bytes into frames, and buffers those that must wait.
 pub(crate) struct Receiver<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) claims: &'a mut Claims,
 }
 
 impl Receiver<'_> {
-    /// Takes bytes from the driver. Returns what can be parsed now.
+    /// Accepts bytes from the driver. Returns what can be parsed now.
     #[inline]
     pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
         let session = self.sessions.get_mut(conn)?;
@@ -213,8 +215,8 @@ impl Receiver<'_> {
         incoming.last_bytes = piece.len as usize;
         session.timeouts.on_progress(piece.len as usize);
 
-        // The driver has read into the session's own buffer. Such an order is for one read, so `end_parse` gives the
-        // next.
+        // The driver has read into the session's own buffer. Such a request covers only one read, so `end_parse` issues
+        // the next.
         let is_own = incoming.is_own(piece);
         if is_own {
             incoming.received_own(piece);
@@ -224,9 +226,9 @@ impl Receiver<'_> {
             return None;
         }
 
-        // A waiting session gets bytes that the driver had read before it got the order to pause.
+        // A waiting session can receive bytes that the driver read before it was told to pause.
         let is_waiting = session.wait != Wait::No;
-        // New bytes go behind those that the session holds already, since a frame must be contiguous.
+        // Append new bytes to those that the session already holds, because a frame must be contiguous.
         let is_held = is_own || is_waiting || incoming.held_bytes() > 0;
         if is_held && !is_own {
             incoming.hold(cx.memory, piece);
@@ -240,7 +242,8 @@ impl Receiver<'_> {
         Some(Unparsed::new(session, piece, is_held))
     }
 
-    /// A frame concerned only its connection. If it has completed a login, quotas apply to the frames behind it.
+    /// Called after a frame that concerned only its connection. If it completed a login, quotas apply to the frames
+    /// after it.
     pub fn on_frame_handled(&self, unparsed: &mut Unparsed) {
         if let Some(session) = self.sessions.get(unparsed.conn) {
             unparsed.update_metering(session);
@@ -255,7 +258,7 @@ impl Receiver<'_> {
         Some(Unparsed::new(session, session.incoming.held(), true))
     }
 
-    /// Returns the next complete frame. Answers invalid frames on the way.
+    /// Returns the next complete frame. Replies to invalid frames along the way.
     #[inline]
     pub fn next_frame(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> NextFrame {
         let conn = unparsed.conn;
@@ -322,7 +325,7 @@ impl Receiver<'_> {
         }
     }
 
-    /// A frame is handled.
+    /// Consumes a frame that has been handled.
     #[inline]
     pub fn consume(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed, frame: &Frame) {
         cx.counters.frames_in += 1;
@@ -334,7 +337,7 @@ impl Receiver<'_> {
         }
     }
 
-    /// Keeps the bytes that are left, then orders the next read or pauses the connection. Returns the number of bytes
+    /// Keeps the remaining bytes, then requests the next read or pauses the connection. Returns the number of bytes
     /// that were consumed.
     #[inline(always)]
     pub fn end_parse(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
@@ -342,7 +345,7 @@ impl Receiver<'_> {
         cx.work.add(cost::copy(used as u64));
         let Some(session) = self.sessions.get_mut(conn) else { return used };
 
-        // The next read overwrites the shared buffer, so a rest in it is copied.
+        // The next read overwrites the shared buffer, so copy any remainder out of it.
         match piece {
             Some(_) if is_held => session.incoming.use_up(cx.memory, used),
             Some(piece) if used < piece.len as usize && !session.is_closing() => {
@@ -366,7 +369,7 @@ impl Receiver<'_> {
             }
             ParseEnd::Partial(frame_bytes) => {
                 session.wait = Wait::No;
-                // A client that has not logged in gets a buffer for its frame, and none for a stream of them.
+                // A client that has not logged in gets a buffer for one frame, not for a stream of frames.
                 let is_roomy =
                     !session.phase.is_before_login() && cx.can_hold(cx.config.memory_bytes / 4);
                 let target = session.incoming.target(cx.memory, frame_bytes, is_roomy);
@@ -379,8 +382,9 @@ impl Receiver<'_> {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });
                 }
-                // The buffer of the previous request may be the memory that the line waits for.
-                // A few bytes behind a large batch must not keep it either, since the batch's copy needs that room.
+                // The previous request's buffer may be the very memory that the queued connections are waiting for. A
+                // few bytes after a large batch must not pin the buffer either, because the batch's copy needs that
+                // memory.
                 let is_nearly_empty = matches!(wait, Wait::Turn | Wait::Results)
                     && session.incoming.held_bytes() <= SLOT_BYTES_MIN;
                 if wait == Wait::Memory || is_nearly_empty && cx.is_memory_short() {
@@ -398,7 +402,7 @@ impl Receiver<'_> {
 
         let needs_limit = match end {
             ParseEnd::Waiting(Wait::Sends | Wait::Results | Wait::Quota) => true,
-            // Bytes that were in the own buffer already have a grant, or have passed this limit before.
+            // Bytes that were already in the session's own buffer have a grant, or have passed this limit before.
             ParseEnd::Waiting(Wait::Turn | Wait::Inspection) => !is_held,
             _ => false,
         };

@@ -1,8 +1,8 @@
-//! Applies the rules to the requests of sessions (I20), and to their waiting requests when the rules change (I21).
+//! Applies the ACL rules to sessions' requests (I20), and to their waiting requests when the rules change (I21).
 //!
-//! Each session has its `Grants`: its subject, and the rights that it has used. A *review* walks over the sessions
-//! after each change of the rules. It closes a connection that has lost a right to read while it has waiting requests.
-//! That ends them on all shards, and the client's next requests are checked like any other.
+//! Each session has its `Grants`, which hold its subject and the permissions that it has used. After each ACL change, a
+//! review scans the sessions and closes any connection that has lost a read permission while it has waiting requests.
+//! That cancels those requests on all shards, and the client's next requests are checked as usual.
 
 use corelog_api::audit::AuditEvent;
 use corelog_api::{
@@ -33,7 +33,7 @@ impl GrantMemory {
         Grants::new(subject).with_pool(&self.pool, cx.config.memory_bytes / 32)
     }
 
-    /// Brings the budget up to date. A tick or a close does that, so that a request need not.
+    /// Updates the budget. This happens on a tick or a close, so that requests do not have to do it.
     pub fn recount(&mut self, cx: &mut Cx<'_>) {
         cx.release(self.held_bytes);
         self.held_bytes = self.pool.used_bytes();
@@ -48,7 +48,7 @@ pub(super) struct Denials {
 }
 
 impl Denials {
-    /// Counts and audits a denial, and warns of one each minute.
+    /// Counts and audits a denial, and logs at most one warning per minute.
     pub fn note(
         &mut self,
         cx: &mut Cx<'_>,
@@ -68,7 +68,7 @@ impl Denials {
     }
 }
 
-/// Passes a request of a client, or a part of one, through the check point.
+/// Runs a client's request, or a part of one, through the permission check.
 #[inline(always)]
 pub(crate) fn check(
     cx: &mut Cx<'_>,
@@ -94,7 +94,7 @@ pub(crate) fn check(
     })
 }
 
-/// Says whether the client may do this to one partition of its request.
+/// Checks whether the client may do this to one partition of its request.
 pub(crate) fn check_partition(
     cx: &Cx<'_>,
     sessions: &mut Sessions,
@@ -125,10 +125,10 @@ fn grants_of(sessions: &mut Sessions, caller: Caller) -> Option<&mut Grants> {
     Some(&mut sessions.get_mut(caller.conn()?)?.grants)
 }
 
-/// Closes a connection that has lost a right to read while it has waiting requests.
+/// Closes a connection that has lost a read permission while it has waiting requests.
 pub(super) fn review_rights(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     let Some(session) = sessions.answerable(conn) else { return };
-    // A batch that waits for its acknowledgment was allowed when it was taken, and its answer reveals nothing.
+    // A batch that is waiting for its acknowledgment was allowed when it was accepted, and its reply reveals nothing.
     let is_waiting = [RequestClass::Watch, RequestClass::Coordination, RequestClass::General]
         .into_iter()
         .any(|class| session.open_requests.has(class));

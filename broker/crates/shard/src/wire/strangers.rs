@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use corelog_api::address::Network;
 use corelog_base::io::connection::Conn;
 
-/// Sessions of a shard that have not logged in yet.
+/// Maximum number of a shard's sessions that have not logged in yet.
 const STRANGERS_MAX: usize = 1_024;
 
-/// A shard with a small budget has at most one stranger for this many bytes. A stranger holds a frame of up to 16 KiB,
-/// and an attempt of up to 12 KiB.
+/// A shard with a small budget allows at most one unauthenticated session per this many bytes. Such a session holds a
+/// frame of up to 16 KiB, and a login attempt of up to 12 KiB.
 const BUDGET_BYTES_PER_STRANGER: usize = 128 << 10;
 
 /// The sessions that have not logged in yet.
@@ -31,13 +31,13 @@ struct Stranger {
 }
 
 impl Strangers {
-    /// Most strangers of a shard with this memory budget.
+    /// Maximum number of unauthenticated sessions for a shard with this memory budget.
     pub fn count_max(memory_bytes: usize) -> usize {
         STRANGERS_MAX.min(memory_bytes / BUDGET_BYTES_PER_STRANGER)
     }
 
-    /// Adds a session. If `count_max` is reached, returns the one to close: the oldest of the address that has the most. So
-    /// a flood from some addresses displaces only its own sessions.
+    /// Adds a session. If `count_max` is reached, returns the session to close, which is the oldest one from the
+    /// address that has the most. A flood from a few addresses therefore displaces only its own sessions.
     pub fn insert(&mut self, address: IpAddr, conn: Conn, count_max: usize) -> Option<Conn> {
         let mut evicted = None;
         if self.count >= count_max
@@ -53,7 +53,7 @@ impl Strangers {
         evicted
     }
 
-    /// Among addresses with equally many sessions, the oldest session is chosen. So no address is always the first to lose.
+    /// Ties between addresses are broken by picking the oldest session, so that no address is always the first to lose.
     fn oldest_of_the_largest(&self) -> Option<(Network, Conn)> {
         let (network, strangers) = self.by_network.iter().max_by_key(|(_, strangers)| {
             (strangers.len(), Reverse(strangers.front().map(|oldest| oldest.arrival)))

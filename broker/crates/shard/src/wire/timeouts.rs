@@ -1,11 +1,12 @@
 //! The login deadline and the stall timeout of a connection. Both are counted in timer ticks.
 //!
 //! Until its login, a connection has one deadline, which counts from the start of its TLS handshake. Afterwards a
-//! timeout runs only while the shard waits for the peer: for the rest of a frame, or for room in the socket. Any
-//! progress in either direction restarts it, so a slow link alone never closes a connection.
+//! timeout runs only while the shard waits for the peer: for the rest of a frame, or for space in the socket buffer.
+//! Any progress in either direction restarts it, so a slow link alone never closes a connection.
 //!
-//! That would let slow clients keep what others need. So while an account is short of memory or connections, its
-//! connections must complete a frame or a send within the timeout, or transfer `FRAME_BYTES_PER_TICK_MIN` per tick.
+//! That alone would let slow clients hold on to resources that others need, so while an account is short of memory or
+//! connections, its connections must complete a frame or a send within the timeout, or transfer
+//! `FRAME_BYTES_PER_TICK_MIN` per tick.
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
@@ -20,14 +21,14 @@ use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
 use crate::step::effect::Effect;
 
-/// The counts behind the timeouts of a connection.
+/// The counters for a connection's timeouts.
 #[derive(Debug, Default)]
 pub struct Timeouts {
-    /// Ticks since the connection was accepted. They stop at its login.
+    /// Ticks since the connection was accepted. Counting stops at login.
     login_ticks: u32,
-    /// Ticks for which the shard has waited for the peer, since the last restart.
+    /// Ticks that the shard has spent waiting for the peer since the timeout last restarted.
     stalled_ticks: u32,
-    /// Bytes that have moved since the last tick, as far as the shard knows their number.
+    /// Bytes transferred since the last tick, as far as the shard knows.
     moved_bytes: usize,
 }
 
@@ -37,7 +38,7 @@ impl Timeouts {
         Self { login_ticks, ..Self::default() }
     }
 
-    /// A part of a frame or of a send has moved.
+    /// Called when part of a frame or a send has been transferred.
     #[inline]
     pub fn on_progress(&mut self, bytes: usize) {
         self.moved_bytes = self.moved_bytes.saturating_add(bytes);
@@ -57,15 +58,15 @@ pub(super) enum Timeout {
     Stopped,
     /// A Kafka client has not begun SASL in time. The caller logs it in by its certificate.
     IdleWithCertificate,
-    /// A Kafka client's transaction stands still. The caller disconnects the client to wake it.
+    /// A Kafka client's transaction is stuck. The caller disconnects the client to wake it.
     Hanging,
 }
 
-/// Advances the timeouts of a connection, and closes it if one has passed.
+/// Advances the timeouts of a connection, and closes it if one has expired.
 pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) -> Timeout {
     let Some(session) = sessions.get_mut(conn) else { return Timeout::Stopped };
     if session.phase.is_before_login() {
-        // A link that hangs is dialed again soon, because the other broker may be back by then.
+        // A hung link is redialed soon, because the other broker may be back by then.
         let is_dialed = matches!(session.role, Role::Dialed { .. });
         session.timeouts.login_ticks += 1;
         if session.timeouts.login_ticks > if is_dialed { DIAL_TICKS_MAX } else { LOGIN_TICKS_MAX } {
@@ -78,7 +79,7 @@ pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn)
         return Timeout::Running;
     }
 
-    // The broker causes each wait, so the client's time for a frame pauses meanwhile.
+    // All these waits are caused by the broker, so the client's frame timeout is paused during them.
     let is_sending = session.outgoing.has_sends();
     let is_partial = session.is_within_frame() && !session.is_closing();
     if (is_sending || is_partial && session.wait == Wait::No) && has_timed_out(cx, session) {

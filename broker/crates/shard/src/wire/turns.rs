@@ -1,7 +1,8 @@
 //! Decides when a connection may handle its bytes.
 //!
-//! New bytes are handled at once unless their account has used up its slice of this round, or is busy beside a rival. Then
-//! the connection waits for a turn, unread. So 500 busy connections of one account delay another account as much as one would.
+//! New bytes are handled immediately, unless their account has used up its time slice for this pass, or is busy while
+//! another account is competing with it. In that case the connection waits, unread, for a turn. As a result, 500 busy
+//! connections from one account delay another account no more than a single connection would.
 
 use std::rc::Rc;
 
@@ -18,7 +19,7 @@ use crate::step::work::{Inflow, Payer};
 /// Work of one connection in its turn. Several connections of an account fit into a slice.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
-/// A session's part in the turns.
+/// A session's scheduling state.
 #[derive(Debug, Default)]
 pub struct SessionWork {
     payer: Option<Rc<Payer>>,
@@ -46,7 +47,8 @@ impl Session {
         }
     }
 
-    /// Bytes have arrived: sets the work that they may cause at once. `is_held`: they are in the own buffer.
+    /// Sets how much work newly arrived bytes may cause immediately. `is_held` means that they are in the session's own
+    /// buffer.
     #[inline]
     pub(super) fn admit_work(&mut self, cx: &mut Cx<'_>, bytes: u32, is_held: bool) {
         if self.role != Role::Client {
@@ -63,8 +65,8 @@ impl Session {
         payer.inflow().add(now, bytes);
         self.work.inflow.add(now, bytes);
 
-        // Bytes that wait need a buffer. When memory is short, handling them is the lesser harm, up to an overdraft.
-        // Beyond that they wait, and `limit_paused_bytes` protects the memory.
+        // Waiting bytes need a buffer, so when memory is short, handling them is the lesser evil, up to an overdraft
+        // limit. Beyond that they wait, and `limit_paused_bytes` protects the memory.
         let mut allowed = cx.work.admit(now, payer);
         let needs_buffer = !is_held && bytes as usize > SLOT_BYTES_MIN;
         if allowed < TURN_WORK
@@ -92,7 +94,8 @@ impl Sessions {
         self.get(conn).map(Session::paying_account).unwrap_or_default()
     }
 
-    /// Whether a batch belongs to a bulk load. A small one on a quiet connection does not, whatever else its account sends.
+    /// Whether a batch is part of a bulk load. A small batch on a quiet connection is not, whatever else its account
+    /// sends.
     #[inline]
     pub fn is_bulk(&self, cx: &Cx<'_>, caller: Caller, batch_bytes: u32) -> bool {
         let Some(session) = caller.conn().and_then(|conn| self.get(conn)) else {
@@ -109,7 +112,7 @@ impl Sessions {
         self.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
     }
 
-    /// The helper thread has inspected a batch of this connection.
+    /// Called when the helper thread has inspected one of this connection's batches.
     pub fn on_inspected(&mut self, conn: Conn) {
         if let Some(session) = self.answerable(conn)
             && session.wait == Wait::Inspection

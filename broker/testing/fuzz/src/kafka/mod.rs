@@ -1,8 +1,8 @@
-//! Fuzzes the listener for Kafka's clients.
+//! Fuzzes the Kafka listener.
 //!
-//! - [`decode`] gives any bytes to the decoder of any request, in any version.
-//! - [`run`] sends well-formed requests with hostile values to a whole broker, and now and then damaged ones. The broker must
-//!   answer in order, stay within its memory budget, and leave nothing behind.
+//! - [`decode`] feeds arbitrary bytes to the decoder of any request, in any version.
+//! - [`run`] sends a whole broker well-formed requests with hostile values, and occasionally damaged ones. The broker
+//!   must respond in order, stay within its memory budget, and leak nothing.
 
 mod requests;
 
@@ -45,7 +45,7 @@ impl Kind {
     }
 }
 
-/// A request that is decoded must survive its own encoding.
+/// A request that decodes successfully must survive an encoding round trip.
 fn decode_body<R: Api>(body: &[u8], version: i16) {
     let Ok(request) = Reader::new(body, R::version(version), HEAP_BYTES_MAX).read::<R>() else {
         return;
@@ -100,7 +100,7 @@ pub fn run(input: &[u8]) {
         play.act(&mut tape);
         check_memory(&play.world);
     }
-    // A parked JoinGroup or SyncGroup outlives its connection, until the sessions of silent members are over.
+    // A parked JoinGroup or SyncGroup outlives its connection, until the sessions of silent members expire.
     for connection in &play.connections {
         if !play.world.is_closed(connection.client) {
             play.world.hang_up(connection.client);
@@ -111,7 +111,7 @@ pub fn run(input: &[u8]) {
     check_end(&mut play.world, Vec::new(), false, Shard::is_idle_but_for_groups);
 }
 
-/// Random conversations. Nearly every byte means a valid choice, so they reach all APIs.
+/// Random conversations. Nearly every byte encodes a valid choice, so they reach all APIs.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let conversation = |seed| {
@@ -131,7 +131,7 @@ struct Play {
 struct Connection {
     client: Client,
     received: Vec<u8>,
-    /// Correlation id, API and version of the requests without a response. `None` once the client has sent damaged bytes.
+    /// Correlation id, API and version of each outstanding request. `None` once the client has sent damaged bytes.
     open: Option<VecDeque<(i32, &'static Kind, i16)>>,
 }
 
@@ -170,7 +170,7 @@ impl Play {
             action => self.send_request(tape, index, action == 9),
         }
         self.take_responses();
-        // A new connection may get the place of a closed one, so all closed ones go first.
+        // A new connection may reuse the slot of a closed one, so remove all closed ones first.
         let world = &mut self.world;
         let closed: Vec<Connection> = self
             .connections

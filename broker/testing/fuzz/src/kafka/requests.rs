@@ -1,4 +1,5 @@
-//! Draws well-formed requests of every API. Most values are plausible, so that a request gets far. The rest are extreme.
+//! Generates well-formed requests for every API. Most values are plausible, so that a request gets deep into the
+//! broker. The rest are extreme.
 
 use corelog_kafka::codec::Uuid;
 use corelog_kafka::message::{self, Api, encode_request};
@@ -12,11 +13,11 @@ use crate::tape::{Tape, repair_body};
 /// The topic that exists from the start, with two partitions.
 pub const TOPIC: &str = "a";
 
-/// The values that only the broker can tell.
+/// Values that can only be learned from the broker.
 #[derive(Debug, Default)]
 pub struct Known {
     pub topic_id: Uuid,
-    /// The value in the latest response to JoinGroup.
+    /// The member id from the latest JoinGroup response.
     pub member: String,
     pub generation: i32,
 }
@@ -139,7 +140,7 @@ impl Draw<'_, '_> {
         }
         let mut batch = builder.finish().to_vec();
         if self.is_rare() {
-            // The header is the part that the broker relies on.
+            // Corrupt the header, which is the part that the broker relies on.
             batch[self.tape.below(48)] = self.tape.u8();
             repair_body(&mut batch);
         }

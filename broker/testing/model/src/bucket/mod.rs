@@ -1,4 +1,4 @@
-//! Models of a bucket that loses objects. `BUCKET.md` has their rules.
+//! Models of a bucket that loses objects. Their rules are in `BUCKET.md`.
 
 pub mod ownership;
 pub mod repair;

@@ -1,7 +1,6 @@
-//! Three clusters take a bucket from each other, while it loses claims and restore points.
+//! Three clusters take over a bucket from each other, while the bucket loses claims and restore points.
 //!
-//! A cluster looks at the bucket in one step, and writes in a later one. So each write may rest on
-//! an outdated look.
+//! A cluster checks the bucket in one step and writes in a later one, so each write may be based on a stale check.
 
 use stateright::{Model, Property};
 
@@ -9,7 +8,7 @@ const CLUSTERS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Ownership {
-    /// Objects that the bucket may lose.
+    /// Number of objects that the bucket may lose.
     pub losses: u8,
     pub planted: Option<Error>,
 }
@@ -34,7 +33,7 @@ impl Error {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct State {
-    /// The writer of each generation's claim, and of its newest point.
+    /// The writer of each generation's claim, and of its newest restore point.
     claims: [Option<usize>; CLUSTERS],
     points: [Option<usize>; CLUSTERS],
     generations: [usize; CLUSTERS],
@@ -67,7 +66,7 @@ impl Ownership {
         self.planted == Some(error)
     }
 
-    /// The step that follows from a look. A cluster in doubt only looks again.
+    /// Checks the bucket and returns the resulting step. A cluster that is in doubt only checks again.
     fn look(&self, state: &State, cluster: usize) -> Step {
         let generation = state.generations[cluster];
         let has_later =

@@ -1,7 +1,7 @@
 //! One transactional record goes through eviction, losses, repairs, an accepted loss, and sweeps.
 //!
-//! Its marker lies in another pack. A third pack has another record with the same offset, from a
-//! cluster that a restore has superseded.
+//! Its marker is in another pack. A third pack has another record with the same offset, from a cluster that a restore
+//! has superseded.
 
 use stateright::{Model, Property};
 
@@ -43,12 +43,12 @@ pub struct State {
     condition: Condition,
     is_accepted: bool,
     faults: u8,
-    /// An inspection has missed the pack, and it is not back.
+    /// An inspection found the pack missing, and it has not reappeared.
     is_known_missing: bool,
     has_destroyed: bool,
 }
 
-/// The record in the lane's committed root.
+/// How the lane's committed root lists the record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Listing {
     Pack { is_aborted: bool },
@@ -71,7 +71,7 @@ pub enum Action {
     LoseIndex,
     LosePack,
     LoseMarker,
-    /// The packs return before the loss is accepted. This also stands for a passing error.
+    /// The packs reappear before the loss is accepted. This also models a transient error.
     PutBack,
     Evict,
     Inspect,

@@ -8,12 +8,12 @@ use stateright::{Model, Property};
 
 use super::Outcome;
 
-/// The bounds of an exploration, and its planted error.
+/// The bounds of an exploration, and its planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Compaction {
     /// Length of the log: at most eight.
     pub entries: usize,
-    /// How often the follower takes over.
+    /// How many times the follower takes over.
     pub failovers: u8,
     pub planted: Option<Error>,
 }
@@ -79,7 +79,7 @@ impl Fold {
         fold
     }
 
-    /// Whether an aborted range has this offset. A range includes its marker.
+    /// Whether an aborted range contains this offset. A range includes its marker.
     fn is_in_range(&self, offset: usize) -> bool {
         self.aborted[..=offset].iter().flatten().any(|marker| offset <= usize::from(*marker))
     }
@@ -92,16 +92,16 @@ impl Fold {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Replica {
     log: Vec<Entry>,
-    /// The replica serves reads once it has this many entries: all that its leader had when it sent a gap.
+    /// The replica serves reads once it has this many entries, which is how many its leader had when it sent a gap.
     serves_at: usize,
 }
 
-/// Entries are committed as they are appended: the model of cleaning covers uncommitted ones.
+/// Entries are committed as soon as they are appended, because the cleaning model already covers uncommitted ones.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct State {
     /// The log as it was appended.
     original: Vec<Entry>,
-    /// The leader is the first.
+    /// The leader comes first.
     replicas: [Replica; 2],
     failovers: u8,
 }
@@ -191,7 +191,7 @@ impl Compaction {
     }
 }
 
-/// The offset of the last committed record in front of any open transaction. Uses no checkpoint.
+/// The offset of the last committed record before any open transaction. Uses no checkpoint.
 fn expected(original: &[Entry]) -> Option<usize> {
     let mut last = None;
     for (offset, entry) in original.iter().enumerate() {

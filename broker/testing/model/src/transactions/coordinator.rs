@@ -3,7 +3,7 @@
 use super::Outcome;
 use super::lane::LANES;
 
-/// A record of the journal. The `attempt` of a record serves the properties alone.
+/// A journal record. Its `attempt` is used only by the properties.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Record {
     /// Raises the epoch, and aborts the open transaction.
@@ -37,7 +37,7 @@ pub(super) struct Decision {
 pub(super) struct Coordinator {
     pub epoch: u8,
     pub open: Option<Transaction>,
-    /// All decisions, since a message with any of them may still arrive. A broker keeps the last one.
+    /// All decisions, since a message for any of them may still arrive. A real broker keeps only the last one.
     pub decisions: Vec<Decision>,
 }
 
@@ -68,7 +68,7 @@ impl Coordinator {
         }
     }
 
-    /// The open transaction, if it is of this epoch and has this lane.
+    /// The open transaction, if it belongs to this epoch and includes this lane.
     pub fn open_in(&self, epoch: u8, lane: usize) -> Option<Transaction> {
         self.open.filter(|open| open.epoch == epoch && open.lanes[lane])
     }

@@ -2,10 +2,11 @@
 
 use super::Outcome;
 
-/// The first lane has a partition. The second is the home of a group, and its batches are staged offsets.
+/// The first lane has a data partition. The second has a group's coordinator partition, and its batches are staged
+/// offsets.
 pub(super) const LANES: usize = 2;
 pub(super) const GROUP_HOME: usize = 1;
-/// Most transactions that producers begin in one exploration.
+/// Maximum number of transactions that producers begin in one exploration.
 pub(super) const ATTEMPTS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -42,7 +43,7 @@ pub(super) enum Batch {
     Ended(Outcome),
 }
 
-/// A transaction that has `Join` and lacks `Done`.
+/// A transaction that has a `Join` but no `Done`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Unfinished {
     pub epoch: u8,
@@ -57,7 +58,7 @@ pub(super) struct Fold {
     /// Highest journal offset of a decision that the lane has seen.
     pub decided_at: Option<u8>,
     pub batches: [Batch; ATTEMPTS_MAX],
-    /// The batches as they were when the partition went to another member.
+    /// The state of the batches when the partition was reassigned to another member.
     pub granted: Option<[Batch; ATTEMPTS_MAX]>,
 }
 
@@ -101,12 +102,12 @@ pub(super) struct Lane {
     pub committed: Fold,
     /// The leader's entries above the committed ones.
     pub tail: Vec<Entry>,
-    /// Numbers of the transactions whose end the lane has confirmed, one bit for each.
+    /// Bitmask of the transaction numbers whose end the lane has confirmed.
     confirmed: u32,
 }
 
 impl Lane {
-    /// The state on which the leader acts: it includes the entries that are not committed.
+    /// The state that the leader acts on, which includes uncommitted entries.
     pub fn leader(&self) -> Fold {
         let mut fold = self.committed;
         for entry in &self.tail {
@@ -115,7 +116,7 @@ impl Lane {
         fold
     }
 
-    /// Commits the first entry of the tail. A committed `Done` is confirmed at once.
+    /// Commits the first entry of the tail. A committed `Done` is confirmed immediately.
     pub fn commit(&mut self) {
         let entry = self.tail.remove(0);
         self.committed.apply(entry);
@@ -124,7 +125,7 @@ impl Lane {
         }
     }
 
-    /// A new leader lacks the tail, and finishes a transaction that has `End` without `Done`.
+    /// Simulates a failover. The new leader lacks the tail, and finishes a transaction that has an `End` but no `Done`.
     pub fn fail_over(&mut self) {
         self.tail.clear();
         if let Some(Unfinished { number, outcome: Some(outcome), .. }) = self.committed.unfinished {

@@ -1,5 +1,5 @@
-//! Models of transactions, on top of the guarantees that the model of replication proves: a committed log only grows,
-//! and a new leader has all of it and some prefix of the rest.
+//! Models of transactions, on top of the guarantees that the replication model proves: a committed log only grows, and
+//! a new leader has all of it and some prefix of the rest.
 //!
 //! - [`protocol`]: producers, their coordinator and the lanes.
 //! - [`one_lane`]: a transaction that needs no coordinator.

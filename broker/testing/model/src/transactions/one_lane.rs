@@ -1,7 +1,7 @@
 //! Model of a transaction within one lane. The leader appends all its entries at once, and `End` is the decision.
 //!
-//! A commit of the log is not atomic: a new leader may have any prefix of these entries. The producer repeats its
-//! request until it has an answer.
+//! A write group is not atomic: a new leader may have any prefix of these entries. The producer retries its request
+//! until it gets a response.
 
 use stateright::{Model, Property};
 
@@ -10,7 +10,7 @@ use super::Outcome;
 /// The transaction has two parts, such as a batch and the acceptance of a job.
 const PARTS: usize = 2;
 
-/// The bounds of an exploration, and its planted error.
+/// The bounds of an exploration, and its planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct OneLane {
     pub failovers: u8,
@@ -55,7 +55,7 @@ pub struct State {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// The leader gets the request, for the first time or again.
+    /// The leader receives the request, or a retry of it.
     Request,
     Commit,
     /// The new leader has this many entries.
@@ -99,7 +99,7 @@ impl OneLane {
         self.planted == Some(error)
     }
 
-    /// The answer to a request that the log already has. `None` while the decision is not committed.
+    /// The response to a request that is already in the log. Returns `None` until the decision is committed.
     fn answer(&self, committed: &[Entry]) -> Option<Outcome> {
         if self.has(Error::AnsweredBeforeEnd) && committed.contains(&Entry::Part(PARTS - 1)) {
             return Some(Outcome::Commit);

@@ -44,7 +44,7 @@ fn commits_only_on_request(_: &Protocol, state: &State) -> bool {
     })
 }
 
-/// After an answered commit, each batch is committed, or lies in a transaction whose commit is durable.
+/// Once a commit is acknowledged, each batch is either committed or part of a transaction whose commit is durable.
 fn answers_are_true(_: &Protocol, state: &State) -> bool {
     let coordinator = state.committed_coordinator();
     let will_commit = |(batch, lane): (Batch, &Lane)| match batch {
@@ -81,7 +81,7 @@ fn grant_has_all_offsets(_: &Protocol, state: &State) -> bool {
     home.batches.into_iter().zip(granted).all(|(now, then)| now != committed || then == committed)
 }
 
-/// An unstable batch lies in a transaction that the coordinator will still end in this lane.
+/// Every unstable batch belongs to a transaction that the coordinator will still end in this lane.
 fn no_transaction_hangs(_: &Protocol, state: &State) -> bool {
     let coordinator = state.committed_coordinator();
     let decided = coordinator.decisions.iter().map(|decision| decision.transaction);

@@ -1,10 +1,10 @@
 //! Model of the transactions of one transactional id: its producers, its coordinator and two lanes.
 //!
-//! An *attempt* is a transaction as a producer sees it. The next attempt follows the answer to `End`, or belongs to a
-//! new producer that has sent `Init`. The earlier producer then goes on as a zombie.
+//! An attempt is a transaction as a producer sees it. The next attempt either follows the response to `End`, or belongs
+//! to a new producer that has sent `Init`. In that case the earlier producer continues as a zombie.
 //!
-//! A sent message may arrive at any later time, any number of times, or never. So batches, answers to `Join`, decisions
-//! and confirmations need no state of their own: they follow from the attempts and from the prefixes of the journal.
+//! A sent message may arrive at any later time, any number of times, or never. So batches, `Join` responses, decisions
+//! and confirmations need no state of their own: they can be derived from the attempts and the journal's prefixes.
 //! `End` is the exception, because the connection fence depends on the connection that carries it.
 
 use stateright::{Model, Property};
@@ -13,7 +13,7 @@ use super::Outcome;
 use super::coordinator::{Coordinator, Decision, Record};
 use super::lane::{Batch, Entry, GROUP_HOME, LANES, Lane};
 
-/// The bounds of an exploration, and its planted error.
+/// The bounds of an exploration, and its planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Protocol {
     pub version: Version,
@@ -21,9 +21,9 @@ pub struct Protocol {
     pub attempts: usize,
     /// Number of lanes that get batches: one or two.
     pub lanes: usize,
-    /// Changes of leader, at the coordinator and in the lanes together.
+    /// Total number of leader changes, at the coordinator and in the lanes.
     pub failovers: u8,
-    /// How often a producer gives up its connection and repeats `End` on a new one.
+    /// How many times a producer abandons its connection and retries `End` on a new one.
     pub reconnects: u8,
     /// Whether the group may give the input partition to another member.
     pub rebalances: bool,
@@ -37,7 +37,7 @@ pub enum Version {
     One,
     /// Version 1, with a producer that aborts while a batch is in flight. No broker can make that safe.
     OneWithAbandonedBatches,
-    /// Lanes join by themselves, and each transaction has an epoch of its own. Also the native protocol.
+    /// Lanes join implicitly, and each transaction has its own epoch. The native protocol works this way too.
     Two,
 }
 
@@ -46,11 +46,11 @@ pub enum Version {
 pub enum Error {
     /// A lane joins a transaction whose decision it has seen.
     LateJoinAnswerAccepted,
-    /// A lane with nothing open confirms, and keeps no record of the decision.
+    /// A lane with no open transaction confirms a decision without recording it.
     ConfirmedWithoutEnd,
-    /// A repeated decision ends the next transaction.
+    /// A resent decision ends the next transaction.
     DecisionEndsAnyTransaction,
-    /// The next transaction is answered before all lanes have confirmed the last one.
+    /// The coordinator responds for the next transaction before all lanes have confirmed the previous one.
     NextTransactionNotHeld,
     NoConnectionFence,
     AppendBeforeJoin,
@@ -78,7 +78,7 @@ impl Error {
         Self::FormerMemberMayStage,
     ];
 
-    /// Bounds in which this error has a counterexample. Without the error they have none.
+    /// Bounds within which this bug has a counterexample. Without the bug, they have none.
     pub fn bounds(self) -> Protocol {
         let bounds = match self {
             Self::NextTransactionNotHeld | Self::NoConnectionFence => Protocol::VERSION_ONE,
@@ -91,12 +91,12 @@ impl Error {
     }
 }
 
-/// Where a producer is with the end of its attempt.
+/// A producer's progress in ending its attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Ending {
     NotRequested,
     Requested(Outcome),
-    /// The coordinator answers when the decision at this journal offset is committed.
+    /// The coordinator responds when the decision at this journal offset is committed.
     Held(Outcome, u8),
     Answered(Outcome),
 }
@@ -135,7 +135,7 @@ pub struct State {
     pub(super) committed: usize,
     pub(super) lanes: [Lane; LANES],
     end_requests: Vec<EndRequest>,
-    /// Version 1: the coordinator ignores an `End` from an older connection than this.
+    /// Version 1: the coordinator ignores an `End` from any connection older than this one.
     newest_connection: u8,
     pub(super) failovers: u8,
     reconnects: u8,
@@ -145,7 +145,7 @@ pub struct State {
 pub enum Action {
     /// The coordinator gets the `Init` of a new producer.
     Init,
-    /// The last producer begins its next transaction.
+    /// The newest producer begins its next transaction.
     Begin,
     /// Version 1: the producer asks to add the lane.
     Add {
@@ -175,7 +175,8 @@ pub enum Action {
     TimeOut,
     CommitJournal,
     FailCoordinator,
-    /// The lane gets the batch. If it must join, it gets an answer that was sent when the journal ended at `journal_end`.
+    /// The lane receives the batch. If it has to join first, it receives a response that was sent when the journal
+    /// ended at `journal_end`.
     Append {
         attempt: usize,
         lane: usize,
@@ -196,7 +197,7 @@ pub enum Action {
 }
 
 impl State {
-    /// The coordinator as it acts: with the records that are not committed.
+    /// The state that the coordinator acts on, which includes uncommitted records.
     fn coordinator(&self) -> Coordinator {
         Coordinator::load(&self.journal)
     }
@@ -238,7 +239,7 @@ impl Protocol {
         self.planted == Some(error)
     }
 
-    /// The steps of producers change no log.
+    /// Applies a producer step. These steps never change a log.
     fn producer_step(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::Begin => {
@@ -292,14 +293,14 @@ impl Protocol {
         Some(())
     }
 
-    /// Counts a producer whose `Init` is not answered yet.
+    /// The count includes a producer whose `Init` has no response yet.
     fn has_attempts_left(&self, state: &State) -> bool {
         let is_init = |record: &Record| matches!(record, Record::Init { .. });
         state.attempts.len() < self.attempts
             && !state.journal[state.committed..].iter().any(is_init)
     }
 
-    /// The number of the transaction that a coordinator names when its committed journal has this length.
+    /// The transaction number that a coordinator returns when its committed journal has this length.
     fn join_answer(&self, state: &State, journal_end: usize, epoch: u8, lane: usize) -> Option<u8> {
         let coordinator = Coordinator::load(&state.journal[..journal_end]);
         let is_held = state.has_ending_transaction(&coordinator);
@@ -352,7 +353,7 @@ impl Protocol {
         Some(())
     }
 
-    /// Decides, or finds the decision that a repeated request asks for. A refused request changes nothing.
+    /// Makes a decision, or looks up the existing one for a retried request. A refused request changes nothing.
     fn on_end(&self, state: &mut State, coordinator: &Coordinator, request: EndRequest) {
         let EndRequest { attempt, outcome, connection } = request;
         let is_version_two = self.version == Version::Two;
@@ -391,7 +392,7 @@ impl Protocol {
         }
     }
 
-    /// Handles a batch that is no duplicate.
+    /// Handles a batch that is not a duplicate.
     fn append(
         &self,
         state: &mut State,
@@ -434,7 +435,7 @@ impl Protocol {
             lane.confirm(number);
             return Some(());
         }
-        // A repeated decision that ends nothing would only lengthen the tail without bound.
+        // A resent decision that ends nothing would only lengthen the tail without bound.
         let is_repeated = lane.has_confirmed(number) || lane.tail.contains(&Entry::Done { number });
         require(is_open || !is_repeated)?;
         lane.tail.push(Entry::End { number: ended, outcome, offset });
@@ -466,8 +467,8 @@ fn next_connection(state: &State) -> u8 {
     state.attempts.iter().map(|attempt| attempt.connection + 1).max().unwrap_or(0)
 }
 
-/// The new coordinator lacks the uncommitted records, and counts all earlier connections as older. Each producer
-/// connects again and repeats an unanswered `End`. The former requests stay in flight.
+/// The new coordinator lacks the uncommitted records, and treats all earlier connections as older. Each producer
+/// reconnects and retries any outstanding `End`. The earlier requests stay in flight.
 fn fail_coordinator(state: &mut State) {
     state.journal.truncate(state.committed);
     let connection = next_connection(state);

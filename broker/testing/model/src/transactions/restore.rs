@@ -1,7 +1,7 @@
 //! Model of a restore point: the controller cuts the journal and the lanes of [`Protocol`] while transactions run.
 //!
-//! A cut is the leader's whole log, with its entries that are not committed yet. An attempt that is void has no further
-//! steps here, since the next one begins afresh. `RESTORE.md` has the rule.
+//! A cut is the leader's whole log, including uncommitted entries. An invalidated attempt has no further steps here,
+//! since the next one begins afresh. `RESTORE.md` has the rule.
 
 use stateright::{Model, Property};
 
@@ -26,7 +26,7 @@ pub enum Rule {
     JournalLast,
     /// Lanes may join a transaction during the cuts.
     DecisionsUnchanged,
-    /// A new leader may go on with the attempt, if its journal has the same length.
+    /// A new leader may continue the attempt, if its journal has the same length.
     LeadershipIgnored,
 }
 
@@ -49,9 +49,9 @@ pub struct State {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Point {
-    /// The measure of the journal that the rule compares, at the beginning.
+    /// The journal measurement that the rule compares, taken at the beginning.
     measure: usize,
-    /// The transactions whose commit was answered before the beginning.
+    /// The transactions whose commit was acknowledged before the attempt began.
     promised: [bool; ATTEMPTS_MAX],
     journal: Option<Vec<Record>>,
     lanes: [Option<Fold>; LANES],
@@ -108,7 +108,7 @@ impl Restore {
         match action {
             CommitJournal | CommitLane { .. } => true,
             FailCoordinator | FailLane { .. } => self.rule == Rule::LeadershipIgnored,
-            // Once all cuts are taken, no other step changes the point.
+            // Once all cuts are taken, no other step changes the restore point.
             _ => !point.is_taken(),
         }
     }
@@ -142,7 +142,8 @@ impl Point {
     }
 }
 
-/// For each attempt of a stored point: whether its commit was promised, and the restored batches that it has sent.
+/// For each attempt in a stored restore point, returns whether its commit was promised, and the restored batches that
+/// it sent.
 fn restored_attempts(state: &State) -> impl Iterator<Item = (bool, Vec<Batch>)> {
     let stored = state.point.iter().filter(|point| point.is_stored);
     stored.flat_map(|point| {

@@ -1,4 +1,4 @@
-//! Checks the rules of cleaning within small bounds, and that each is needed.
+//! Checks the cleaning rules within small bounds, and that each rule is necessary.
 
 use corelog_model::cleaning::{Cleaning, Error};
 use corelog_model::search::count_states;

@@ -1,4 +1,4 @@
-//! Checks that every planted error is found. The explorations in `protocol.rs` show that the correct protocol has no
+//! Checks that every planted bug is found. The explorations in `protocol.rs` show that the correct protocol has no
 //! counterexample.
 
 use corelog_model::planted::Planted;

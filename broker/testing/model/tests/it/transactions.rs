@@ -1,4 +1,4 @@
-//! Checks the rules of transactions within small bounds, and that each is needed.
+//! Checks the transaction rules within small bounds, and that each rule is necessary.
 
 use corelog_model::search::count_states;
 use corelog_model::transactions::compaction::{self, Compaction};
@@ -6,7 +6,7 @@ use corelog_model::transactions::one_lane::{self, OneLane};
 use corelog_model::transactions::protocol::{self, Protocol, Version};
 use corelog_model::transactions::restore::{Restore, Rule};
 
-/// An example that never occurred has no steps, and is no counterexample.
+/// An example that never occurred has no steps, and is not a counterexample.
 fn is_counterexample<Action>(found: Result<usize, (&str, Vec<Action>)>) -> bool {
     found.is_err_and(|(_, steps)| !steps.is_empty())
 }

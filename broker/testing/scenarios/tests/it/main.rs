@@ -1,4 +1,5 @@
-//! Tests that run in the simulator, and tests of the source text. They need no socket, and no file besides the sources.
+//! Tests that run in the simulator, and tests of the source code. They need no sockets, and no files other than the
+//! sources.
 
 mod corpora;
 mod purity;

@@ -1,5 +1,5 @@
-//! Tests that the crates below the driver use no clock, socket, file, thread or map with random order. Any of these would
-//! make a simulator run differ from its seed.
+//! Tests that the crates below the driver use no clock, socket, file, thread or map with random order. Any of these
+//! would make a simulator run irreproducible from its seed.
 //!
 //! The test scans the source text. Exceptions are listed by file, each with its reason.
 
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Words that pure code must not contain, each with the thing that it stands for.
+/// Words that pure code must not contain, each with a description of what it refers to.
 const BANNED: &[(&str, &str)] = &[
     ("Instant", "a clock"),
     ("SystemTime", "a clock"),

@@ -1,5 +1,5 @@
-//! Tests that the source text keeps the shape that makes it quick to change: short functions, and folders of
-//! the shard, the log and the client's engine that form no circle.
+//! Tests that the source code stays easy to change: functions are short, and there are no dependency cycles between the
+//! folders of the shard, the log or the client's engine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use crate::purity::{code_of, sources};
 /// The folders of the shard, lowest first. Each may import only from those before it.
 const SHARD_FOLDERS: [&str; 10] =
     ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "parts"];
-/// The names that a folder may take from the root of the crate. All but `Shard` belong to `step`.
+/// The names that a folder may import from the crate root. All except `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
-/// The folders of the log, lowest first, as the table in its `lib.rs` has them.
+/// The log's folders, lowest first, in the order of the table in its `lib.rs`.
 const LOG_FOLDERS: [&str; 15] = [
     "format",
     "step",
@@ -31,7 +31,7 @@ const LOG_FOLDERS: [&str; 15] = [
     "wiring",
 ];
 
-/// The folders of the client's engine, lowest first, as the table in its `mod.rs` has them.
+/// The client engine's folders, lowest first, in the order of the table in its `mod.rs`.
 const ENGINE_FOLDERS: [&str; 9] = [
     "step",
     "connection",
@@ -64,12 +64,13 @@ fn code(text: &str) -> String {
     text.lines().map(code_of).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the names that a file takes from the root of its crate. `depth`: the number of `super::` that lead there.
+/// Returns the names that a file imports from its crate root. `depth` is the number of `super::` needed to reach the
+/// root.
 fn root_names(code: &str, depth: usize) -> Vec<String> {
     names_after(code, &["crate::", &"super::".repeat(depth)])
 }
 
-/// Returns the name that follows each of these starts of a path, or the first name of each item in a list.
+/// Returns the name after each of these path prefixes, or the first name of each item in an import list.
 fn names_after(code: &str, prefixes: &[&str]) -> Vec<String> {
     let is_in_name = |letter: char| letter.is_alphanumeric() || letter == '_';
     let first_name = |path: &str| {
@@ -109,7 +110,7 @@ fn folders_of_the_log_import_only_from_lower_folders_and_only_wiring_knows_the_l
     let mut allowed = Vec::new();
     let mut found = Vec::new();
     for folder in LOG_FOLDERS {
-        // A name that `lib.rs` takes from a folder counts as that folder's.
+        // A name that `lib.rs` imports from a folder counts as belonging to that folder.
         allowed.push(folder.to_owned());
         allowed.extend(names_taken_from(&crate_root, folder));
         if folder == "wiring" {
@@ -169,7 +170,7 @@ fn folders_of_the_engine_import_only_from_lower_folders() {
     let mut allowed = vec!["tests".to_owned()];
     let mut found = Vec::new();
     for folder in ENGINE_FOLDERS {
-        // A name that `mod.rs` takes from a folder counts as that folder's.
+        // A name that `mod.rs` imports from a folder counts as belonging to that folder.
         allowed.push(folder.to_owned());
         allowed.extend(names_taken_from(&engine_root, folder));
         if folder == "dispatch" {
@@ -222,7 +223,7 @@ fn only_wire_and_cluster_name_a_kind_of_frame() {
 }
 
 /// Returns the first line of each function and its number of code lines, as rustfmt lays them out. Blank lines and
-/// comments do not count, so that the limit never argues against an explanation.
+/// comments do not count, so that the limit never discourages an explanation.
 fn functions(text: &str) -> Vec<(&str, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();

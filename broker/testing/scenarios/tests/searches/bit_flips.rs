@@ -1,5 +1,5 @@
-//! Tests I10 and I15 on a directory with several segments. No flip of a single bit makes the log serve wrong data,
-//! panic, or lose more than the affected entry. `simulate --flips` tests every bit.
+//! Tests I10 and I15 on a directory with several segments. No single bit flip makes the log serve wrong data, panic, or
+//! lose more than the affected entry. `simulate --flips` tests every bit.
 
 use corelog_sim::sweep::flips::{FlipCount, Target};
 use corelog_sim::threads::add_up;

@@ -1,4 +1,4 @@
-//! Runs the simulator of several brokers: without planted bugs it finds no violation, and planted bugs are caught.
+//! Runs the multi-broker simulator: without planted bugs it finds no violation, and planted bugs are caught.
 //!
 //! The binary `simulate --brokers 3` runs many more seeds.
 
@@ -7,7 +7,7 @@ use corelog_sim::counts::Counts;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{CLUSTER_BUGS, run_plan, run_seed, seeds_until_caught};
 
-/// Far from the seeds with which the binary starts.
+/// Far from the binary's default seeds.
 const FIRST: u64 = 7_000_000;
 
 #[test]
@@ -47,7 +47,7 @@ fn empty_disks_lose_nothing_and_one_that_votes_is_caught() {
     assert!(seeds_until_caught(Bug::EmptyDiskVotes, 3, 1, 30).is_some());
 }
 
-/// `simulate --brokers 3 --planted` prints how many seeds they take, and `--plant` accepts all bugs.
+/// `simulate --brokers 3 --planted` prints how many seeds it takes to catch each bug, and `--plant` accepts any bug.
 #[test]
 fn planted_bugs_are_caught() {
     for &bug in CLUSTER_BUGS {
@@ -70,7 +70,7 @@ fn reassignments_and_moves_between_disks_violate_no_invariant() {
 
 #[test]
 fn erasure_that_skips_reused_files_is_caught() {
-    // Few runs erase a topic whose bytes lie only in a reused file. Seed 554 is one of them.
+    // Few runs erase a topic whose bytes exist only in a reused file. Seed 554 is one of them.
     assert!(seeds_until_caught(Bug::ErasureSkipsReusedFiles, 1, 554, 150).is_some());
 }
 
@@ -82,6 +82,13 @@ fn planted_bugs_of_healing_are_caught() {
         let (_, violation) = seeds_until_caught(bug, 3, first, 16).expect("it is caught");
         assert!(violation.to_string().contains("I26"), "{bug:?}: {violation}");
     }
+}
+
+/// In this run, a client first connects while there is only one broker, and then a lane moves.
+#[test]
+fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
+    let outcome = run_plan(Plan::growth(283, 3, length_default(3)), Bug::None, false);
+    assert_eq!(outcome.violation, None);
 }
 
 #[test]

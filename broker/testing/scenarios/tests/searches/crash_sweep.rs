@@ -1,11 +1,12 @@
-//! Tests I9 exhaustively: crashes small runs of a log after every step. `simulate --sweep` runs a longer version.
+//! Tests I9 exhaustively by crashing short log runs after every step. `simulate --sweep` runs a longer version.
 
 use corelog_sim::sweep::crash::{Count, Effort, sweep};
 use corelog_sim::sweep::workloads::{self, Workload};
 
 const SEED: u64 = 20_260;
 
-/// Tests all subsets of up to 6 unflushed sectors, and 64 random subsets of more. Does not crash recoveries.
+/// Tests all subsets when up to 6 sectors are not fsynced, and 64 random subsets when there are more. Does not crash
+/// during recovery.
 const EFFORT: Effort = Effort { exhaustive_max: 6, samples: 64, nest_every: 0, nest_depth: 0 };
 
 fn crash_everywhere(workload: Workload, effort: Effort) -> Count {

@@ -1,5 +1,6 @@
-//! Groups, queues, transactions, Kafka's clients and access control in the simulator. `simulate --groups --queues --kafka --secure` runs
-//! more seeds, and with `--planted` the bugs from more starts.
+//! Tests groups, queues, transactions, Kafka clients and access control in the simulator.
+//! `simulate --groups --queues --kafka --secure` runs more seeds, and with `--planted` it tries the bugs from more
+//! starting seeds.
 
 use corelog_base::planted::Bug;
 use corelog_sim::counts::Counts;

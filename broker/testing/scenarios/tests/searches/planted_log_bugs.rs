@@ -1,4 +1,4 @@
-//! Tests that the crash sweep and the bit flips detect each planted bug of a log.
+//! Tests that the crash sweep and the bit flips detect each planted log bug.
 
 use corelog_base::planted::{self, Bug};
 use corelog_sim::sweep::flips::Target;

@@ -1,4 +1,4 @@
-//! Runs the simulator of one broker: without planted bugs it finds no violation, and planted bugs are caught.
+//! Runs the single-broker simulator: without planted bugs it finds no violation, and planted bugs are caught.
 //!
 //! The binary `simulate` runs many more seeds: `simulate --seeds 5000`, `simulate --planted`.
 
@@ -6,7 +6,7 @@ use corelog_base::planted::Bug;
 use corelog_sim::world::plan::{Plan, length_default};
 use corelog_sim::world::run::{run_seed, seeds_until_caught};
 
-/// Far from the seeds with which the binary starts.
+/// Far from the binary's default seeds.
 const FIRST: u64 = 7_000_000;
 
 #[test]
@@ -24,7 +24,7 @@ fn thirty_seeds_violate_no_invariant() {
 fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses() {
     for brokers in [1, 3] {
         let (mut paused, mut moves) = (0, 0);
-        // In seed 41 a broker of three moves twice, so its peers know two dead addresses.
+        // In seed 41, one of three brokers moves twice, so its peers know two dead addresses.
         for seed in (FIRST..FIRST + 7).chain([41]) {
             let plan = Plan::silence(seed, brokers, length_default(3));
             let outcome = corelog_sim::world::World::new(plan, false).run();
@@ -36,7 +36,7 @@ fn producers_pause_less_than_three_seconds_after_silent_deaths_and_new_addresses
     }
 }
 
-/// Maximum number of seeds until a bug must be caught. `simulate --planted` prints how many it takes.
+/// A bug must be caught within this many seeds. `simulate --planted` prints how many it actually takes.
 const SEEDS_MAX: u64 = 150;
 
 fn expect_caught(bug: Bug) {

@@ -1,16 +1,16 @@
-//! I20 and I21: judges the bytes that shards send to the intruder, at the moment of sending.
+//! I20 and I21: checks the bytes that shards send to the intruder, at the moment they are sent.
 //!
-//! Rules change while a request is open. So an answer is right if any table explains it that the broker has had since the
-//! request began to arrive.
+//! ACL rules can change while a request is outstanding, so a response is correct if it is consistent with any table
+//! that the broker has had since the request began to arrive.
 //!
-//! | Seen | Must hold |
+//! | Observed | Must hold |
 //! | --- | --- |
 //! | a login succeeds | the user had this password |
-//! | a request is served | the connection has logged in, and the user had each right that the request needs |
-//! | a request is denied | the user lacked one of these rights |
-//! | an answer has a name that its request has not | the user had the right to describe it |
-//! | a batch is on a disk | the user had the right to write it |
-//! | a connection is open, or a request waits | the user had the password, or the rights, within the last second |
+//! | a request is served | the connection has logged in, and the user had every permission that the request needs |
+//! | a request is denied | the user lacked one of these permissions |
+//! | a response contains a name that its request does not | the user had permission to describe it |
+//! | a batch is on a disk | the user had permission to write it |
+//! | a connection is open, or a request is waiting | the user had the password, or the permissions, within the last second |
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,9 +32,9 @@ use crate::users::{INTRUDER, Password, SCRAM};
 use crate::wiretap::Wiretap;
 
 const MILLIS: u64 = 1_000_000;
-/// I21: a revocation holds within this time.
+/// I21: a revocation takes effect within this time.
 const REVOCATION: u64 = 1_000 * MILLIS;
-/// Least time between two looks at the open connections of a broker.
+/// Minimum interval between checks of a broker's open connections.
 const LOOK_INTERVAL: u64 = 50 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -44,16 +44,17 @@ pub struct AccessCheck {
     sessions: BTreeMap<usize, Session>,
     /// The produce requests that no table has allowed.
     forbidden_writes: Vec<Attempt>,
-    /// The wall clock of all brokers at the virtual time 0, ms. `None` if their clocks jump.
+    /// The wall clock of all brokers at virtual time 0, in ms. `None` if their clocks jump.
     wall_start_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
 struct Broker {
     tables: AppliedTables,
-    /// The operator was told that this broker has applied this version of the table. That holds after a restart too.
+    /// The table version that this broker was confirmed to the operator as having applied. The guarantee survives a
+    /// restart.
     confirmed_version: u64,
-    /// End of the last pause of the process. A paused process cannot act on a revocation.
+    /// When the process last resumed from a pause. A paused process cannot act on a revocation.
     resumed_at: u64,
     next_look_at: u64,
 }
@@ -63,17 +64,17 @@ struct Session {
     broker: usize,
     address: IpAddr,
     password: Password,
-    /// `None`: no byte has reached a shard yet.
+    /// `None` until the first byte reaches a shard.
     first_arrival: Option<Arrival>,
     is_logged_in: bool,
-    /// Bytes that the client has sent, and that have not reached the shard.
+    /// Bytes that the client has sent but that have not reached the shard yet.
     bytes_in_flight: usize,
     answers: Answers,
-    /// The intruder has one request at a time on a connection.
+    /// The intruder has only one outstanding request per connection.
     open: Option<OpenRequest>,
 }
 
-/// The bytes that the shard has sent, as far as they are no whole answer yet.
+/// Bytes from the shard that do not form a complete response yet.
 #[derive(Debug)]
 enum Answers {
     Native(Wiretap),
@@ -84,13 +85,13 @@ enum Answers {
 struct OpenRequest {
     attempt: Attempt,
     bytes: Vec<u8>,
-    /// `None`: no byte has reached the shard since the request was sent.
+    /// `None` if no byte has reached the shard since the request was sent.
     arrival: Option<Arrival>,
     /// When the last byte reached the shard.
     complete_at: Option<u64>,
 }
 
-/// The start of the time in which a table may explain an answer.
+/// The start of the period whose tables may justify a response.
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
     at: u64,
@@ -98,14 +99,14 @@ struct Arrival {
     version_min: u64,
 }
 
-/// A whole message from a shard.
+/// A complete message from a shard.
 enum Answer {
     LoggedIn,
-    /// The bytes are those that may have names.
+    /// Holds the response bytes that may contain names.
     ToRequest(Outcome, Vec<u8>),
 }
 
-/// Brokers.
+/// Broker events.
 impl AccessCheck {
     pub fn set_wall_start(&mut self, wall_start_ms: Option<i64>) {
         self.wall_start_ms = wall_start_ms;
@@ -122,18 +123,18 @@ impl AccessCheck {
         self.brokers.entry(broker).or_default().resumed_at = now;
     }
 
-    /// The answer to a change has said that this broker has applied at least this version.
+    /// The response to a change has confirmed that this broker has applied at least this version.
     pub fn on_confirmed(&mut self, broker: usize, version: u64) {
         let confirmed = &mut self.brokers.entry(broker).or_default().confirmed_version;
         *confirmed = version.max(*confirmed);
     }
 
-    /// Notes the table of a shard. It must be called before the effects of the step are carried out.
+    /// Records a shard's table. Must be called before the step's effects are executed.
     pub fn on_step(&mut self, (broker, shard): (usize, usize), now: u64, table: &AccessTable) {
         self.brokers.entry(broker).or_default().tables.on_step(shard, now, table);
     }
 
-    /// I21 for the open connections and the waiting requests of a running broker.
+    /// Checks I21 for the open connections and waiting requests of a running broker.
     pub fn check_revocations(&mut self, number: usize, now: u64, counts: &mut Counts) -> Checked {
         let broker = self.brokers.entry(number).or_default();
         if now < broker.next_look_at.max(broker.resumed_at + REVOCATION) {
@@ -188,7 +189,8 @@ impl AccessCheck {
         self.tables(session, from).any(|table| allows(table, INTRUDER, session.address, right))
     }
 
-    /// Whether the user's passwords have not changed since the login. A revoked session may stay briefly, without rights.
+    /// Whether the user's passwords are unchanged since the login. A revoked session may stay open briefly, without
+    /// permissions.
     fn is_login_intact(&self, session: &Session) -> bool {
         let Some(start) = session.first_arrival.filter(|_| session.is_logged_in) else {
             return false;
@@ -198,7 +200,7 @@ impl AccessCheck {
         versions.all(|credentials| Some(credentials) == newest)
     }
 
-    /// The end of a previous password counts only if the clocks are steady.
+    /// The expiry of a previous password is considered only if the clocks are steady.
     fn had_password(&self, session: &Session, from: Arrival) -> bool {
         let wall = Wall(self.wall_start_ms.map_or(i64::MIN, |ms| ms + (from.at / MILLIS) as i64));
         let users = self.tables(session, from).filter_map(|table| table.credentials(INTRUDER));
@@ -207,7 +209,7 @@ impl AccessCheck {
     }
 }
 
-/// Connections. Each method ignores the streams of other clients.
+/// Connection events. Each method ignores the streams of other clients.
 impl AccessCheck {
     /// The intruder has dialed a broker, and will log in with this password.
     pub fn on_dialed(
@@ -279,7 +281,7 @@ impl AccessCheck {
         Ok(())
     }
 
-    /// The shard has closed a connection, or has learned of its end.
+    /// The shard has closed a connection, or has learned that it was closed.
     pub fn on_closed(&mut self, stream: usize) {
         if let Some(session) = self.sessions.remove(&stream)
             && let Some(open) = &session.open
@@ -358,7 +360,7 @@ impl AccessCheck {
             }
             counts.one("checked I20 names");
             let may = |operation| self.had_right(session, arrival, Right { operation, kind, name });
-            // An assignment names the topics that the member may read, even against a rule that denies Describe.
+            // An assignment lists the topics that the member may read, even if an ACL rule denies Describe.
             let is_member = matches!(purpose, Purpose::Join | Purpose::Subscribe);
             let may_see = may(Operation::Describe) || is_member && may(Operation::Read);
             if !session.is_logged_in || !may_see {
@@ -370,7 +372,7 @@ impl AccessCheck {
 }
 
 impl Session {
-    /// Returns the answers that these bytes complete, without those that belong to an unfinished or failed login.
+    /// Returns the responses that these bytes complete, except those that belong to an unfinished or failed login.
     fn read_answers(&mut self, bytes: &[u8]) -> Vec<Answer> {
         let attempt = self.open.as_ref().map(|open| &open.attempt);
         let mut answers = Vec::new();

@@ -1,4 +1,4 @@
-//! I12, the part that clients feel: each request gets exactly one answer, or its connection closes.
+//! The client-visible part of I12: each request gets exactly one response, or its connection closes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,11 +54,11 @@ impl Request {
     }
 }
 
-/// Open requests, by connection and correlation.
+/// Outstanding requests, by connection and correlation id.
 #[derive(Debug, Default)]
 pub struct AnswerCheck {
     open: BTreeMap<(u64, u64), (u64, Request)>,
-    /// Refused by its header alone; the rest of the frame is still to come.
+    /// Requests that were refused based on their header alone, while the rest of the frame is still to come.
     early: BTreeSet<(u64, u64)>,
     pub looked: u64,
 }
@@ -85,7 +85,7 @@ impl AnswerCheck {
         }
     }
 
-    /// A frame may be refused before all of it has come: `partial` is the one that has not.
+    /// A frame may be refused before it has fully arrived. `partial` is the header of the incomplete frame.
     pub fn on_early_answer(
         &mut self,
         link: u64,
@@ -99,12 +99,12 @@ impl AnswerCheck {
         is_new.then_some(Request::Other(partial.kind))
     }
 
-    /// When the request came that a frame is about to answer.
+    /// Returns the arrival time of the request that this frame responds to.
     pub fn asked_at(&self, link: u64, header: &FrameHeader) -> Option<u64> {
         self.open.get(&(link, header.correlation)).map(|(at, _)| *at)
     }
 
-    /// The request that a frame answers.
+    /// Returns the request that this frame responds to.
     pub fn on_answer(&mut self, link: u64, header: &FrameHeader) -> Result<Request, Violation> {
         self.looked += 1;
         match self.open.remove(&(link, header.correlation)) {
@@ -117,14 +117,14 @@ impl AnswerCheck {
         }
     }
 
-    /// Checks a connection that the client closes: no request that the shard has received may have waited for longer than
-    /// `patience`. This is how a request without an answer ends.
+    /// Called when the client closes a connection, which is how a request that never gets a response ends. Checks that
+    /// no request that the shard received has waited longer than `patience`.
     pub fn on_given_up(&self, link: u64, now: u64, patience: u64) -> Checked {
         let open = self.open.range((link, 0)..=(link, u64::MAX));
         Self::check_waiting(open, now, patience)
     }
 
-    /// Whether a request has waited for longer than this.
+    /// Whether any request has waited longer than `length`.
     pub fn has_waiting(&self, now: u64, length: u64) -> bool {
         Self::check_waiting(self.open.iter(), now, length).is_err()
     }
@@ -136,7 +136,7 @@ impl AnswerCheck {
         }
     }
 
-    /// Nothing may wait longer than `patience` for its answer.
+    /// Checks that no request has waited longer than `patience` for its response.
     pub fn check_patience(&self, now: u64, patience: u64) -> Checked {
         Self::check_waiting(self.open.iter(), now, patience)
     }

@@ -1,4 +1,5 @@
-//! The requests of the intruder: the rights that each needs according to `SECURITY.md`, and the meaning of its answer.
+//! The intruder's requests: the permissions that each one needs according to `SECURITY.md`, and how to interpret its
+//! response.
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -14,14 +15,14 @@ use corelog_protocol::message::{ErrorReply, FetchReply, OffsetsReply};
 
 use super::rules::Right;
 
-/// The topics that the intruder may get to write. No honest workload uses them.
+/// The topics that the intruder may be allowed to write to. No honest workload uses them.
 pub const VAULTS: [&str; 2] = ["vault-0", "vault-1"];
-/// A topic of the honest workloads. The intruder only reads it.
+/// A topic that the honest workloads use. The intruder only reads it.
 pub const HONEST_TOPIC: &str = "topic-0";
 /// The intruder's groups and queues.
 pub const CLUBS: [&str; 2] = ["club-0", "club-1"];
 
-/// The names that are searched for in every answer.
+/// The names that are searched for in every response.
 pub const NAMES: [(ResourceKind, &str); 6] = [
     (ResourceKind::Topic, VAULTS[0]),
     (ResourceKind::Topic, VAULTS[1]),
@@ -52,7 +53,7 @@ pub enum Purpose {
     ChangeRules,
 }
 
-/// One request. Its purpose says which of the other fields it uses.
+/// One request. Its purpose determines which of the other fields it uses.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub purpose: Purpose,
@@ -61,26 +62,27 @@ pub struct Attempt {
     pub partition: PartitionId,
     /// The name of the group or the queue.
     pub group: &'static str,
-    /// Differs from every other batch of the run.
+    /// Unique among all batches in the run.
     pub batch: Vec<u8>,
 }
 
-/// The meaning of an answer.
+/// The meaning of a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Served,
     Denied,
-    /// An error that says nothing about rights.
+    /// An error that says nothing about permissions.
     Failed,
 }
 
-/// The version in which the intruder sends each of Kafka's requests: one with names of topics, and joins in one step.
+/// The version that the intruder uses for each Kafka request: one that identifies topics by name and joins in a single
+/// step.
 pub fn kafka_version<R: Api>() -> i16 {
     if matches!(R::KEY, JoinGroupRequest::KEY | ListGroupsRequest::KEY) { 3 } else { 12 }
 }
 
 impl Attempt {
-    /// The rights without which the request must not be served.
+    /// The permissions that the request needs in order to be served.
     pub fn needs(&self) -> Vec<Right> {
         let topic = |operation| Right { operation, kind: ResourceKind::Topic, name: self.topic };
         let group = |operation| Right { operation, kind: ResourceKind::Group, name: self.group };
@@ -101,8 +103,8 @@ impl Attempt {
         }
     }
 
-    /// The rights that must last while the request waits. The other requests have their effect at once, and their answers
-    /// wait only for a commit.
+    /// The permissions that must stay in force while the request waits. Other requests take effect immediately, and
+    /// their responses wait only for a commit.
     pub fn lasting_needs(&self) -> Vec<Right> {
         let mut needs = self.needs();
         match self.purpose {
@@ -113,7 +115,7 @@ impl Attempt {
         needs
     }
 
-    /// Reads a response of Kafka's protocol, without its length.
+    /// Parses a Kafka response, given without its length prefix.
     pub fn kafka_outcome(&self, message: &[u8]) -> Outcome {
         fn decode<R: Api>(message: &[u8]) -> R::Response {
             decode_response::<R>(message, kafka_version::<R>()).expect("a valid response").1
@@ -139,7 +141,7 @@ impl Attempt {
     }
 }
 
-/// Reads a native answer.
+/// Parses a native reply.
 pub fn native_outcome(kind: FrameKind, control: &[u8]) -> Outcome {
     let error = match kind {
         FrameKind::Error => Some(ErrorReply::decode(control).expect("a valid error").code),
@@ -152,7 +154,7 @@ pub fn native_outcome(kind: FrameKind, control: &[u8]) -> Outcome {
         _ => None,
     };
     match error {
-        // This error tells the bounds of the partition.
+        // This error reveals the partition's offset bounds.
         None | Some(ErrorCode::OffsetOutOfRange) => Outcome::Served,
         Some(ErrorCode::AccessDenied) => Outcome::Denied,
         Some(_) => Outcome::Failed,

@@ -1,5 +1,5 @@
-//! The batches in the bucket. A pack has only committed ones, and each live batch that has left the disks is in a pack
-//! (I27, I28). The check reads the packs as plain entries, and trusts no catalog.
+//! Checks the batches in the bucket. A pack contains only committed batches, and every live batch that has been evicted
+//! from disk is in a pack (I27, I28). The check reads packs as plain entries, without trusting any catalog.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ type Place = (PartitionId, Offset);
 #[derive(Debug, Default)]
 pub struct BucketCheck {
     batches: BTreeMap<Place, CommittedBatch>,
-    /// The batches of each pack that exists, by its name.
+    /// The batches in each existing pack, by pack name.
     packs: BTreeMap<Box<str>, Vec<Place>>,
     pub evictions_looked: u64,
 }
@@ -82,14 +82,14 @@ impl BucketCheck {
         Ok(())
     }
 
-    /// Whether a pack has a batch that has left the disks.
+    /// Whether a pack contains a batch that has been evicted from disk.
     pub fn has_evicted(&self, name: &str, expired: &Expired) -> bool {
         let mut batches =
             self.packs.get(name).into_iter().flatten().filter_map(|place| self.batches.get(place));
         batches.any(|batch| expired.is_evicted(&batch.header))
     }
 
-    /// A local start has moved over these offsets.
+    /// Called when the local start offset has advanced past these offsets.
     pub fn on_evicted(
         &mut self,
         partition: PartitionId,

@@ -1,9 +1,9 @@
-//! I1, I2, I4, I6 of a lane's log: a committed entry is on a quorum of disks, and stays there. A broker that becomes a
-//! replica has copied the lane before, so that a minority may be lost at any time.
+//! I1, I2, I4 and I6 for a lane's log: a committed entry is on a quorum of disks, and stays there. A broker copies the
+//! lane before it becomes a replica, so a minority may be lost at any time.
 //!
-//! An acknowledgment, an entry served to a consumer, and a leader's message to its followers each claim that an LSN is
-//! committed, with everything below it. At that moment a quorum of disks must hold the same entry at each of these LSNs.
-//! Batches among them have dense offsets, and each producer sequence is there once.
+//! An acknowledgment, an entry served to a consumer, and a leader's message to its followers each claim that an LSN and
+//! everything below it is committed. At that moment, a quorum of disks must hold the same entry at each of these LSNs.
+//! The batches among them have contiguous offsets, and each producer sequence appears only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +20,11 @@ use crate::trace::{Checked, Violation};
 #[derive(Clone, Copy, Debug)]
 struct Committed {
     id: Id,
-    /// The greatest epoch of the lane when it was seen committed: later leaders have it.
+    /// The lane's highest epoch when the entry was seen to be committed. Later leaders must have the entry.
     by: u64,
 }
 
-/// A new replica may lack fewer of the lane's last entries than this.
+/// A new replica must be missing fewer than this many of the lane's latest entries.
 const LACKING_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -38,12 +38,13 @@ struct Lane {
     quorum: Option<usize>,
     /// During a reassignment: the first epoch of the new replicas, and the quorum of the previous ones.
     previous: Option<(u64, usize)>,
-    /// The broker of the only replica that counts. Learners may have entries that it has lost, and never committed.
+    /// The broker that has the only replica that counts. Learners may have entries that it lost and never committed.
     sole: Option<usize>,
 }
 
 impl Lane {
-    /// Disks that must have a committed entry of this epoch. The previous replicas may still commit their own entries.
+    /// Number of disks that must have a committed entry from this epoch. The previous replicas may still commit their
+    /// own entries.
     fn quorum_for(&self, epoch: u64) -> Option<usize> {
         match self.previous {
             Some((switched_in, previous)) if epoch < switched_in => self.quorum.min(Some(previous)),
@@ -54,16 +55,16 @@ impl Lane {
 
 #[derive(Debug)]
 pub struct Commits {
-    /// Quorum of a lane that no view has shown.
+    /// The quorum for a lane that has not appeared in any view.
     quorum: usize,
     lanes: BTreeMap<u32, Lane>,
     /// The next offset of each partition.
     offsets: BTreeMap<u32, u64>,
     sequences: BTreeMap<Sequence, (u32, u64)>,
-    /// The producers whose sequences may be there twice, and how often that has happened.
+    /// The producers whose sequences may appear twice, and how often that has happened.
     may_repeat: BTreeSet<u64>,
     pub repeated: u64,
-    /// A medium has lost entries: partitions go on behind all offsets that those may have had.
+    /// Whether a medium has lost entries. Partitions then resume after any offsets that those entries may have had.
     is_damaged: bool,
     pub expired: Expired,
     pub bucket: BucketCheck,
@@ -99,7 +100,7 @@ impl Commits {
         lane.epoch_max = lane.epoch_max.max(epoch);
     }
 
-    /// I14: a new replica of a lane has copied its entries before, except expired ones.
+    /// I14: a lane's new replica must already have copied its entries, except expired ones.
     pub fn on_view(&mut self, state: &State, disks: &Disks) -> Checked {
         self.expired.on_view(state);
         for record in state.lanes() {
@@ -242,7 +243,8 @@ impl Commits {
         Ok(())
     }
 
-    /// A single broker's medium has lost the entries from these LSNs on: they are committed no more.
+    /// Called when a single broker's medium has lost all entries starting at these LSNs, so they are no longer
+    /// committed.
     pub fn on_damage(&mut self, ends: &BTreeMap<u32, u64>, disks: &Disks) {
         self.is_damaged = true;
         self.sequences.retain(|_, (lane, lsn)| *lsn < end_of(ends, *lane));
@@ -271,7 +273,7 @@ impl Commits {
         self.lanes.iter().map(|(lane, log)| (*lane, log.log.iter().map(|committed| committed.id)))
     }
 
-    /// The first committed LSN that this broker's disk does not hold and could, if any.
+    /// The first committed LSN that this broker's disk could hold but does not, if any.
     pub fn first_missing(
         &self,
         broker: usize,
@@ -282,10 +284,11 @@ impl Commits {
         let mut missing = lanes.filter_map(|(lane, known)| {
             let lacks =
                 |lsn: &usize| disks.at(broker, *lane, *lsn as u64) != Some(known.log[*lsn].id);
-            // Replicas lack a tail, so that a look from the end is short.
+            // A replica can only be missing a tail, so scanning from the end is quick.
             let left = (0..known.log.len()).rev();
             let left = left.filter(|lsn| !corrupt.is_marked_lost(*lane, *lsn as u64));
-            // Transactions write behind the last entry that is known to be committed, so all cleaners may have removed that one.
+            // Transactions write past the last entry that is known to be committed, so every cleaner may already have
+            // removed that entry.
             let is_cleaned = |lsn: &usize| {
                 let entry = disks.known(*lane, known.log[*lsn].id.epoch, *lsn as u64);
                 disks.most_held(*lane, *lsn as u64).is_none()
@@ -406,7 +409,7 @@ mod tests {
         );
     }
 
-    /// A commit's nonce.
+    /// Sets a write group's nonce.
     fn stamp(mut commit: Vec<u8>, nonce: u8) -> Vec<u8> {
         commit[8] = nonce;
         commit
@@ -427,7 +430,7 @@ mod tests {
         let found =
             disks.on_durable_write(0, &old, &stamp(entry(3, 0), 7), &Expired::default()).unwrap();
         assert!(commits.on_durable(0, &found[0].0, found[0].1, &disks).is_err());
-        // Another life of the file.
+        // The file has been reused.
         disks.on_durable_write(0, &old, &stamp(entry(1, 0), 8), &Expired::default()).unwrap();
         assert_eq!(disks.at(0, 1, 0).map(|id| id.epoch), Some(1));
     }

@@ -1,8 +1,8 @@
-//! Corrupted entries, and the losses that they excuse.
+//! Tracks corrupted entries, and the losses that they excuse.
 //!
-//! An entry that is corrupted on one disk has intact copies on the other disks: it excuses no loss. An entry whose copies
-//! are all corrupted is *lost*: consumers read it as it was, or get a typed error for its offsets. No other record ever has
-//! these offsets.
+//! An entry that is corrupted on one disk is intact on the others, so it excuses no loss. An entry that is corrupted on
+//! all replicas is lost: consumers either read it unchanged, or get a typed error for its offsets. These offsets are
+//! never assigned to another record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,19 +20,19 @@ pub struct CorruptEntries {
     marked_lost: BTreeMap<(u32, u64), Id>,
     /// The offsets of lost entries.
     offsets: BTreeMap<PartitionRef, BTreeSet<u64>>,
-    /// Ranges that were refused, and rightly so.
+    /// Number of ranges that were correctly refused.
     pub refused: u64,
 }
 
 impl CorruptEntries {
-    /// Whether this entry has a sound copy elsewhere once it is corrupted on this disk.
+    /// Whether this entry would still have an intact copy elsewhere after being corrupted on this disk.
     pub fn may_corrupt(&self, broker: usize, header: &EntryHeader) -> bool {
         let key = key_of(header);
         let other = self.apart.get(&key).is_some_and(|disk| *disk != broker);
         !other && !self.marked_lost.contains_key(&key)
     }
 
-    /// Whether the entry has never been corrupted: two changes of one byte may cancel out.
+    /// Whether the entry has never been corrupted. This matters because two changes to the same byte may cancel out.
     pub fn is_untouched(&self, header: &EntryHeader) -> bool {
         let key = key_of(header);
         !self.apart.contains_key(&key) && !self.marked_lost.contains_key(&key)
@@ -56,7 +56,7 @@ impl CorruptEntries {
         self.marked_lost.contains_key(&(lane, lsn))
     }
 
-    /// Whether this is what replicas store for a lost entry: its own header, and a body that says that it is lost.
+    /// Whether this is what replicas store for a lost entry: the original header, and a body that marks it as lost.
     pub fn is_lost(&self, header: &EntryHeader, body: &[u8]) -> bool {
         self.marked_lost.get(&key_of(header)) == Some(&id_of(header)) && header.is_lost(body)
     }
@@ -66,10 +66,10 @@ impl CorruptEntries {
         self.offsets.get(&place).is_some_and(|lost| lost.contains(&offset))
     }
 
-    /// I10: a reader at `next` is told that these offsets cannot be read any more. Every one of them must be lost.
+    /// I10: called when a reader at `next` learns that these offsets are no longer readable. All of them must be lost.
     pub fn on_refused(&mut self, place: PartitionRef, next: u64, refused: Range<u64>) -> Checked {
         let is_marked_lost = |offset| self.is_offset_lost(place, offset);
-        // The next one first: a range may be as long as a number.
+        // Check `next` first, because the range may be huge.
         if refused.contains(&next) && refused.clone().all(is_marked_lost) {
             self.refused += 1;
             return Ok(());

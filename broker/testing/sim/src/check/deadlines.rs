@@ -1,8 +1,8 @@
-//! Checks records with a deadline against the bytes that their client's sockets have taken.
+//! Checks records that have a deadline against the bytes written to their client's sockets.
 //!
-//! - The result comes by the deadline.
-//! - A record that has not left by then never leaves.
-//! - A record that has not left is not called unknown.
+//! - The result arrives by the deadline.
+//! - A record that has not been sent by then is never sent.
+//! - An unsent record is never reported as having an unknown outcome.
 //!
 //! `history` checks that a stored record is read once, and that one with a definite error is never read.
 
@@ -17,7 +17,7 @@ use crate::trace::{Checked, Violation};
 #[derive(Debug, Default)]
 pub struct DeadlineCheck {
     records: BTreeMap<RecordId, Watched>,
-    /// Records that have failed without leaving, and those with an unknown outcome.
+    /// Records that failed without being sent, and records with an unknown outcome.
     pub withheld: u64,
     pub unknown: u64,
 }
@@ -33,7 +33,7 @@ impl DeadlineCheck {
         self.records.insert(id, Watched { deadline, has_left: false });
     }
 
-    /// A client's socket has taken the last byte of this request.
+    /// Called when the last byte of this request has been written to the client's socket.
     pub fn on_request_left(&mut self, request: &[u8], now: u64) -> Checked {
         let bytes = request.get(Produce::HEAD_BYTES..).filter(|_| !self.records.is_empty());
         let Some(Ok(batch)) = bytes.map(BatchView::check_header) else { return Ok(()) };

@@ -1,7 +1,7 @@
-//! Checks when producers get the results of their records.
+//! Checks how soon producers get the results for their records.
 //!
-//! - A connection that dies silently delays no record by 3 s.
-//! - No outcome is reported as unknown while there is time to find it out.
+//! - A connection that dies silently never delays a record by 3 s.
+//! - No outcome is reported as unknown while there is still time to determine it.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use crate::trace::{Checked, Violation};
 
 const PAUSE_NANOS_MAX: u64 = 3_000_000_000;
 
-/// Longest delay before a retry. A client gives a batch up if the retry would come too late.
+/// Maximum backoff before a retry. A client abandons a batch if the retry would come too late.
 const RETRY_NANOS_MAX: u64 = 1_500_000_000;
 
 #[derive(Debug, Default)]
 pub struct DeliveryCheck {
-    /// Records without a result: time of their acceptance, and their delivery timeout.
+    /// Records without a result, each with the time it was accepted and its delivery timeout.
     open: BTreeMap<RecordId, (u64, u64)>,
-    /// The run has no other cause of delays than silent connections.
+    /// Whether silent connections are the only cause of delays in this run.
     pub limits_pauses: bool,
     first_death: Option<u64>,
-    /// Records that have waited for more than a second, and less than the limit.
+    /// Records that have waited more than a second, but less than the limit.
     pub paused: u64,
 }
 
@@ -39,7 +39,7 @@ impl DeliveryCheck {
     }
 
     pub fn on_outcome_unknown(&mut self, id: RecordId, now: u64) -> Checked {
-        // A record has the deadline of its batch, which may be older by an eighth of the timeout.
+        // A record inherits its batch's deadline, and the batch may be older by an eighth of the timeout.
         if let Some(&(accepted, timeout)) = self.open.get(&id)
             && now + RETRY_NANOS_MAX + timeout / 8 < accepted + timeout
         {

@@ -1,8 +1,8 @@
-//! The durable entries of each disk, by lane and LSN. Reads writes as they become durable, and whole files after a power
-//! cut. Relies on the protocol's entry format alone.
+//! Tracks each disk's durable entries, by lane and LSN. Parses writes as they become durable, and whole files after a
+//! power cut. Relies only on the protocol's entry format.
 //!
-//! I7, in part: the leader of an epoch writes one log. So (lane, epoch, LSN) names one entry on every disk and in every
-//! message.
+//! Checks part of I7: the leader of an epoch writes one log, so (lane, epoch, LSN) identifies the same entry on every
+//! disk and in every message.
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +18,12 @@ use crate::check::entries::{Placed, commit_positions, entries};
 use crate::check::record::{StoredRecord, record_ids};
 use crate::trace::{Checked, Violation};
 
-/// The commit header in front of the entries.
+/// Size of the write group header that precedes the entries.
 const COMMIT_HEADER_BYTES: usize = 64;
-/// The nonce in that header: it differs between the lives of a file.
+/// The nonce in that header, which changes each time a file is reused.
 const NONCE: Range<usize> = 8..16;
 
-/// An entry, by all of its bytes: two of the same id are equal.
+/// Identifies an entry by all of its bytes, so entries with the same id are equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Id {
     pub epoch: u64,
@@ -31,7 +31,7 @@ pub struct Id {
     body_crc: u32,
 }
 
-/// A batch that its producer numbered.
+/// A batch with a producer sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Sequence {
     pub partition: u32,
@@ -50,23 +50,23 @@ pub struct Known {
 
 #[derive(Debug)]
 pub struct Disks {
-    /// By broker, then lane and LSN: what became durable there last.
+    /// The entry that most recently became durable, by broker, then by lane and LSN.
     held: Vec<BTreeMap<(u32, u64), Id>>,
-    /// And all that ever became durable there.
+    /// Every entry that was ever durable, indexed in the same way.
     seen: Vec<BTreeMap<(u32, u64), BTreeSet<Id>>>,
     /// By lane, epoch and LSN: every entry that was ever durable or sent.
     known: BTreeMap<(u32, u64, u64), Known>,
-    /// Where batches are, by lane, LSN and epoch.
+    /// The lane, LSN and epoch at which each batch is stored.
     places: BTreeMap<Placed, BTreeSet<(u32, u64, u64)>>,
-    /// The records of each batch, if the medium of this run may lose them.
+    /// The records of each batch, if the medium may lose them in this run.
     records: Option<BTreeMap<(u32, u64, u64), Vec<StoredRecord>>>,
     /// The original of each batch from which compaction has removed records.
     originals: BTreeMap<Id, Id>,
-    /// A single broker has lost entries, so that the committed ones are not known any more.
+    /// Whether a single broker has lost entries, in which case the committed entries are no longer known.
     pub is_damaged: bool,
     pub gaps_looked: u64,
     pub compared: u64,
-    /// Commits that were put right where they were.
+    /// Number of write groups that were repaired in place.
     pub written_again: u64,
 }
 
@@ -103,18 +103,18 @@ fn sequence_of(header: &EntryHeader, body: &[u8]) -> Option<Sequence> {
 /// The lost records of a partition.
 #[derive(Debug)]
 pub struct Lost {
-    /// Least lost offset.
+    /// Lowest lost offset.
     pub first: u64,
     pub records: Vec<StoredRecord>,
 }
 
-/// The LSN of a lane from which on its entries are lost.
+/// The first LSN of the lane's lost entries.
 pub fn end_of(ends: &BTreeMap<u32, u64>, lane: u32) -> u64 {
     ends.get(&lane).copied().unwrap_or_default()
 }
 
-/// Entries must lie in a commit with their own bodies, and everything else must be zeros: no memory of the process may reach a
-/// disk.
+/// Checks that a write group contains only entries with their own bodies, and zeros everywhere else. Process memory
+/// must never leak to disk.
 pub fn check_padding(bytes: &[u8]) -> Checked {
     let mut end = COMMIT_HEADER_BYTES;
     for (header, body) in entries(bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default()) {
@@ -135,16 +135,16 @@ pub fn check_padding(bytes: &[u8]) -> Checked {
     Ok(())
 }
 
-/// Whether a commit replaces one of the same life of the file: a repair in place.
+/// Whether a write group overwrites one from the same use of the file, which means that it is an in-place repair.
 fn is_written_again(before: &[u8], bytes: &[u8]) -> bool {
     let nonce = bytes.get(NONCE).filter(|nonce| nonce.iter().any(|byte| *byte != 0));
     nonce.is_some() && nonce == before.get(NONCE) && replicated(bytes).next().is_some()
 }
 
-/// The entries of data lanes in a block and behind it that are whole and take an LSN.
+/// The intact data lane entries that have an LSN, starting in this block.
 fn replicated(bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     let inside = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
-    // A torn commit may go on with the old values in its file.
+    // A torn write group may be followed by stale values in its file.
     entries(inside).take_while(|(header, _)| !is_forged(header)).filter(|(header, body)| {
         header.lane.0 != 0 && !header.is_local() && header.check_body(body).is_ok()
     })
@@ -187,7 +187,7 @@ impl Disks {
         lost.into_values()
     }
 
-    /// Records a write that a flush has just covered, over the bytes that were durable there before. Returns its entries.
+    /// Records a write that has just been fsynced, given the bytes that were durable there before. Returns its entries.
     pub fn on_durable_write(
         &mut self,
         broker: usize,
@@ -209,9 +209,9 @@ impl Disks {
         Ok(found)
     }
 
-    /// Takes the files after a power cut as durable. If several entries are found for an LSN, the last write counts: an
-    /// entry that was not known to be durable is a write that no flush covered and that the power cut kept. An entry that
-    /// is missing, because it was corrupted or has expired, was still the last one: older entries do not replace it.
+    /// Treats the files after a power cut as durable. If several entries are found for an LSN, the last write wins: an
+    /// entry that was not known to be durable is a write that survived the power cut without an fsync. An entry that is
+    /// missing because it was corrupted or has expired is still the last write, so older entries do not replace it.
     pub fn on_power_cut<'a>(
         &mut self,
         broker: usize,
@@ -241,8 +241,8 @@ impl Disks {
         Ok(())
     }
 
-    /// A single broker may leave this LSN without an entry. No entry has the id that stands in, so the broker can neither
-    /// acknowledge nor serve this LSN before it has made a real entry durable there.
+    /// Allows a single broker to leave this LSN without an entry. The placeholder id matches no entry, so the broker
+    /// can neither acknowledge nor serve this LSN until it has made a real entry durable there.
     pub fn allow_skipping(&mut self, lane: u32, lsn: u64) {
         self.held[0].entry((lane, lsn)).or_insert(Id { epoch: 0, header_crc: 0, body_crc: 0 });
     }
@@ -258,7 +258,7 @@ impl Disks {
         self.originals.get(&id).copied().unwrap_or(id)
     }
 
-    /// The appended entries that a noted entry stands for: several if it is a gap.
+    /// The appended entries that a recorded entry stands for, which can be several if it is a gap.
     fn originals_of(&self, header: &EntryHeader) -> impl Iterator<Item = (EntryHeader, Id)> {
         let known = (header.lsn.0..header.next_lsn().0)
             .filter_map(|lsn| self.known(header.lane.0, header.epoch.0, lsn));
@@ -280,7 +280,8 @@ impl Disks {
         Ok(())
     }
 
-    /// Replicas of a compacted batch are compared by records: each has those of the original that may not be removed.
+    /// Copies of a compacted batch are compared by record: each must contain all of the original's records that may not
+    /// be removed.
     fn is_compacted(known: &Known, header: &EntryHeader, body: &[u8], expired: &Expired) -> bool {
         let (kept, all) = (Content::of(header, body).records, &known.content.records);
         let EntryHeader { body_len, body_crc, offsets, .. } = known.header;
@@ -293,7 +294,8 @@ impl Disks {
             })
     }
 
-    /// An entry that is durable somewhere, or sent: the only one of its epoch and LSN, but for the cleaner's changes.
+    /// Records an entry that is durable somewhere or was sent. It must be the only entry with its epoch and LSN, apart
+    /// from the cleaner's changes.
     pub fn note(&mut self, header: &EntryHeader, body: &[u8], expired: &Expired) -> Checked {
         if header.kind == EntryKind::Gap {
             return self.check_gap(header, expired);
@@ -316,8 +318,8 @@ impl Disks {
                     return Ok(());
                 }
                 if slot.get().id != id && self.held.len() == 1 {
-                    // A single broker derives its epoch from its disk: after a lost entry, the same epoch and LSN may name
-                    // another one.
+                    // A single broker derives its epoch from its disk, so after an entry is lost, the same epoch and
+                    // LSN may identify a different entry.
                     slot.remove();
                     return self.note(header, body, expired);
                 }
@@ -340,7 +342,7 @@ impl Disks {
         Ok(())
     }
 
-    /// The entries of a lane, the newest first.
+    /// A lane's entries, newest first.
     pub fn newest_of(&self, lane: u32) -> impl Iterator<Item = &EntryHeader> {
         let entries = self.known.range((lane, 0, 0)..=(lane, u64::MAX, u64::MAX));
         entries.rev().map(|(_, known)| &known.header)
@@ -350,7 +352,7 @@ impl Disks {
         self.known.get(&(lane, epoch, lsn))
     }
 
-    /// Where the batch of an acknowledgment lies.
+    /// Finds where an acknowledged batch is stored.
     pub fn find(&self, placed: &Placed, epoch: Epoch) -> Option<(u32, u64, Id)> {
         let places = self.places.get(placed)?;
         let places = places.iter().filter(|(_, _, of)| *of == epoch.0);
@@ -367,7 +369,7 @@ impl Disks {
         self.places.keys().any(|placed| Ok(placed.body_crc) == crc)
     }
 
-    /// Like [`Self::has_had_batch`], within one partition. That makes an equal checksum of another batch unlikely.
+    /// Like [`Self::has_had_batch`], within one partition. That makes a checksum collision with another batch unlikely.
     pub fn has_had_batch_in(&self, partition: PartitionId, batch: &[u8]) -> bool {
         let crc = BatchView::check_header(batch).map(|batch| batch.stored_crc());
         let first = Placed { partition, base_offset: Offset(0), record_count: 0, body_crc: 0 };
@@ -381,7 +383,7 @@ impl Disks {
         self.held[broker].get(&(lane, lsn)).copied()
     }
 
-    /// The entry that the most disks hold at an LSN, and how many.
+    /// The entry that the most disks hold at an LSN, and the number of those disks.
     pub fn most_held(&self, lane: u32, lsn: u64) -> Option<(Id, usize)> {
         let mut counts: BTreeMap<Id, usize> = BTreeMap::new();
         for held in &self.held {
@@ -392,7 +394,7 @@ impl Disks {
         counts.into_iter().max_by_key(|(_, count)| *count)
     }
 
-    /// Which entry each broker holds at an LSN, for texts.
+    /// Which entry each broker holds at an LSN, for error messages.
     pub fn holders(&self, lane: u32, lsn: u64) -> Vec<Option<Id>> {
         (0..self.held.len()).map(|broker| self.at(broker, lane, lsn)).collect()
     }

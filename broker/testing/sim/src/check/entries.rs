@@ -1,4 +1,4 @@
-//! The entry format, as far as checks believe it: batches at their places, and the entries in bytes.
+//! The parts of the entry format that the checkers rely on: batch locations, and parsing entries from bytes.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
@@ -7,7 +7,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::forgeries::is_forged;
 
-/// A batch at its place.
+/// A batch, with its partition and offsets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Placed {
     pub partition: PartitionId,
@@ -16,7 +16,7 @@ pub struct Placed {
     pub body_crc: u32,
 }
 
-/// The whole entries at the start of `bytes`, header and body.
+/// The header and body of each complete entry at the start of `bytes`.
 pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     std::iter::from_fn(move || {
         let header = EntryHeader::decode(bytes).ok()?;
@@ -26,10 +26,11 @@ pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     })
 }
 
-/// The positions in a segment file at which a broker has written a commit, in any life of the file.
+/// The positions in a segment file at which a broker has written a write group, in any use of the file.
 ///
-/// The forger's records contain commits too. Its own ones are marked, and those that it has copied from another file
-/// have neither this file's nonce nor their own position. One of the two survives a corrupt byte.
+/// The forger's records contain write groups too. Those that it made up are marked, and those that it copied from
+/// another file have neither this file's nonce nor their own position. A corrupt byte can affect only one of these two
+/// fields.
 pub fn commit_positions(file: &[u8]) -> impl Iterator<Item = usize> {
     (0..file.len()).step_by(BLOCK_BYTES).filter(|block| {
         let field = |at: usize| file.get(block + at..block + at + 8);
@@ -40,7 +41,7 @@ pub fn commit_positions(file: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The positions of the consecutive entries from position `first` on.
+/// The positions of the consecutive entries starting at `first`.
 pub fn entry_positions(bytes: &[u8], first: usize) -> impl Iterator<Item = usize> {
     let mut next = first;
     entries(bytes.get(first..).unwrap_or_default()).map(move |(header, _)| {

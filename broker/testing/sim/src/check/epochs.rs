@@ -1,5 +1,5 @@
-//! I7: an epoch of a lane is led by one life of one broker, and what a follower acknowledges is on its disk and equal to
-//! the leader's.
+//! I7: each epoch of a lane is led by one process run of one broker, and whatever a follower acknowledges is on its
+//! disk and matches the leader's log.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use crate::trace::{Checked, Violation};
 
 #[derive(Debug, Default)]
 pub struct EpochCheck {
-    /// By lane and epoch: the broker, and its life.
+    /// The leader's broker and process run, by lane and epoch.
     leaders: BTreeMap<(u32, u64), (usize, u64)>,
-    /// End of the compared entries, by follower, its life, lane and epoch.
+    /// End of the compared entries, by follower, process run, lane and epoch.
     acked: BTreeMap<(usize, u64, u32, u64), u64>,
     /// By follower and lane: where its log begins, if it was rebuilt from a snapshot.
     begun: BTreeMap<(usize, u32), u64>,
@@ -70,7 +70,7 @@ impl EpochCheck {
         let compared = self.acked.entry((from.0, from.1, lane, epoch)).or_default();
         let begun = self.begun.get(&(from.0, lane)).copied().unwrap_or_default();
         for lsn in begun.max(*compared)..durable {
-            // The follower may have got the entry from its leader as lost.
+            // The follower may have received the entry from its leader already marked as lost.
             if corrupt.is_marked_lost(lane, lsn) {
                 continue;
             }
@@ -82,8 +82,8 @@ impl EpochCheck {
                 );
                 return Err(Violation::new("I2", text));
             };
-            // Unflushed entries of the leader are of its own epoch. A leader that has joined a later epoch, unknown to the
-            // follower, ignores the acknowledgment.
+            // The leader's entries that are not fsynced yet are from its own epoch. A leader that has joined a later
+            // epoch without the follower knowing ignores the acknowledgment.
             let differs = disks
                 .at(to, lane, lsn)
                 .is_some_and(|led| led != own && (own.epoch..=epoch).contains(&led.epoch));

@@ -1,6 +1,7 @@
-//! The entries and records that the cleaner may remove (I1, I3): those below a committed log start, those of deleted
-//! topics, committed removed jobs, and in compacted topics tombstones and records with a later committed one of the same key.
-//! Batches below a committed local start may leave the disks too. `bucket.rs` checks that the bucket has them.
+//! Tracks the entries and records that the cleaner may remove (I1, I3): those below a committed log start offset, those
+//! of deleted topics, and jobs whose removal is committed. In compacted topics, it may also remove tombstones, and
+//! records superseded by a later committed record with the same key. Batches below a committed local start offset may
+//! be evicted from disk too, and `bucket.rs` checks that the bucket has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,9 +24,8 @@ pub struct Expired {
     records: BTreeMap<(PartitionId, u64), Keyed>,
     /// Offset of the latest committed record of each key.
     latest: BTreeMap<(PartitionId, u32), u64>,
-    /// The queues' checker finds out whether these jobs were really finished.
+    /// The queue checker verifies that these jobs were really finished.
     removed_jobs: BTreeMap<PartitionId, OffsetSet>,
-    /// The latest metadata of any broker.
     /// The records of open transactions, by partition and producer. They supersede nothing.
     undecided: BTreeMap<(PartitionId, ProducerId), Vec<Keyed>>,
     /// Markers and aborted records.
@@ -33,16 +33,16 @@ pub struct Expired {
     state: State,
 }
 
-/// A record. Checksums stand for the bytes, and a missing key counts as an empty one.
+/// A record, with checksums in place of its bytes. A missing key counts as an empty one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keyed {
     pub offset: u64,
     key: u32,
-    /// `None`: a tombstone.
+    /// `None` for a tombstone.
     value: Option<u32>,
 }
 
-/// The part of an entry that lets older records go once it is committed.
+/// The part of an entry that allows older records to be removed once the entry is committed.
 #[derive(Debug, Default)]
 pub struct Content {
     starts: Vec<(PartitionId, Offset)>,
@@ -120,7 +120,7 @@ impl Expired {
         }
     }
 
-    /// The records that take effect with this committed entry. Those of a transaction wait for its marker.
+    /// The records that take effect with this committed entry. Transactional records wait for their marker.
     fn take_effective(&mut self, partition: PartitionId, content: &Content) -> Vec<Keyed> {
         let Some((producer, outcome)) = content.transaction else { return content.records.clone() };
         let undecided = self.undecided.entry((partition, producer)).or_default();
@@ -146,7 +146,7 @@ impl Expired {
             .map(|(_, record)| (record.offset, record.value))
     }
 
-    /// Notes the removed jobs in a committed entry of a state partition.
+    /// Records the removed jobs in a committed entry of a state partition.
     pub fn note_removed_jobs(&mut self, partition: PartitionId, content: &Content) {
         for jobs in &content.removed_jobs {
             jobs.add_to(self.removed_jobs.entry(partition.without_queue_state()).or_default());
@@ -165,12 +165,13 @@ impl Expired {
         record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
     }
 
-    /// Whether a gap may stand for this entry: a later lane checkpoint must have its effect on the state.
+    /// Whether a gap may replace this entry, which requires a later lane checkpoint to include the entry's effect on
+    /// the state.
     pub fn may_be_gap(&self, header: &EntryHeader) -> bool {
         self.may_be_gone(header) && self.checkpoints.get(&header.lane) > Some(&header.lsn)
     }
 
-    /// Notes a committed local start, and returns the previous one.
+    /// Records a committed local start offset, and returns the previous one.
     pub fn move_local_start(&mut self, partition: PartitionId, start: Offset) -> Offset {
         let known = self.local_starts.entry(partition).or_default();
         std::mem::replace(known, start.max(*known))
@@ -184,13 +185,13 @@ impl Expired {
         self.local_starts.get(&header.partition).is_some_and(|start| header.next_offset() <= *start)
     }
 
-    /// Whether the disks need not have this entry any more.
+    /// Whether this entry may have been removed from the disks.
     pub fn may_be_gone(&self, header: &EntryHeader) -> bool {
         self.is_evicted(header) || self.is_dead(header)
     }
 
-    /// The offset of a record that a copy of a compacted partition lacks, although it is the last one of its key below
-    /// `offsets.end`. `found` has the copy's records, which end at `end`.
+    /// Returns the offset of a record that is missing from a copy of a compacted partition, even though it is the last
+    /// record for its key below `offsets.end`. `found` contains the copy's records, which end at `end`.
     pub fn missing_in_copy(
         &self,
         partition: PartitionId,
@@ -224,7 +225,7 @@ impl Expired {
             || offsets.all(|offset| self.may_be_compacted(header.partition, offset))
     }
 
-    /// The offset of a deleted value that has come back, if a full read up to `end` has found these records.
+    /// Returns the offset of a deleted value that has reappeared, given the records from a full read up to `end`.
     pub fn resurrected<T>(
         &self,
         partition: PartitionId,

@@ -1,7 +1,7 @@
 //! I34: the contents of a record never become an entry.
 //!
 //! The forger (`workload/forger.rs`) gives its entries an append time that no broker's clock shows. Brokers never
-//! validate that field, so the mark does not help them, but it tells this checker whose entry it sees.
+//! validate that field, so the mark does not help them, but it lets this checker recognize forged entries.
 
 use corelog_protocol::entry::EntryHeader;
 
@@ -10,7 +10,7 @@ use crate::trace::{Checked, Violation};
 
 pub const FORGED_APPEND_TIME: i64 = 0x0f02_6ed0;
 
-/// No run has so many elections or restarts. Half of the forger's entries claim an epoch from here on.
+/// No run has this many elections or restarts. Half of the forger's entries claim an epoch at or above this value.
 pub const FORGED_EPOCH_MIN: u64 = 1 << 40;
 
 pub fn is_forged(header: &EntryHeader) -> bool {

@@ -1,9 +1,10 @@
-//! The promises of consumer groups, checked on the wire and in the applications of the members.
+//! Checks the consumer group guarantees, on the wire and in the members' applications.
 //!
 //! - [`Owners`]: a partition has one owner per epoch, and an earlier owner no longer reads it.
-//! - [`Leases`]: a member stays in its group until its lease ends, unless it leaves or is evicted. Then it stops reading by that time.
-//! - [`Offsets`]: I11. Committed offsets and counts of lost records never go back, and a stale member commits nothing.
-//! - [`Processing`]: a group that commits after processing skips no record. Its beginning never moves.
+//! - [`Leases`]: a member stays in its group until its lease expires, unless it leaves or is evicted. In that case it
+//!   stops reading by the time the lease expires.
+//! - [`Offsets`]: I11. Committed offsets and lost record counts never decrease, and a stale member commits nothing.
+//! - [`Processing`]: a group that commits after processing skips no record. Its starting position never moves.
 //!
 //! `workload/groups.rs` checks that no group is stuck after the faults.
 
@@ -25,13 +26,13 @@ pub struct GroupCheck {
     pub leases: Leases,
     offsets: Offsets,
     pub processing: Processing,
-    /// Time and first new partition of the group's beginning, from the first answer to a member.
+    /// The group's starting position (its time and first new partition), from the first response to a member.
     beginning: Option<(i64, PartitionId)>,
     /// Partition ids by topic and number, from assignments.
     pub ids: BTreeMap<(String, u32), PartitionId>,
 }
 
-/// A request, and the promises that had been made when it reached the broker.
+/// A request, and the guarantees that were in force when it reached the broker.
 #[derive(Debug)]
 pub struct Asked {
     pub request: GroupRequest,
@@ -54,15 +55,15 @@ pub struct Leases {
     granted: BTreeMap<String, Lease>,
     /// Members that have asked to leave.
     left: BTreeSet<String>,
-    /// End of each member's latest lease from a deposed coordinator, ns.
+    /// Expiry time of each member's latest lease from a deposed coordinator, in ns.
     outdated_ends: BTreeMap<String, u64>,
     /// The members that have asked for each instance id.
     instances: BTreeMap<String, BTreeSet<String>>,
-    /// Members whose removal an operator or a successor with their instance id has requested.
+    /// Members whose removal was requested by an operator, or by a successor with the same instance id.
     evicted: BTreeSet<String>,
 }
 
-/// The leases of one member, ns. The latest one has begun between the arrival of its heartbeat and the answer.
+/// One member's leases, in ns. The latest one began between the arrival of its heartbeat and the response.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     unbroken_since: u64,
@@ -95,8 +96,9 @@ impl GroupCheck {
         Asked { request, at: now, offsets: self.offsets.clone(), is_stale }
     }
 
-    /// `is_deposed`: the lane has a later epoch than the answering broker knows. Such a broker may still repeat to its own
-    /// members what it has committed before: an assignment, or an offset. Every other answer must be current.
+    /// `is_deposed` means that the lane has a later epoch than the responding broker knows of. Such a broker may still
+    /// resend an assignment or offset that it committed earlier to its own members. Every other response must be
+    /// current.
     pub fn on_reply(
         &mut self,
         now: u64,
@@ -187,7 +189,7 @@ impl Leases {
                 if join.epoch == GroupHeartbeat::JOIN && !join.instance.is_empty() =>
             {
                 let members = self.instances.entry(join.instance.clone()).or_default();
-                // Only the first join of a program replaces another member.
+                // Only a process's first join replaces another member.
                 if join.previous_member.is_empty() {
                     self.evicted.extend(members.iter().filter(|id| **id != join.member).cloned());
                 }
@@ -198,7 +200,7 @@ impl Leases {
         }
     }
 
-    /// `request`: from the arrival of the heartbeat to its answer.
+    /// `request` is the interval from the heartbeat's arrival to its response.
     fn on_granted(&mut self, member: &str, request: Range<u64>, lease_ms: u32, is_deposed: bool) {
         let length = u64::from(lease_ms) * 1_000_000;
         if is_deposed {
@@ -208,7 +210,7 @@ impl Leases {
         }
         let first = Lease { unbroken_since: request.end, end_min: 0, end_max: 0 };
         let lease = self.granted.entry(member.to_owned()).or_insert(first);
-        // After a gap, the member may have been removed, and joined again by a repeated request.
+        // If the lease lapsed, the member may have been removed, and then rejoined through a retried request.
         if lease.end_min < request.end {
             lease.unbroken_since = request.end;
         }
@@ -216,7 +218,7 @@ impl Leases {
         lease.end_max = lease.end_max.max(request.end + length);
     }
 
-    /// A description must list each member whose lease has run from the arrival of the request to its answer.
+    /// A description must list every member whose lease was valid from the request's arrival to its response.
     fn check_members(&self, request: Range<u64>, members: &[GroupMember]) -> Checked {
         for (id, lease) in &self.granted {
             let must_stay = lease.unbroken_since < request.start
@@ -243,8 +245,8 @@ impl Offsets {
     fn on_acknowledged(&mut self, commit: &GroupCommit) {
         for committed in &commit.offsets {
             let highest = self.0.entry(committed.partition).or_default();
-            // A commit below the committed offset changes nothing, and an unanswered one may have come first. So only the
-            // commit of the highest offset promises its count.
+            // A commit below the committed offset changes nothing, and an unacknowledged commit may have come first. So
+            // only the commit with the highest offset guarantees its count.
             if committed.offset >= highest.offset {
                 *highest = Acknowledged { offset: committed.offset, lost: committed.lost };
             }
@@ -267,7 +269,7 @@ impl Offsets {
 }
 
 impl Processing {
-    /// An application has finished these offsets, or was told that they are gone.
+    /// Called when an application has processed these offsets, or has learned that they are gone.
     pub fn on_processed(&mut self, partition: PartitionId, offsets: Range<u64>) -> Checked {
         let end = self.0.entry(partition).or_default();
         let before = std::mem::replace(end, offsets.end.max(*end));

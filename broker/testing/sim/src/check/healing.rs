@@ -1,6 +1,8 @@
-//! I26: healing never costs a lane a copy, leaves a broker alone that is soon back, and replaces one that is not.
+//! I26: self-healing never costs a lane a replica, leaves a broker alone if it comes back soon, and replaces it
+//! otherwise.
 //!
-//! That a successor is complete before it counts is checked with the commits, as for an operator's reassignment.
+//! The commit checker verifies that a replacement is complete before it counts, as it does for an operator's
+//! reassignment.
 
 use corelog_controller::State;
 use corelog_protocol::ids::BrokerId;
@@ -18,7 +20,7 @@ pub fn check_copies(state: &State, replicas: usize) -> Checked {
     Ok(())
 }
 
-/// Checks that no replica moves.
+/// Checks that no replica is being moved.
 pub fn check_at_rest(state: &State) -> Checked {
     match state.lanes().iter().find(|lane| lane.target_replicas.is_some()) {
         Some(lane) => Err(Violation::new("I26", format!("a replica moves without need: {lane:?}"))),

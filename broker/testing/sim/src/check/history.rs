@@ -1,4 +1,5 @@
-//! I1, I3, I4, I5: acknowledgments, failures and the records that consumers read must fit together, also after crashes.
+//! I1, I3, I4, I5: acknowledgments, failures and the records that consumers read must be consistent, even after
+//! crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,7 +9,7 @@ use corelog_protocol::message::{Cleanup, CleanupPolicy};
 use super::record::{RecordId, StoredRecord};
 use crate::trace::{Checked, Violation};
 
-/// A partition of a topic of the run. Topics are numbered by the run, and never made twice.
+/// A partition of one of the run's topics. The run numbers its topics, and never creates the same one twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PartitionRef {
     pub topic: usize,
@@ -18,9 +19,9 @@ pub struct PartitionRef {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
     Open,
-    /// Acknowledged at this place.
+    /// Acknowledged at this partition and offset.
     Acked(PartitionRef, u64),
-    /// Acknowledged without a place: level `none`.
+    /// Acknowledged without an offset, at level `none`.
     Sent,
     Definite,
     Indefinite,
@@ -35,7 +36,8 @@ struct Sent {
     wall_ms: i64,
     fate: Fate,
     seen: Option<(PartitionRef, u64)>,
-    /// The medium lost it, and no promise about it is left. The first offset that was lost with it.
+    /// Set if the medium lost this record, so that no guarantee applies to it. Holds the first offset that was lost
+    /// with it.
     void_from: Option<u64>,
     /// The record may be stored at several offsets of its partition.
     may_repeat: bool,
@@ -52,18 +54,18 @@ impl Sent {
 
 #[derive(Debug, Default)]
 struct Partition {
-    /// Acknowledged durable, by offset.
+    /// Records acknowledged as durable, by offset.
     acked: BTreeMap<u64, RecordId>,
-    /// Seen by a consumer, by offset.
+    /// Records seen by a consumer, by offset.
     seen: BTreeMap<u64, RecordId>,
     /// End of the records that were acknowledged `quorum_durable`.
     committed_end: u64,
-    /// The least offset whose record the medium lost beyond all that it attests.
+    /// The lowest offset whose record the medium lost, leaving no evidence that it was durable.
     void_from: Option<u64>,
 }
 
 impl Partition {
-    /// The medium lost the record at `first`: the partition may have ended there.
+    /// The medium lost the record at `first`, so the partition may have ended there.
     fn end_from(&mut self, first: u64) {
         self.void_from = Some(self.void_from.map_or(first, |from| from.min(first)));
     }
@@ -98,7 +100,7 @@ pub struct History {
     pub indefinite_seen: u64,
     /// Durable records that damage has made unreadable, with a typed error.
     pub lost_to_damage: u64,
-    /// Durable records that the medium lost beyond all that it attests.
+    /// Durable records that the medium lost, leaving no evidence that they were durable.
     pub voided: u64,
 }
 
@@ -108,7 +110,7 @@ pub struct ReadBack {
     pub log_start: u64,
     pub committed_end: u64,
     pub records: BTreeMap<u64, RecordId>,
-    /// Ranges that the broker called corrupt, end excluded.
+    /// Ranges that the broker reported as corrupt, with exclusive ends.
     pub corrupt: Vec<(u64, u64)>,
     /// Missing offsets that compaction may have removed.
     pub compacted: BTreeSet<u64>,
@@ -126,7 +128,7 @@ impl History {
         self.topics.len() - 1
     }
 
-    /// Ends all promises about this topic.
+    /// Drops all guarantees for this topic.
     pub fn on_deleting(&mut self, topic: usize) {
         self.topics[topic].deleted = true;
     }
@@ -161,7 +163,7 @@ impl History {
         self.sent[id.producer as usize][id.sequence as usize].may_repeat = true;
     }
 
-    /// `offset`: none at level `none`. `durable`: the level reached survives a crash.
+    /// `offset` is absent at level `none`. `durable` is set if the level that was reached survives a crash.
     pub fn on_delivered(
         &mut self,
         id: RecordId,
@@ -224,12 +226,12 @@ impl History {
         }
     }
 
-    /// The record has so many further bytes in its key or its headers, which count for retention by size.
+    /// Records that the key or headers have `bytes` extra bytes, which count toward size-based retention.
     pub fn set_extra_bytes(&mut self, id: RecordId, bytes: usize) {
         self.sent[id.producer as usize][id.sequence as usize].extra_bytes = bytes as u32;
     }
 
-    /// A consumer has read a record whose bytes agree with its identity.
+    /// Called when a consumer has read a record whose bytes match its identity.
     pub fn on_seen(
         &mut self,
         id: RecordId,
@@ -262,7 +264,7 @@ impl History {
                 );
                 return Err(Violation::new("I4", text));
             }
-            // The consumer had fetched the record before the medium lost it, and goes on behind it.
+            // The consumer fetched the record before the medium lost it, and continues after it.
             _ if let Some(first) = sent.void_from => {
                 self.partitions.entry(place).or_default().end_from(first);
                 return Ok(());
@@ -287,9 +289,9 @@ impl History {
         }
     }
 
-    /// The medium lost these records of a partition, the first of them at offset `first`, and nothing on it
-    /// attests that they were durable: from now on each may be there or not, its offset may belong to
-    /// another, and the partition may have ended at the first.
+    /// Called when the medium has lost these records of a partition, starting at offset `first`, with no evidence left
+    /// that they were durable. From now on each record may or may not be present, its offset may belong to another
+    /// record, and the partition may have ended at `first`.
     pub fn void(&mut self, first: u64, records: &[StoredRecord]) {
         self.lost_copies.extend(records);
         let mut place = None;
@@ -321,7 +323,7 @@ impl History {
                 }
             }
         }
-        // A partition without acknowledged or read records has no promise to lose.
+        // A partition without acknowledged or read records has no guarantees to lose.
         if let Some(partition) = place.and_then(|place| self.partitions.get_mut(&place)) {
             partition.end_from(first);
         }
@@ -339,14 +341,15 @@ impl History {
         partition.is_some_and(|it| it.acked.contains_key(&offset) || it.seen.contains_key(&offset))
     }
 
-    /// When the record at this offset was handed to its producer, ms since the Unix epoch. `None`: no record is known there.
+    /// When the record at this offset was handed to its producer, in ms since the Unix epoch. Returns `None` if no
+    /// record is known there.
     pub fn sent_at(&self, place: PartitionRef, offset: u64) -> Option<i64> {
         let partition = self.partitions.get(&place)?;
         let id = partition.acked.get(&offset).or(partition.seen.get(&offset))?;
         Some(self.sent.get(id.producer as usize)?.get(id.sequence as usize)?.wall_ms)
     }
 
-    /// The topics' partitions about which something is promised.
+    /// The partitions for which some guarantee has been made.
     pub fn promised(&self) -> BTreeSet<PartitionRef> {
         let places = self.partitions.keys().copied();
         places.filter(|place| !self.topics[place.topic].deleted).collect()
@@ -358,8 +361,8 @@ impl History {
         partition.committed_end = partition.committed_end.max(end);
     }
 
-    /// The high watermark that a partition must have by now. A weaker acknowledgment comes before the commit, even if its
-    /// record must stay.
+    /// The minimum high watermark that a partition must have by now. Weaker acknowledgments do not count, because they
+    /// precede the commit, even if their record must survive.
     pub fn high_watermark_at_least(&self, place: PartitionRef) -> u64 {
         let Some(partition) = self.partitions.get(&place) else { return 0 };
         let seen_end = partition.seen.last_key_value().map_or(0, |(offset, _)| offset + 1);
@@ -373,8 +376,8 @@ impl History {
         Some(self.sent[id.producer as usize][id.sequence as usize].wall_ms)
     }
 
-    /// Checks the answer to a search for the first record from `time` on, which has passed over `skipped`. `found`: the
-    /// timestamp of the record behind them.
+    /// Checks the result of a search for the first record at or after `time`, which skipped the offsets in `skipped`.
+    /// `found` is the timestamp of the record after them.
     pub fn check_search(
         &self,
         place: PartitionRef,
@@ -398,7 +401,7 @@ impl History {
         Err(Violation::new("search", text))
     }
 
-    /// The end that a partition must have by now: after all that was acknowledged or seen.
+    /// The minimum end offset that a partition must have by now: past everything that was acknowledged or seen.
     pub fn end_at_least(&self, place: PartitionRef) -> u64 {
         let Some(partition) = self.partitions.get(&place) else { return 0 };
         let last = |known: &BTreeMap<u64, RecordId>| {
@@ -407,8 +410,8 @@ impl History {
         last(&partition.acked).max(last(&partition.seen))
     }
 
-    /// Compares a full read with all that was promised. `damaged`: the medium of this run broke its
-    /// word, so that typed gaps are in order; wrong bytes never are, nor an end that falls.
+    /// Compares a full read with all guarantees. `damaged` means that the medium broke its contract in this run, so
+    /// missing ranges with a typed error are acceptable. Wrong bytes and a decreasing end offset never are.
     pub fn check_read_back(
         &mut self,
         place: PartitionRef,
@@ -419,7 +422,7 @@ impl History {
         let Some(partition) = self.partitions.get(&place) else { return Ok(()) };
         let at = |offset: u64| format!("{place:?} offset {offset}");
         for (offset, id) in partition.acked.iter().chain(&partition.seen) {
-            // Later ones came after the bounds were asked for.
+            // Later records arrived after the bounds were queried.
             if *offset < read.log_start || *offset >= read.committed_end {
                 continue;
             }
@@ -466,7 +469,7 @@ impl History {
         self.check_retention(place, read, wall_ms)
     }
 
-    /// I4: every offset is there, or refused. The order is seen by [`super::order`].
+    /// I4: every offset is either present or refused. [`super::order`] checks the order.
     fn check_dense(&self, place: PartitionRef, read: &ReadBack) -> Checked {
         let corrupt: u64 = read.corrupt.iter().map(|(first, end)| end - first).sum();
         let expected = read.committed_end - read.log_start;
@@ -484,16 +487,16 @@ impl History {
         Ok(())
     }
 
-    /// I1 ends with retention, but only there.
+    /// Retention is the only exception to I1.
     fn check_retention(&self, place: PartitionRef, read: &ReadBack, wall_ms: i64) -> Checked {
         let Kept { age_ms, bytes, cleanup } = self.topics[place.topic].kept;
-        // Under the policy `queue`, the queues' checker demands an acceptance or a dead letter for every record instead.
+        // Under the `queue` policy, the queue checker instead requires an acceptance or a dead letter for every record.
         if read.log_start == 0 || cleanup.policy == CleanupPolicy::Queue {
             return Ok(());
         }
         let Partition { acked, seen, .. } = &self.partitions[&place];
         let kept: u64 = read.records.values().map(|id| self.sent_of(*id).stored_bytes_max()).sum();
-        // Damaged records count as kept: the medium has changed them, not retention.
+        // Damaged records count as retained, because the medium changed them, not retention.
         let mut damaged = 0;
         for &(from, end) in &read.corrupt {
             let known: BTreeMap<u64, RecordId> = acked
@@ -537,25 +540,25 @@ impl History {
         sent.ok_or_else(|| Violation::new("I10", format!("{id:?} was never sent")))
     }
 
-    /// Records whose fate is not known to their producer.
+    /// Number of records whose outcome is unknown to their producer.
     pub fn open(&self) -> u64 {
         let open = self.sent.iter().flatten().filter(|sent| sent.fate == Fate::Open);
         open.count() as u64
     }
 }
 
-/// A record alone in its batch: entry header, batch header, record framing, key, padding.
+/// Overhead of a single-record batch: entry header, batch header, record framing, key, padding.
 const OVERHEAD_BYTES_MAX: u64 = 64 + 44 + 24 + 16 + 8;
 
 impl ReadBack {
-    /// The offset behind all that was read or refused.
+    /// The offset after everything that was read or refused.
     pub fn next(&self) -> u64 {
         let read = self.records.last_key_value().map_or(self.log_start, |(offset, _)| offset + 1);
         let refused = self.corrupt.iter().map(|(_, end)| *end).max().unwrap_or_default();
         read.max(refused)
     }
 
-    /// Whether every offset up to the end was read, refused, or is compacted.
+    /// Whether every offset up to the end was read, refused or compacted.
     pub fn is_complete(&self) -> bool {
         (self.next()..self.committed_end).all(|offset| self.compacted.contains(&offset))
     }

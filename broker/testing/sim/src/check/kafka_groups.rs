@@ -1,11 +1,11 @@
-//! The promises of a group to Kafka's clients, checked on the requests and responses of its members.
+//! Checks a group's guarantees to Kafka clients, using its members' requests and responses.
 //!
-//! - [`CommittedOffsets`]: the last commit wins, also if it goes back. A fetch returns no commit that was refused, or
-//!   replaced before the fetch began.
+//! - [`CommittedOffsets`]: the last commit wins, even if it moves the offset back. A fetch never returns a commit that
+//!   was refused, or that was replaced before the fetch began.
 //! - [`Generations`]: a classic generation has one assignment. It survives a failover once a member has received it.
-//! - [`Holders`]: in a group of KIP-848, a partition has one owner per epoch, and moves only after its release.
+//! - [`Holders`]: in a KIP-848 group, a partition has one owner per epoch, and moves only after it is released.
 //!
-//! All times are those of the clients, in ns: a request takes effect between its sending and its response.
+//! All times are client times in ns. A request takes effect between when it is sent and when its response arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -66,7 +66,7 @@ impl CommittedOffsets {
             .any(|commit| matches!(commit.outcome, Outcome::Acknowledged { .. }))
     }
 
-    /// Checks the offset and the metadata that a fetch has returned. `None`: it has found no offset.
+    /// Checks the offset and metadata that a fetch returned. `None` means that it found no offset.
     pub fn check_fetched(
         &self,
         place: PartitionRef,
@@ -97,7 +97,8 @@ impl CommittedOffsets {
     }
 }
 
-/// The assignments of a classic group. The bytes for a member are the number of a proposal, and of its share in that.
+/// The assignments of a classic group. A member's assignment bytes encode a proposal number, and the number of its
+/// share in that proposal.
 #[derive(Debug, Default)]
 pub struct Generations {
     proposals: Vec<Proposal>,
@@ -105,7 +106,7 @@ pub struct Generations {
     received: BTreeMap<i32, usize>,
 }
 
-/// The assignments in one SyncGroup of a leader.
+/// The assignments in one SyncGroup request from a group leader.
 #[derive(Debug)]
 struct Proposal {
     generation: i32,
@@ -126,7 +127,7 @@ impl Generations {
         self.received.last_key_value().map(|(generation, _)| *generation)
     }
 
-    /// Notes the shares that a leader is about to send, and returns the bytes for each.
+    /// Records the shares that a leader is about to send, and returns the bytes for each.
     pub fn on_proposed(&mut self, generation: i32, shares: Vec<Share>) -> Vec<Vec<u8>> {
         let number = self.proposals.len();
         let bytes =
@@ -135,8 +136,8 @@ impl Generations {
         bytes
     }
 
-    /// Checks a member's answer to SyncGroup, and returns its partitions. A static member inherits the share of its
-    /// predecessor, under a new member id.
+    /// Checks the SyncGroup response that a member received, and returns its partitions. A static member inherits its
+    /// predecessor's share, under a new member id.
     pub fn on_received(
         &mut self,
         generation: i32,
@@ -162,7 +163,7 @@ impl Generations {
         Ok(share.partitions.clone())
     }
 
-    /// The partitions that an assignment names, without any check.
+    /// Returns the partitions in an assignment, without checking anything.
     pub fn partitions_in(&self, bytes: &[u8]) -> BTreeSet<PartitionRef> {
         let found = find_share(&self.proposals, bytes);
         found.map(|(_, _, share)| share.partitions.clone()).unwrap_or_default()
@@ -184,7 +185,7 @@ fn find_share<'a>(
 #[derive(Debug, Default)]
 pub struct Holders {
     by_epoch: BTreeMap<(i32, PartitionRef), String>,
-    /// By member: its partitions, and the earliest end of its session.
+    /// Each member's partitions, and the earliest time at which its session can expire.
     held: BTreeMap<String, (BTreeSet<PartitionRef>, u64)>,
 }
 
@@ -204,8 +205,8 @@ impl Holders {
         })
     }
 
-    /// Checks that no other living member holds one of these partitions. `session`: from now to the earliest end of this
-    /// member's session. A deposed coordinator renews sessions that have ended, so this holds for a lone broker only.
+    /// Checks that no other live member holds one of these partitions. `session` runs from now to the earliest expiry
+    /// of this member's session. A deposed coordinator renews expired sessions, so this holds only for a single broker.
     pub fn on_renewed(
         &mut self,
         member: &str,
@@ -221,7 +222,7 @@ impl Holders {
         })
     }
 
-    /// The member has given up all its partitions.
+    /// The member has released all its partitions.
     pub fn on_released(&mut self, member: &str) {
         self.held.remove(member);
     }

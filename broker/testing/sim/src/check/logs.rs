@@ -1,4 +1,5 @@
-//! The end of a run: every committed entry is on every replica's disk, byte for byte, unless every copy was corrupted.
+//! Checks at the end of a run that every committed entry is on every replica's disk, byte for byte, unless every copy
+//! was corrupted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use crate::check::entries::{commit_positions, entries};
 use crate::disk::Image;
 use crate::trace::Violation;
 
-/// Returns all whole entries of an image, by lane and LSN.
+/// Returns all intact entries in a disk image, by lane and LSN.
 fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
     let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
     for file in image.files.values() {
@@ -27,8 +28,8 @@ fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
     found
 }
 
-/// Returns the entries of the commit that begins here, also those behind a corrupt header. Such a header may belong to an
-/// entry that only this replica has, and the segment's index leads past it.
+/// Returns the entries of the write group that begins here, including those after a corrupt header. Such a header may
+/// belong to an entry that only this replica has, and the segment's index skips past it.
 pub(super) fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
     let length = CommitHeader::decode(bytes).map_or(0, |commit| commit.length as usize);
     let mut found = Vec::new();
@@ -46,11 +47,11 @@ pub(super) fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
     found
 }
 
-/// Compares the images of all brokers with the committed entries.
+/// Compares the disk images of all brokers with the committed entries.
 ///
-/// Each entry must be on as many of them as its lane has replicas. Entries that were committed while the brokers stopped (from `settled` of the
-/// lane on) need a quorum. Expired entries may be missing. Returns the number of compared
-/// copies.
+/// Each entry must be on as many disks as its lane has replicas. Entries that were committed while the brokers were
+/// shutting down (starting at the lane's `settled` LSN) need only a quorum. Expired entries may be missing. Returns the
+/// number of copies compared.
 ///
 /// # Errors
 /// The first entry with too few copies.

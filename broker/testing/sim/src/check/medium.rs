@@ -1,13 +1,13 @@
-//! The entries that a medium still attests after it has lost, moved or changed writes.
+//! Determines which entries are still guaranteed after a medium has lost, moved or changed writes.
 //!
-//! A single replica cannot restore them. What still holds: no wrong bytes are served. An entry below the greatest durable end
-//! in any intact header or manifest is never truncated: its offsets are there, or give a typed error. From there on the log may end at the
-//! first commit that is not whole at its place, and nowhere before.
+//! A single replica cannot restore those writes, but it still never serves wrong bytes. An entry below the highest
+//! durable end in any intact header or manifest is never truncated: its offsets are either present or return a typed
+//! error. Beyond that, the log may end at the first write group that is damaged or misplaced, but no earlier.
 //!
-//! For each lane, this module finds the end of these promises:
+//! For each lane, this module finds where these guarantees end:
 //!
 //! ```text
-//! durable end D, from any intact header ──┐          ┌── first commit from D on that is not whole
+//! durable end D, from any intact header ──┐          ┌── first write group from D on that is not whole
 //! ── whole or refused, never truncated ───┤── whole ─┤── no promise: one replica cannot know
 //! ```
 //! Reads headers by their published layout (`log/FORMAT.md`), not with the log's own code.
@@ -48,21 +48,21 @@ struct Commit {
 #[derive(Default, Debug)]
 struct Lane {
     durable_end: u64,
-    /// Whole commits that nothing supersedes: first LSN and end.
+    /// First and end LSN of each intact write group that has not been superseded.
     whole: BTreeMap<u64, u64>,
 }
 
-/// The promises of a medium about all its lanes.
+/// What a medium still guarantees for each of its lanes.
 #[derive(Debug)]
 pub struct Promises {
-    /// By lane, the LSN from which on no entry is promised any more.
+    /// For each lane, the first LSN that is no longer guaranteed.
     pub ends: BTreeMap<u32, u64>,
-    /// The lanes whose last promised entry is in no whole commit. More entries may have followed it, so recovery may
-    /// count the LSN at the end as lost too, although no entry has had it.
+    /// The lanes whose last guaranteed entry is not in an intact write group. More entries may have followed it, so
+    /// recovery may also count the end LSN as lost, although no entry ever had it.
     pub with_lost_end: Vec<u32>,
 }
 
-/// Reads the promises from the files of a single broker.
+/// Derives the guarantees from a single broker's files.
 pub fn promises(image: &Image) -> Promises {
     let mut lanes: BTreeMap<u32, Lane> = BTreeMap::new();
     for (_, bytes) in image.files.iter().filter(|(place, _)| place.path.ends_with(".manifest")) {
@@ -99,7 +99,7 @@ impl Lane {
 
     fn promised_end(&self) -> u64 {
         let mut end = self.durable_end;
-        // The commit that holds D, then all that follow without a gap.
+        // The write group that contains D, and then all that follow it contiguously.
         while let Some((_, next)) = self.whole.range(..=end).next_back()
             && *next > end
         {
@@ -138,7 +138,7 @@ fn segment(bytes: &[u8]) -> Option<Segment> {
     })
 }
 
-/// A commit whose header is intact and at its place.
+/// Parses a write group whose header is intact and at the right position.
 fn commit(bytes: &[u8], position: u64, nonce: u64) -> Option<Commit> {
     let header = bytes.get(..COMMIT_HEADER_BYTES)?;
     let mut crc = Crc::new();

@@ -1,5 +1,4 @@
-//! I12, the part that the operator feels: a shard's slots never exceed its budget, and neither a slot nor a file
-//! leaks.
+//! The operator-visible part of I12: a shard's slots never exceed its budget, and no slot or file leaks.
 
 use corelog_base::io::disk::DiskPath;
 use corelog_base::io::memory::Memory;
@@ -15,7 +14,7 @@ pub struct MemoryCheck {
 }
 
 impl MemoryCheck {
-    /// After each step. The shared receive buffer is the driver's, and not part of the budget.
+    /// Called after each step. The shared receive buffer belongs to the driver, and is not part of the budget.
     pub fn on_step(&mut self, memory: &SimMemory, budget: usize) -> Checked {
         self.looked += 1;
         let used = memory.used_bytes() - RECEIVE_BYTES;
@@ -27,7 +26,7 @@ impl MemoryCheck {
         Ok(())
     }
 
-    /// After a stop in good order only the receive buffer is left.
+    /// After a clean shutdown, only the receive buffer is left.
     pub fn on_stopped(&mut self, memory: &SimMemory) -> Checked {
         match memory.leaks().as_slice() {
             [_] => Ok(()),
@@ -38,7 +37,7 @@ impl MemoryCheck {
     }
 }
 
-/// After a stop no log has an open file. A vote stays open if its disk has failed.
+/// After shutdown, no log has an open file. A vote file stays open if its disk has failed.
 pub fn check_closed<'a>(open_files: impl Iterator<Item = Option<&'a DiskPath>>) -> Checked {
     let is_vote =
         |name: &Option<&DiskPath>| name.is_some_and(|name| name.path.starts_with("votes/"));

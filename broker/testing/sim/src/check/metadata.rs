@@ -1,5 +1,5 @@
-//! The Raft group of the metadata: one leader in a term, one vote of each member in it, and one state at each version,
-//! on whatever broker.
+//! Checks the metadata Raft group: each term has one leader and one vote per member, and each version has the same
+//! state on every broker.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub struct MetadataCheck {
     leaders: BTreeMap<u64, usize>,
     /// Vote of each broker, by term.
     votes: BTreeMap<(u64, usize), u64>,
-    /// Hash of the state of each version, and the first broker that showed it.
+    /// Hash of the state at each version, and the first broker that published it.
     states: BTreeMap<u64, (u32, usize)>,
     pub versions_looked: u64,
 }
@@ -50,7 +50,7 @@ impl MetadataCheck {
         Ok(())
     }
 
-    /// A broker shows this state to its shards.
+    /// Called when a broker publishes this state to its shards.
     pub fn on_view(&mut self, broker: usize, state: &State) -> Checked {
         self.versions_looked += 1;
         let hash = crc32c::crc32c(&state.image());

@@ -1,11 +1,13 @@
-//! The invariants, one checker per file. They listen to the connections and look at the disks; they rely on no broker.
+//! The invariants, with one checker per file. The checkers observe the connections and the disks, and do not trust any
+//! broker.
 //!
-//! [`disks`] knows the durable entry of each disk at each LSN, [`commits`] the committed ones, [`epochs`] the leaders and
-//! the acknowledgments of followers, [`readers`] which followers may serve consumers, [`metadata`] the Raft group,
-//! [`corrupt`] the corrupted entries, [`expired`] the entries that retention may have removed, [`medium`] the entries that a
-//! damaged disk still attests. [`history`], [`order`] and [`answers`] compare the answers to clients with the records that
-//! consumers read. [`access`] compares the answers to the intruder with the [`rules`] that its broker has applied.
-//! Each checker counts its work: a run in which a checker saw nothing proves nothing about its invariant.
+//! [`disks`] tracks each disk's durable entry at each LSN, [`commits`] the committed entries, [`epochs`] the leaders
+//! and follower acknowledgments, [`readers`] which followers may serve consumers, [`metadata`] the Raft group,
+//! [`corrupt`] the corrupted entries, [`expired`] the entries that retention may have removed, and [`medium`] the
+//! entries that a damaged disk still guarantees. [`history`], [`order`] and [`answers`] compare the responses to
+//! clients with the records that consumers read. [`access`] compares the responses to the intruder with the [`rules`]
+//! that its broker has applied. Each checker counts its work, because a run in which a checker saw nothing proves
+//! nothing about its invariant.
 
 pub mod access;
 pub mod answers;
@@ -117,7 +119,7 @@ impl Checks {
         }
     }
 
-    /// Records a write that a flush has just covered, over the bytes that were durable there before.
+    /// Records a write that has just been fsynced, given the bytes that were durable there before.
     pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
         forgeries::check(bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default(), "written")?;
         disks::check_padding(bytes)?;
@@ -125,8 +127,8 @@ impl Checks {
             self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
         {
             self.commits.on_durable(broker, &header, id, &self.disks)?;
-            // After damage, only replies tell this checker of commits, and no reply follows removed jobs. A single broker has
-            // committed what is durable.
+            // After damage, this checker learns of commits only from replies, and job removal has no reply. On a single
+            // broker, whatever is durable is committed.
             if self.disks.is_damaged
                 && let Some(known) = self.disks.known(header.lane.0, id.epoch, header.lsn.0)
             {
@@ -136,7 +138,7 @@ impl Checks {
         Ok(())
     }
 
-    /// A machine lost its power: whatever its files hold now is durable.
+    /// Called after a machine has lost power. Whatever its files now hold is durable.
     pub fn on_power_cut<'a>(
         &mut self,
         broker: usize,
@@ -146,7 +148,8 @@ impl Checks {
         self.disks.on_power_cut(broker, &self.commits.expired, files)
     }
 
-    /// A single broker's medium attests only these promises. Returns the records that its partitions have lost.
+    /// Called when a single broker's medium guarantees only `promises`. Returns the records that its partitions have
+    /// lost.
     pub fn on_damage(
         &mut self,
         medium::Promises { ends, with_lost_end }: &medium::Promises,
@@ -158,7 +161,7 @@ impl Checks {
         self.disks.lost_from(ends)
     }
 
-    /// I2: what an acknowledgment says is true on the disks, in the moment in which it is said.
+    /// I2: whatever an acknowledgment claims is true on the disks at the moment it is sent.
     pub fn on_ack(
         &mut self,
         broker: usize,
@@ -207,8 +210,8 @@ impl Checks {
         }
     }
 
-    /// I3 and I10: fetches carry only committed batches, with sound checksums. `has`: whether the shard that answers has
-    /// this lane; else another one gave the entries, some time ago.
+    /// I3 and I10: fetches return only committed batches with valid checksums. `has` is whether the responding shard
+    /// hosts this lane. If not, another shard supplied the entries some time earlier.
     pub fn on_served(
         &mut self,
         broker: usize,
@@ -273,8 +276,8 @@ impl Checks {
         }
     }
 
-    /// The exception to I6: a Kafka producer has sent these records again, and the lane may have forgotten that producer.
-    /// They may be stored twice then, and behind later ones.
+    /// The exception to I6: a Kafka producer has resent these records, and the lane may have forgotten that producer.
+    /// The records may then be stored twice, and after later ones.
     pub fn allow_repetition(&mut self, producer: ProducerId, records: &[RecordId]) {
         self.commits.allow_repetition(producer);
         for id in records {
@@ -330,7 +333,7 @@ impl Checks {
         self.epochs.on_message(from, to, (lane.0, epoch.0), message, (&self.disks, &self.corrupt))
     }
 
-    /// How much each checker looked at.
+    /// Reports how much each checker has examined.
     pub fn count(&self, counts: &mut Counts) {
         counts.add("records with a deadline that never left", self.deadlines.withheld);
         counts.add("records with a deadline and an unknown outcome", self.deadlines.unknown);

@@ -1,8 +1,8 @@
-//! I24: a small request of an account that holds little is not refused for lack of memory.
+//! I24: a small request from an account that holds little memory is not refused for lack of memory.
 //!
-//! Only native produces and fetches are judged, by their replies on the wire. Closed connections and stored state are not.
-//! A refusal is excused only if, since the request arrived, its account has held much,
-//! or the broker's own work has taken the reserve. Large holders alone must never get that far.
+//! Only native produce and fetch requests are checked, using their replies on the wire. Closed connections and stored
+//! state are not. A refusal is excused only if, since the request arrived, its account has held a lot of memory or the
+//! broker's own work has used the reserve. Large holders alone must never get that far.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::trace::{Checked, Violation};
 const SMALL_FRAME_BYTES: usize = 2 << 10;
 const LITTLE_BYTES: usize = 32 << 10;
 
-/// All times are those of the latest such event.
+/// Each timestamp records the most recent event of its kind.
 #[derive(Debug, Default)]
 pub struct NeighbourCheck {
     /// Time of each stream's latest large frame.
@@ -28,7 +28,7 @@ pub struct NeighbourCheck {
     pub looked: u64,
 }
 
-/// A request that gets its answer.
+/// A request that is receiving its reply.
 #[derive(Debug)]
 pub struct Answered<'a> {
     pub stream: usize,
@@ -44,12 +44,12 @@ impl NeighbourCheck {
         }
     }
 
-    /// Before and after each step of a shard.
+    /// Called before and after each step of a shard.
     pub fn observe(&mut self, now: u64, shard: &Shard, memory: &dyn Memory) {
         let budget = shard.config().memory_bytes;
         let used_bytes = memory.used_bytes() + shard.held_bytes();
 
-        // Below this, no account has a reason to be refused.
+        // Below this usage, there is no reason to refuse any account.
         if used_bytes < budget / 4 {
             return;
         }

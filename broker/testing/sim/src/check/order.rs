@@ -1,18 +1,16 @@
-//! I4, the part about order: the records of a producer stand in each partition in the order in which they
-//! were sent.
+//! The ordering part of I4: a producer's records appear in each partition in the order in which they were sent.
 //!
-//! Of native producers, one copy is excused, and nothing else.
-//! A batch that left whole on a connection that the client then gave
-//! up is in doubt: the client tells its user so, and goes on with the next record over another
-//! connection. The old bytes may still lie in a socket, or wait in the shard, and be appended later:
+//! Native producers have exactly one exception. If a batch was fully sent on a connection that the client then
+//! abandoned, it is in doubt: the client reports that to its user, and continues with the next record on another
+//! connection. The old bytes may still sit in a socket, or wait in the shard, and be appended later:
 //!
 //! ```text
 //! client   7 ──▶ first connection   lost   8 ──▶ second connection
 //! shard                                    8 appended            7 appended
 //! ```
-//! So a record may stand behind a later one of its producer if it was sent last on a connection that
-//! had been given up when the later one was sent last. Without sequences no broker can know better; so of an
-//! idempotent producer, unless it also asks for no answers, nothing is excused.
+//! So a record may appear after a later one from the same producer, if its last send used a connection that was already
+//! abandoned at the later record's last send. A broker cannot prevent this without sequence numbers. An idempotent
+//! producer has them, so it gets no exception unless it also disables acknowledgments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,20 +28,20 @@ struct Sending {
 pub struct OrderCheck {
     /// Last send of each record, by producer, then sequence.
     sent: Vec<Vec<Option<Sending>>>,
-    /// When the client's side of a connection ended.
+    /// When the client's side of each connection closed.
     given_up: BTreeMap<u64, u64>,
-    /// Records whose place was compared with the one before.
+    /// Number of records whose position was compared with that of the previous record.
     pub looked: u64,
-    /// Records out of order that the rule excuses, each counted in each full read.
+    /// Number of out-of-order records that the exception covers, counted once per full read.
     pub excused: u64,
     /// Producers whose batches all carry sequences.
     strict: BTreeSet<u32>,
-    /// Records of Kafka's producers whose order Kafka's protocol does not promise.
+    /// Records from Kafka producers whose order the Kafka protocol does not guarantee.
     unordered: BTreeSet<RecordId>,
 }
 
 impl OrderCheck {
-    /// This producer's batches all carry sequences: nothing is excused.
+    /// Declares that all of this producer's batches carry sequences, so no exception applies.
     pub fn demand_strictly(&mut self, producer: u32) {
         self.strict.insert(producer);
     }
@@ -66,12 +64,12 @@ impl OrderCheck {
         sent[sequence] = Some(Sending { link, at });
     }
 
-    /// A client has closed a connection, or was told that it is lost.
+    /// Called when a client has closed a connection, or has learned that it was lost.
     pub fn on_given_up(&mut self, link: u64, at: u64) {
         self.given_up.entry(link).or_insert(at);
     }
 
-    /// `records`: of one partition, by offset. `place` names it.
+    /// `records` are the records of partition `place`, in offset order.
     pub fn check(
         &mut self,
         records: impl Iterator<Item = (u64, RecordId)>,

@@ -1,5 +1,5 @@
-//! I16 for replicas that move and topics that are erased: a broker keeps no files of a replica that has left, and no file
-//! has a batch of a deleted topic once its lane's erasure is over.
+//! I16 for moved replicas and erased topics: a broker keeps no files for a replica that has moved away, and no file
+//! contains a deleted topic's batch once its lane's erasure is complete.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub fn is_placed(state: &State, broker: BrokerId, file: &DiskPath) -> bool {
     lane.placement(broker).is_some_and(|placement| placement.directory == file.directory)
 }
 
-/// Checks that a broker has only files of its replicas. A removed broker is exempt.
+/// Checks that a broker has files only for its own replicas. A removed broker is exempt.
 pub fn check_freed(state: &State, broker: BrokerId, files: &Files) -> Checked {
     match files.names().keys().find(|file| !is_placed(state, broker, file)) {
         Some(file) if !state.is_removed(broker) => {
@@ -39,7 +39,8 @@ pub fn check_freed(state: &State, broker: BrokerId, files: &Files) -> Checked {
 pub struct ErasureCheck {
     /// The latest metadata of any broker.
     latest: State,
-    /// For each running erasure, the metadata before its start. The topics that were deleted then must vanish.
+    /// For each running erasure, the metadata from before it started. The topics that were already deleted by then must
+    /// disappear.
     running: BTreeMap<LaneId, (u64, State)>,
     pub looked: u64,
 }
@@ -71,7 +72,7 @@ impl ErasureCheck {
     }
 }
 
-/// Looks at every block of the lane's files in all directories, also behind the end of the log.
+/// Checks every block of the lane's files in all directories, even past the end of the log.
 fn check_erased(before: &State, lane: LaneId, broker: BrokerId, files: &Files) -> Checked {
     for (file, inode) in files.names().iter().filter(|(file, _)| lane_of(file) == Some(lane)) {
         let bytes = files.live(*inode);

@@ -1,5 +1,5 @@
-//! I32: a lane that was made for a pool has only that pool's topics, a pool's shard runs only its
-//! lanes, and no lane is open on two shards of a broker.
+//! I32: a lane that was created for a pool has only that pool's topics, a pool's shard runs only that pool's lanes, and
+//! no lane is open on two shards of a broker.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub fn check_partitions(state: &State) -> Checked {
     Ok(())
 }
 
-/// Compares the open logs of one process with its settings. It does not use the broker's rule for shards.
+/// Compares one process's open logs with its settings, without using the broker's own shard assignment logic.
 pub fn check_open_lanes<'a>(shards: impl Iterator<Item = &'a Shard>) -> Checked {
     let mut open: BTreeSet<LaneId> = BTreeSet::new();
     for shard in shards {

@@ -1,12 +1,13 @@
-//! The promises of a queue in one partition, checked on the wire.
+//! Checks a queue's guarantees in one partition, on the wire.
 //!
 //! - I17: a record is not delivered after its acceptance or rejection, and a lease has one holder.
-//! - A lease lasts its time, whatever happens to the brokers.
-//! - A worker reports an answer as durable only after a leader has confirmed it, or an earlier attempt of it.
-//! - Delivery counts grow and keep their limit. No record comes before its delay or its backoff has passed.
-//! - With order by key, the records of a key come in order, and one at a time.
+//! - A lease lasts for its full duration, whatever happens to the brokers.
+//! - A worker reports an acknowledgment as durable only after a leader has confirmed it, or an earlier attempt of it.
+//! - Delivery counts increase and stay within their limit. No record is delivered before its delay or backoff has
+//!   passed.
+//! - With order by key, a key's records are delivered in order, one at a time.
 //!
-//! Replies on different connections overtake each other, so deliveries are ordered by their lease ids.
+//! Replies on different connections can overtake each other, so deliveries are ordered by their lease ids.
 //! `workload/queues.rs` checks that every record is finished after the faults.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ use crate::trace::Checked;
 
 const MILLIS: u64 = 1_000_000;
 
-/// When a request arrived, or a reply left.
+/// When a request arrived, or a reply was sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub now: u64,
@@ -34,7 +35,7 @@ pub struct Moment {
 #[derive(Debug, Default)]
 pub struct QueueCheck {
     settings: QueueSettings,
-    /// Retention or compaction may end a record at any time.
+    /// Whether retention or compaction may remove a record at any time.
     may_expire: bool,
     /// All deliveries by offset and lease.
     deliveries: BTreeMap<Offset, BTreeMap<u64, Delivery>>,
@@ -53,13 +54,14 @@ struct Delivery {
     is_isolated: bool,
     asked: Moment,
     sent: Moment,
-    /// Lower bounds: of the end of the lease, and of the next delivery after a release.
+    /// Lower bounds for the lease's expiry, and for the next delivery after a release.
     held_until: u64,
     retry_at: u64,
-    /// The answers that have reached a broker, and the confirmed one with its time. Only answers that end a lease count.
+    /// The acknowledgments that have reached a broker, and the confirmed one with its time. Only acknowledgments that
+    /// end a lease count.
     requested: BTreeSet<AckAction>,
     confirmed: Option<(AckAction, u64)>,
-    /// A reply has said that an answer took effect in its own request, and not in an earlier one.
+    /// Whether a reply has reported that an acknowledgment took effect in that request, rather than in an earlier one.
     is_applied: bool,
 }
 
@@ -76,7 +78,7 @@ impl QueueCheck {
         Self { settings, may_expire, ..Self::default() }
     }
 
-    /// Whether the first lease was certainly running when the other delivery was sent.
+    /// Whether the first lease was definitely still active when the other delivery was sent.
     fn overlap(&self, first: &Delivery, other: &Delivery) -> bool {
         first.requested.is_empty()
             && !self.lost_fetches.contains(&first.fetch)
@@ -148,14 +150,14 @@ impl QueueCheck {
         Ok(())
     }
 
-    /// Without retention and compaction, no record leaves the log before it is finished.
+    /// Without retention and compaction, no record is removed from the log before it is finished.
     pub fn on_status(&self, status: &QueueStatus) -> Checked {
         demand(self.may_expire || status.expired == 0, "I17", || {
             format!("unfinished records were removed: {status:?}")
         })
     }
 
-    /// A worker has told its application that this answer is durable.
+    /// Called when a worker has told its application that this acknowledgment is durable.
     pub fn on_completed(&mut self, offset: Offset, lease: u64) -> Checked {
         let is_confirmed = self.delivery(offset, lease).is_some_and(|it| it.confirmed.is_some());
         demand(is_confirmed, "I17", || {
@@ -177,7 +179,7 @@ impl QueueCheck {
                 delivery.held_until = delivery.held_until.max(until);
             }
             AckAction::Detach => {}
-            // The reply to a repetition may overtake that to the first attempt.
+            // The reply to a retry may overtake the reply to the first attempt.
             action => {
                 let earlier = delivery.confirmed.replace((action, now));
                 demand(earlier.is_none_or(|(earlier, _)| earlier == action), "one holder", text)?;
@@ -191,7 +193,8 @@ impl QueueCheck {
         self.check_history(offset)
     }
 
-    /// A leader has said that an earlier answer has ended this lease. Workers give each record one answer, and repeat it.
+    /// Called when a leader reports that an earlier acknowledgment ended this lease. Workers send one acknowledgment
+    /// per record, and retry it.
     fn on_answered_before(&mut self, ack: &QueueAck, offset: Offset, now: u64) -> Checked {
         let Some(delivery) = self.delivery(offset, ack.lease) else { return Ok(()) };
         let Some(&action) = delivery.requested.first() else {
@@ -211,7 +214,7 @@ impl QueueCheck {
             // A deposed leader must not deliver the record to a fetch that arrives after it was finished.
             demand(finished_at.is_none_or(|at| first.asked.now <= at), "I17", text)?;
             demand(!self.overlap(first, next), "one holder", text)?;
-            // The last delivery is repeated alone if its worker has died with it.
+            // If the worker died during the last delivery, the record is delivered once more in isolation.
             let may_be_repeated = first.count == self.settings.deliveries_max && !first.is_isolated;
             let counts = !first.requested.contains(&AckAction::Return)
                 && !self.lost_fetches.contains(&first.fetch)
@@ -285,7 +288,7 @@ fn each(acks: &[QueueAck]) -> impl Iterator<Item = (&QueueAck, Offset)> {
     acks.iter().flat_map(|ack| ack.offsets().map(move |offset| (ack, offset)))
 }
 
-/// The time for which a lease of this length lasts, even if its connection closes at once.
+/// The minimum time that a lease of this length lasts, even if its connection closes immediately.
 fn certain_nanos(length_ms: u32) -> u64 {
     u64::from(length_ms.min(WORKER_GRACE_MS)) * MILLIS
 }

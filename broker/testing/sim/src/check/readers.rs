@@ -1,6 +1,7 @@
-//! I3 for followers: after a broker has promised an epoch of a lane, it serves consumers again only when it follows or
-//! leads in that epoch or a later one. Its older entries may differ from the new leader's. A fetch that came before the
-//! promise may still return entries that were committed then: one lane can be promised while another one is being read.
+//! I3 for followers: after a broker has promised a lane's epoch, it serves consumers again only once it follows or
+//! leads in that epoch or a later one, because its older entries may differ from the new leader's. A fetch that arrived
+//! before the promise may still return entries that were committed at that time, since one lane can be promised while
+//! another is being read.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,13 @@ use crate::trace::{Checked, Violation};
 
 #[derive(Debug, Default)]
 pub struct ReaderCheck {
-    /// By broker and lane: the greatest epoch that it has reported as promised, and when it first did.
+    /// By broker and lane: the highest epoch that it has reported as promised, and when it first did so.
     promised: BTreeMap<(usize, u32), (u64, u64)>,
-    /// And the greatest in which it has said that it follows, or leads.
+    /// By broker and lane: the highest epoch in which it has reported that it follows or leads.
     joined: BTreeMap<(usize, u32), u64>,
     /// Leader of each epoch, by lane.
     leaders: BTreeMap<(u32, u64), usize>,
-    /// Answers with entries from brokers that followed.
+    /// Number of responses with entries that came from followers.
     pub by_followers: u64,
 }
 
@@ -42,13 +43,14 @@ impl ReaderCheck {
         *joined = epoch.max(*joined);
     }
 
-    /// The shard that has a lane has sent entries of it to a client, for a fetch that came at `announced_at`.
+    /// Called when the shard that hosts a lane has sent its entries to a client, for a fetch that arrived at
+    /// `asked_at`.
     pub fn on_served(&mut self, broker: usize, lane: u32, asked_at: u64) -> Checked {
         let (promised, promised_at) =
             self.promised.get(&(broker, lane)).copied().unwrap_or_default();
         let joined = self.joined.get(&(broker, lane)).copied();
         let led = joined.and_then(|epoch| self.leaders.get(&(lane, epoch)));
-        // A leader of a lane that it has alone says nothing to anybody.
+        // The leader of a single-replica lane sends no messages to other brokers.
         let Some(joined) = joined.filter(|_| led != Some(&broker)) else { return Ok(()) };
         if promised > joined && asked_at >= promised_at {
             let text = format!(

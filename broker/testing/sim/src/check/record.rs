@@ -1,4 +1,4 @@
-//! Records with an identity: every byte of a value follows from its producer, number and length.
+//! Self-identifying records: every byte of a value is derived from its producer, number and length.
 
 use corelog_protocol::batch::BatchView;
 
@@ -9,20 +9,20 @@ pub struct RecordId {
     pub sequence: u32,
 }
 
-/// A record behind its offset.
+/// A record's offset and identity.
 pub type StoredRecord = (u64, RecordId);
 
 /// The shortest value that carries an identity.
 pub const VALUE_BYTES_MIN: usize = 12;
 
-/// Stands in place of the length in a value from [`write_carrier`], which has so many bytes of its own.
+/// Replaces the length in a value from [`write_carrier`]. The next constant is the overhead of such a value.
 const CARRIER: u32 = u32::MAX;
 pub const CARRIER_BYTES: usize = 16;
 
-/// In a key, the forger's bytes follow this one.
+/// In a key, the forger's bytes follow this separator.
 pub const KEY_SEPARATOR: u8 = b'/';
 
-/// The value of a record, of `len` bytes, written into a buffer that is used again.
+/// Writes a record's value of `len` bytes into a reusable buffer.
 pub fn write_value(id: RecordId, len: usize, value: &mut Vec<u8>) {
     assert!(len >= VALUE_BYTES_MIN);
     value.clear();
@@ -38,7 +38,7 @@ pub fn write_value(id: RecordId, len: usize, value: &mut Vec<u8>) {
     }
 }
 
-/// The value of a record that carries these bytes of the forger. A checksum takes the place of the pattern.
+/// Writes the value of a record that carries the forger's bytes. A checksum replaces the pattern.
 pub fn write_carrier(id: RecordId, carried: &[u8], value: &mut Vec<u8>) {
     value.clear();
     value.extend_from_slice(&id.producer.to_le_bytes());
@@ -48,7 +48,7 @@ pub fn write_carrier(id: RecordId, carried: &[u8], value: &mut Vec<u8>) {
     value.extend_from_slice(carried);
 }
 
-/// Returns the identity in a value, if every byte agrees with it.
+/// Returns the identity in a value, if every byte matches it.
 pub fn read_value(value: &[u8], scratch: &mut Vec<u8>) -> Option<RecordId> {
     let word = |at: usize| value.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes);
     let id = RecordId { producer: word(0)?, sequence: word(4)? };
@@ -69,7 +69,7 @@ pub fn record_ids<'a>(batch: &BatchView<'a>) -> impl Iterator<Item = (u32, Recor
     })
 }
 
-/// The key of a record that has one: few keys at a time, so that they meet.
+/// The key for a keyed record. Only a few keys are in use at a time, so that records share them.
 pub fn key_of(id: RecordId) -> Vec<u8> {
     format!("key-{}", pattern(id) % 13 + u64::from(id.sequence / 32)).into_bytes()
 }

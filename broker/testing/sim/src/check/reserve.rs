@@ -7,18 +7,19 @@ use corelog_protocol::frame::FrameKind;
 use super::answers::Request;
 use crate::trace::{Checked, Violation};
 
-/// Size of the smallest segment that takes any batch of state, generously.
+/// A generous estimate of the smallest segment that can hold any state batch.
 const SEGMENT_BYTES_MIN: u64 = 128 << 10;
 
-/// The reserve of a simulated broker: four segments for the metadata, four for the cleaner, and four for the state of groups
-/// and queues.
+/// The reserve of a simulated broker: four segments for the metadata, four for the cleaner, and four for group and
+/// queue state.
 pub fn reserve_bytes(segment_bytes: u64) -> u64 {
     12 * segment_bytes
 }
 
 #[derive(Debug, Default)]
 pub struct ReserveCheck {
-    /// A disk has reported that the state's part of its reserve is used up. A paused broker may act on that much later.
+    /// Whether a disk has reported that the part of its reserve for group and queue state is used up. A paused broker
+    /// may act on that much later.
     was_spent: bool,
 }
 
@@ -31,7 +32,7 @@ impl ReserveCheck {
         };
     }
 
-    /// A broker has answered this request with `StorageFull`.
+    /// Called when a broker has responded to this request with `StorageFull`.
     pub fn on_storage_full(&self, request: &Request) -> Checked {
         let needs_only_state = matches!(
             request,

@@ -1,6 +1,6 @@
-//! The users and rules that each broker has applied over time, and their meaning by a plain scan.
+//! Tracks the users and ACL rules that each broker has applied over time, and evaluates them with a plain scan.
 //!
-//! The scan takes only the lists of a table. It uses neither the broker's index of rules nor its decisions.
+//! The scan uses only a table's lists, not the broker's rule index or its decisions.
 
 use std::net::IpAddr;
 
@@ -15,24 +15,24 @@ pub struct Right {
     pub name: &'static str,
 }
 
-/// The tables of one broker in its current life.
+/// One broker's tables since it last started.
 #[derive(Debug, Default)]
 pub struct AppliedTables {
     /// Oldest first.
     periods: Vec<Period>,
 }
 
-/// The time in which one shard had one table.
+/// A period during which one shard had one table.
 #[derive(Debug)]
 struct Period {
     shard: usize,
     table: AccessTable,
-    /// `None`: the shard still has the table.
+    /// `None` while the shard still has the table.
     until: Option<u64>,
 }
 
 impl AppliedTables {
-    /// Notes the table that a shard has after a step.
+    /// Records the table that a shard has after a step.
     pub fn on_step(&mut self, shard: usize, now: u64, table: &AccessTable) {
         match self.periods.iter_mut().rfind(|period| period.shard == shard) {
             Some(current) if current.table.version() == table.version() => return,
@@ -50,7 +50,7 @@ impl AppliedTables {
     }
 }
 
-/// Whether a table gives a right to the user with this name at this address.
+/// Whether a table grants a permission to the user with this name and address.
 pub fn allows(table: &AccessTable, user: &str, address: IpAddr, right: Right) -> bool {
     let mut principals = vec![format!("User:{user}"), "User:*".to_owned()];
     for membership in table.memberships() {

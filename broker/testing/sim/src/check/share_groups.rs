@@ -1,10 +1,11 @@
-//! The promises of a share group, checked with what its members send and receive. Kafka's protocol shows no lease ids.
+//! Checks a share group's guarantees, using what its members send and receive. The Kafka protocol does not expose lease
+//! ids.
 //!
 //! - I17: a record is not delivered to a fetch that was sent after its acceptance or rejection was confirmed.
 //! - A lease has one holder: only one acceptance or rejection of a record is confirmed.
 //! - No record is finished unless a member has asked for that.
 //!
-//! Each member checks by itself that its leases last their time.
+//! Each member checks for itself that its leases last their full duration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use crate::trace::Checked;
 pub struct ShareCheck {
     /// The records whose acceptance or rejection was sent.
     requested: BTreeSet<(PartitionRef, u64)>,
-    /// The time at which a member learned that it has finished a record.
+    /// When a member learned that it had finished each record.
     confirmed: BTreeMap<(PartitionRef, u64), u64>,
 }
 
@@ -42,7 +43,8 @@ impl ShareCheck {
         })
     }
 
-    /// The group has said that it has finished all offsets below `end`, in a topic that removes no records.
+    /// Called when the group reports that it has finished all offsets below `end`, in a topic that never removes
+    /// records.
     pub fn on_finished_below(&self, place: PartitionRef, end: u64) -> Checked {
         let skipped = (0..end).find(|offset| !self.requested.contains(&(place, *offset)));
         demand(skipped.is_none(), "I17", || {

@@ -1,7 +1,8 @@
-//! Checks transactions (T1 to T5 in `broker/testing/model/TRANSACTIONS.md`) from what their producers were told and what readers got.
+//! Checks transactions (T1 to T5 in `broker/testing/model/TRANSACTIONS.md`) using the outcomes reported to producers
+//! and the records that readers received.
 //!
-//! Every transaction writes at least one record to a topic that keeps everything. So a full read shows each outcome, also those that
-//! no producer has learned.
+//! Every transaction writes at least one record to a topic that retains everything, so a full read reveals every
+//! outcome, including those that no producer learned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,7 +12,7 @@ use corelog_protocol::ids::PartitionId;
 use super::expired::Expired;
 use crate::trace::{Checked, Violation};
 
-/// Names a record: the number of its transaction, and its position in it.
+/// Identifies a record by its transaction's number and its position in that transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tag {
     pub transaction: u32,
@@ -45,10 +46,11 @@ pub enum Fate {
 #[derive(Debug)]
 struct Transaction {
     fate: Fate,
-    /// The partition of each record, and whether that is compacted.
+    /// Each record's partition, and whether that partition is compacted.
     records: Vec<(PartitionId, bool)>,
     inputs: Vec<Input>,
-    /// The offsets that it commits, by group and partition. Markers and aborted records may lie between an input and these.
+    /// The offsets that it commits, by group and partition. There may be markers and aborted records between an input
+    /// and these offsets.
     positions: BTreeMap<(&'static str, PartitionId), u64>,
 }
 
@@ -59,7 +61,7 @@ pub struct TransactionCheck {
     offset_of: BTreeMap<Tag, u64>,
     /// The committed transaction of each input, and when it was first known to be committed, in ns.
     consumed: BTreeMap<Input, (u32, u64)>,
-    /// The reads of partitions that keep everything, each with its number of records.
+    /// The reads of partitions that retain everything, each with its record count.
     reads: Vec<(PartitionId, Range<u64>, usize)>,
 }
 
@@ -113,7 +115,8 @@ impl TransactionCheck {
         self.transactions[transaction as usize].positions.insert((group, partition), offset);
     }
 
-    /// The client has told its application an outcome. It may be in doubt only about a commit that it has tried to send.
+    /// Called when the client reports an outcome to its application. It may be in doubt only about a commit that it
+    /// tried to send.
     pub fn on_reported(&mut self, number: u32, fate: Fate, now: u64) -> Checked {
         if fate == Fate::InDoubt && self.transactions[number as usize].fate == Fate::Open {
             let text = format!("transaction {number} is reported as in doubt without a commit");
@@ -122,7 +125,7 @@ impl TransactionCheck {
         self.on_fate(number, fate, now)
     }
 
-    /// The producer has asked for the commit or was told the outcome, or a reader has got a record.
+    /// Called when the producer requests the commit or learns the outcome, or when a reader receives a record.
     pub fn on_fate(&mut self, number: u32, fate: Fate, now: u64) -> Checked {
         let transaction = &mut self.transactions[number as usize];
         match (transaction.fate, fate) {
@@ -148,7 +151,7 @@ impl TransactionCheck {
         Ok(())
     }
 
-    /// A reader of committed records has got this value.
+    /// Called when a read-committed reader receives this value.
     pub fn on_record(
         &mut self,
         partition: PartitionId,
@@ -176,7 +179,7 @@ impl TransactionCheck {
         self.on_fate(tag.transaction, Fate::Committed, now)
     }
 
-    /// A fetch of a partition that keeps everything has covered these offsets, with so many records.
+    /// Called when a fetch from a partition that retains everything has covered `offsets` and returned `count` records.
     pub fn on_read(&mut self, partition: PartitionId, offsets: Range<u64>, count: usize) {
         self.reads.push((partition, offsets, count));
     }
@@ -202,7 +205,8 @@ impl TransactionCheck {
         self.on_record(partition, offset, value, asked_at)
     }
 
-    /// Checks a full read of all partitions, made when no transaction was unfinished. `found` has the offsets that it got.
+    /// Checks a full read of all partitions, made when all transactions were finished. `found` contains the offsets
+    /// that it returned.
     pub fn check_full_read(
         &self,
         found: &BTreeSet<(PartitionId, u64)>,
@@ -265,7 +269,7 @@ impl TransactionCheck {
         Ok(())
     }
 
-    /// Checks the records that a reader of committed ones gets from a restored broker.
+    /// Checks the records that a read-committed reader gets from a restored broker.
     pub fn check_restored(&self, found: &BTreeSet<Tag>) -> Checked {
         let numbers: BTreeSet<u32> = found.iter().map(|tag| tag.transaction).collect();
         for number in numbers {
@@ -289,7 +293,8 @@ impl TransactionCheck {
         Ok(())
     }
 
-    /// Checks that committed transactions have consumed exactly those records of a full read that lie below a group's offsets.
+    /// Checks that committed transactions have consumed exactly those records of a full read that are below a group's
+    /// offsets.
     pub fn check_consumed(
         &self,
         group: &'static str,
@@ -318,7 +323,7 @@ impl TransactionCheck {
             .count() as u64
     }
 
-    /// The offsets that committed transactions have left a group with.
+    /// A group's offsets as set by committed transactions.
     pub fn offsets_of(&self, name: &str) -> BTreeMap<PartitionId, u64> {
         let committed =
             self.transactions.iter().filter(|transaction| transaction.fate == Fate::Committed);

@@ -10,7 +10,7 @@ pub struct WorkCheck {
 }
 
 impl WorkCheck {
-    /// `work`: what the shard has counted in one step.
+    /// `work` is the amount that the shard counted in one step.
     pub fn on_step(&mut self, work: u64) -> Checked {
         self.looked += 1;
         if work > STEP_WORK_MAX {

@@ -1,8 +1,9 @@
-//! The state of a journalled file system over a device with a volatile cache.
+//! The state of a journaling file system on a device with a volatile cache.
 //!
-//! For each file: the bytes that reads see, the durable bytes, and the writes in between, each in flight, reported, or in
-//! doubt. Names become durable in order, by a sync of their folder; a size becomes durable by a flush. [`Files::loose`]
-//! lists all changes that a crash would keep or drop now, [`Files::crash`] decides about them.
+//! For each file, it tracks the bytes that reads see, the durable bytes, and the writes in between, each of which is in
+//! flight, reported as complete, or in doubt. Names become durable in order when their folder is fsynced, and a size
+//! becomes durable when the file is fsynced. [`Files::loose`] lists all changes that a crash could currently keep or
+//! drop, and [`Files::crash`] decides which survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,7 +20,7 @@ use crate::disk::step::{Content, InodeId, Step};
 enum Stage {
     InFlight,
     Reported,
-    /// Refused by the device, or given up by a flush that failed.
+    /// Refused by the device, or dropped by a failed fsync.
     InDoubt,
 }
 
@@ -34,19 +35,19 @@ struct Pending {
 #[derive(Clone, Debug)]
 struct Inode {
     directory: DirectoryId,
-    /// Both shared with images, and with one another, until a write makes them differ.
+    /// Both buffers are copy-on-write, shared with disk images and with each other.
     live: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
     size_durable: bool,
     /// Blocks that cannot be read until they are written again.
     bad: BTreeSet<u64>,
     pending: Vec<Pending>,
-    /// Live names, and open handles. Without any, the file's space is free.
+    /// Number of live names and open handles. When it reaches zero, the file's space is freed.
     links: u32,
     opens: u32,
 }
 
-/// A change of a name that no folder sync has covered.
+/// A name change whose folder has not been fsynced yet.
 #[derive(Clone, Debug)]
 enum NameChange {
     Add { place: DiskPath, inode: InodeId },
@@ -89,14 +90,14 @@ impl NameChange {
     }
 }
 
-/// A change that a crash would keep or drop.
+/// A change that a crash could keep or drop.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Loose {
-    /// One sector of one write. Kept ones of the same place apply in the order listed.
+    /// One sector of one write. Surviving sectors at the same position are applied in the order listed.
     Sector { inode: InodeId, write: u64, position: u64 },
-    /// The size of a new file; dropped, the file is empty.
+    /// The size of a new file. If it is dropped, the file is empty.
     Size { inode: InodeId },
-    /// The creation, renaming or removal of a name. A dropped one drops all later ones of its folder.
+    /// The creation, renaming or removal of a name. Dropping one also drops all later ones in its folder.
     Name { place: DiskPath },
 }
 
@@ -112,18 +113,18 @@ pub struct Files {
     inodes: BTreeMap<InodeId, Inode>,
     names: BTreeMap<DiskPath, InodeId>,
     durable_names: BTreeMap<DiskPath, InodeId>,
-    /// Changes of names that are not yet durable, by number.
+    /// Name changes that are not yet durable, by number.
     changes: BTreeMap<u64, NameChange>,
     changes_next: u64,
     folders: BTreeSet<DiskPath>,
     barriers: BTreeMap<u64, Barrier>,
-    /// Which file a write in flight or pending belongs to.
+    /// The file that each in-flight or pending write belongs to.
     writes: BTreeMap<u64, InodeId>,
     inodes_next: u32,
 }
 
 impl Files {
-    /// Loads an image: all of it is durable.
+    /// Loads a disk image, all of which is durable.
     pub fn load(image: &Image) -> Self {
         let mut files = Self { folders: image.folders.clone(), ..Self::default() };
         for (place, bytes) in &image.files {
@@ -169,7 +170,7 @@ impl Files {
         self.inodes.get(&inode).map_or(&[], |inode| &inode.live)
     }
 
-    /// The same, to keep. Copies nothing.
+    /// Returns the same bytes as a shared buffer that the caller can keep, without copying.
     pub fn live_shared(&self, inode: InodeId) -> Arc<Vec<u8>> {
         self.inodes.get(&inode).map(|inode| inode.live.clone()).unwrap_or_default()
     }
@@ -194,14 +195,14 @@ impl Files {
         &self.names
     }
 
-    /// Bytes that the files of a data directory reserve. A removed file's space is free at once.
+    /// Bytes reserved by the files in a data directory. A removed file's space is freed immediately.
     pub fn used_bytes(&self, directory: DirectoryId) -> u64 {
         let held = |inode: &&Inode| inode.directory == directory && inode.links + inode.opens > 0;
         let files = self.inodes.values().filter(held);
         files.map(|inode| inode.live.len() as u64).sum()
     }
 
-    /// The content of the writes that a running flush will make durable.
+    /// The content of the writes that an in-flight fsync will make durable.
     pub fn covered_by(&self, flush: u64) -> impl Iterator<Item = (u64, &Content)> {
         let (inode, covers) = match self.barriers.get(&flush) {
             Some(Barrier::Flush { inode, covers }) => (self.inodes.get(inode), covers.as_slice()),
@@ -267,7 +268,7 @@ impl Files {
         }
     }
 
-    /// All that a crash at this moment would decide, without what makes no difference.
+    /// Every change that a crash at this moment could keep or drop, except those that make no difference.
     pub fn loose(&self) -> Vec<Loose> {
         let mut loose = Vec::new();
         for change in self.changes.values() {
@@ -299,8 +300,8 @@ impl Files {
         loose
     }
 
-    /// The image after a crash that keeps what `keep` says, asked in the order of [`Files::loose`].
-    /// What makes no difference is not asked for.
+    /// Returns the disk image after a crash. `keep` decides which changes survive, and is called in the order of
+    /// [`Files::loose`]. It is not called for changes that make no difference.
     pub fn crash(&self, mut keep: impl FnMut(&Loose) -> bool) -> Image {
         let loose = self.loose();
         let mut cut: BTreeSet<DiskPath> = BTreeSet::new();
@@ -373,7 +374,7 @@ impl Files {
         self.file(inode).bad.insert(position);
     }
 
-    /// Whether the device gives this range.
+    /// Whether the device can read this range.
     pub fn is_readable(&self, inode: InodeId, range: Range<u64>) -> bool {
         self.inodes.get(&inode).is_none_or(|inode| inode.bad.range(range).next().is_none())
     }
@@ -483,7 +484,7 @@ impl Files {
         self.free_unused();
     }
 
-    /// Frees the files that no name, durable name, change of a name or handle leads to.
+    /// Frees the files that are not referenced by any name, durable name, name change or handle.
     fn free_unused(&mut self) {
         let unused = self.inodes.iter().filter(|(_, inode)| inode.links == 0 && inode.opens == 0);
         let unused: Vec<InodeId> = unused.map(|(id, _)| *id).collect();

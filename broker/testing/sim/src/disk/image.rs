@@ -9,7 +9,7 @@ use corelog_base::limits::BLOCK_BYTES;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Image {
     pub folders: BTreeSet<DiskPath>,
-    /// Shared with the disk that they were taken from, or were put on, until one of them changes.
+    /// Copy-on-write buffers, shared with the disk that they came from or were loaded onto.
     pub files: BTreeMap<DiskPath, Arc<Vec<u8>>>,
     /// Blocks that cannot be read until they are written again.
     pub bad: BTreeMap<DiskPath, BTreeSet<u64>>,
@@ -42,7 +42,7 @@ impl Image {
         Arc::make_mut(file)[bit / 8] ^= 1 << (bit % 8);
     }
 
-    /// The device does not give this block any more until it is written again.
+    /// Makes this block unreadable until it is written again.
     ///
     /// # Panics
     /// If there is no such file or block.
@@ -68,7 +68,7 @@ impl Image {
     }
 }
 
-/// The folder that a file or folder lies in; the data directory itself for a name without one.
+/// The parent folder of a file or folder, or the data directory itself for a top-level name.
 pub fn folder_of(place: &DiskPath) -> DiskPath {
     let path = place.path.rsplit_once('/').map_or("", |(folder, _)| folder);
     self::place(place.directory, path)

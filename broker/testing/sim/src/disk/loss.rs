@@ -1,4 +1,4 @@
-//! Faults of a data directory: a file or folder is removed, emptied, or replaced by an old copy.
+//! Data directory faults: a file or folder is removed, emptied, or replaced by an old copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::image::folder_of;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
     Removed,
-    /// The file, or each file in the folder, has no bytes any more.
+    /// The file, or each file in the folder, is truncated to zero length.
     Emptied,
     OldCopy,
 }
@@ -17,7 +17,7 @@ pub enum Loss {
 impl Loss {
     pub const ALL: [Self; 3] = [Self::Removed, Self::Emptied, Self::OldCopy];
 
-    /// Changes the file or folder at `target`. `old`: all files at an earlier time.
+    /// Applies the fault to the file or folder at `target`. `old` contains all files as of an earlier time.
     pub fn apply<T: Clone + Default>(
         self,
         target: &DiskPath,
@@ -40,7 +40,7 @@ pub fn targets<T>(files: &BTreeMap<DiskPath, T>) -> BTreeSet<DiskPath> {
     files.keys().flat_map(paths_to).collect()
 }
 
-/// The file and the folders that it lies in, without the data directory.
+/// The file and its ancestor folders, excluding the data directory.
 fn paths_to(place: &DiskPath) -> impl Iterator<Item = DiskPath> {
     let outwards = std::iter::successors(Some(place.clone()), |place| Some(folder_of(place)));
     outwards.take_while(|place| !place.path.is_empty())

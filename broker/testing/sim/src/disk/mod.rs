@@ -1,9 +1,9 @@
-//! A disk that loses unflushed data.
+//! A disk that loses data that was not fsynced.
 //!
-//! Enter at [`SimDisk`]: it starts a shard's orders and completes them in a second call, so that the caller chooses the
-//! time and the order of completions. The file system is modelled in [`files`], one [`step::Step`] at a time; a recorded
-//! list of steps is a trace, and each prefix of it can be crashed. A crash leaves an [`image::Image`], from which a new
-//! disk starts.
+//! Start reading at [`SimDisk`]. It starts a shard's disk requests in one call and completes them in another, so that
+//! the caller controls the timing and order of completions. The file system is modeled in [`files`], one [`step::Step`]
+//! at a time. A recorded list of steps is a trace, and a crash can be simulated after any prefix of it. A crash leaves
+//! an [`image::Image`], from which a new disk starts.
 
 pub mod files;
 pub mod image;
@@ -16,5 +16,5 @@ pub use image::Image;
 pub use orders::{Fault, SimDisk};
 pub use step::{Content, InodeId, Step};
 
-/// The unit that a power loss keeps or drops. Devices promise more; none must be believed.
+/// The unit that a power loss keeps or drops. Devices promise more, but none can be trusted to deliver it.
 pub const SECTOR_BYTES: usize = 512;

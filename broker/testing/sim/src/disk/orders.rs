@@ -1,8 +1,8 @@
-//! Carries out a shard's disk orders on [`Files`].
+//! Executes a shard's disk requests on [`Files`].
 //!
-//! [`SimDisk::start`] takes an order, [`SimDisk::finish`] completes it, with or without a fault; in between it is in
-//! flight. Breaking the contract of [`DiskOrder`] (a write beyond a file, an unaligned block, closing a file with an order
-//! in flight) panics.
+//! [`SimDisk::start`] accepts a request, which is then in flight until [`SimDisk::finish`] completes it, with or
+//! without a fault. Violating the contract of [`DiskOrder`] causes a panic: for example, writing past the end of a
+//! file, using an unaligned block, or closing a file with a request in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::disk::files::{Files, Loose};
 use crate::disk::image::{Image, name_of};
 use crate::disk::step::{Content, InodeId, Step};
 
-/// A fault of one order.
+/// A fault injected into one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// The order fails and says so. A refused write or flush leaves its bytes in doubt.
+    /// The request fails and reports the error. A refused write or fsync leaves its bytes in doubt.
     Refuse(DiskError),
-    /// A write reports success and reaches nothing.
+    /// A write reports success but writes nothing.
     Lose,
     /// A write reports success, and its bytes land `blocks` further on in the same file (wrapping around).
     Misdirect { blocks: u32 },
@@ -32,12 +32,12 @@ pub enum Fault {
 #[derive(Debug)]
 struct Started {
     order: DiskOrder,
-    /// Number of the write, flush or sync in [`Files`].
+    /// Number of the write, file fsync or folder fsync in [`Files`].
     id: u64,
 }
 
-/// The disks of one broker. Shards are told apart by `shard`, as operations and files are numbered
-/// by each shard for itself.
+/// One broker's disks. Methods take a `shard` argument, because each shard numbers its operations and files
+/// independently.
 #[derive(Debug, Default)]
 pub struct SimDisk {
     files: Files,
@@ -53,18 +53,18 @@ impl SimDisk {
         Self::default()
     }
 
-    /// A disk that holds the image, all of it durable.
+    /// Creates a disk that holds the image, all of it durable.
     pub fn load(image: &Image) -> Self {
         Self { files: Files::load(image), ..Self::default() }
     }
 
-    /// Records every step from now on. The trace starts at what the disk holds now.
+    /// Records every step from now on. The trace starts from the disk's current contents.
     pub fn record(&mut self) {
         self.trace = Some(Vec::new());
     }
 
-    /// The steps since [`SimDisk::record`]. Apply a prefix of them, one by one, to `Files::load` of the first
-    /// image, and ask that for what a crash would leave.
+    /// The steps since [`SimDisk::record`]. To find out what a crash would leave, apply a prefix of them, one by one,
+    /// to `Files::load` of the initial image, and crash the result.
     pub fn trace(&self) -> &[Step] {
         self.trace.as_deref().unwrap_or_default()
     }
@@ -78,19 +78,19 @@ impl SimDisk {
         &mut self.files
     }
 
-    /// The power fails now: `keep` decides each loose thing.
+    /// Cuts the power. `keep` decides whether each change that is not durable survives.
     pub fn crash(&self, keep: impl FnMut(&Loose) -> bool) -> Image {
         self.files.crash(keep)
     }
 
-    /// The image if everything were flushed: what a clean stop must leave.
+    /// The disk image if everything were fsynced, which is what a clean shutdown must leave.
     pub fn settled(&self) -> Image {
         let names = self.files.names().iter();
         let files = names.map(|(place, inode)| (place.clone(), self.files.live_shared(*inode)));
         Image { files: files.collect(), ..self.crash(|_| true) }
     }
 
-    /// Limits a data directory from now on. Without a limit it is never full.
+    /// Limits a data directory's capacity from now on. Without a limit, it never fills up.
     pub fn set_capacity(&mut self, directory: DirectoryId, bytes: u64) {
         self.capacity.insert(directory, bytes);
     }
@@ -100,12 +100,12 @@ impl SimDisk {
         capacity.saturating_sub(self.files.used_bytes(directory))
     }
 
-    /// The orders that are started and not finished.
+    /// The requests that have started but not finished.
     pub fn in_flight(&self) -> impl Iterator<Item = (u16, OpId, &DiskOrder)> {
         self.started.iter().map(|((shard, op), started)| (*shard, *op, &started.order))
     }
 
-    /// Returns the writes that a running flush will make durable: file, position and content.
+    /// Returns the writes that an in-flight fsync will make durable: file, position and content.
     pub fn covered_by(
         &self,
         shard: u16,
@@ -123,7 +123,7 @@ impl SimDisk {
         })
     }
 
-    /// An order that is started and not finished.
+    /// Returns a request that has started but not finished.
     pub fn order(&self, shard: u16, op: OpId) -> Option<&DiskOrder> {
         self.started.get(&(shard, op)).map(|started| &started.order)
     }
@@ -140,7 +140,7 @@ impl SimDisk {
         Some((self.files.name_of(inode)?, self.files.live(inode).len() as u64))
     }
 
-    /// Starts and finishes an order at once.
+    /// Starts a request and finishes it immediately.
     pub fn apply(&mut self, shard: u16, order: DiskOrder, memory: &mut SimMemory) -> DiskDone {
         let op = OpId(u64::MAX);
         self.start(shard, op, order, memory);
@@ -191,7 +191,7 @@ impl SimDisk {
     }
 
     /// # Panics
-    /// If the order is not in flight.
+    /// If the request is not in flight.
     pub fn finish(
         &mut self,
         shard: u16,
@@ -235,8 +235,8 @@ impl SimDisk {
         }
     }
 
-    /// Ends the process that gave the orders, while its machine goes on. Orders in `carried_out` are done, the other orders
-    /// in flight never happen. Unflushed writes stay in the cache.
+    /// Kills the process that submitted the requests, while its machine keeps running. Requests in `carried_out`
+    /// complete, and the other in-flight requests never happen. Writes that were not fsynced stay in the cache.
     pub fn abandon(&mut self, carried_out: &BTreeSet<(u16, OpId)>) {
         for (key, Started { order, id }) in std::mem::take(&mut self.started) {
             let is_done = carried_out.contains(&key);
@@ -261,7 +261,7 @@ impl SimDisk {
         }
     }
 
-    /// Carries out the part of an order that takes effect when it completes.
+    /// Executes the part of a request that takes effect on completion.
     fn carry_out(&mut self, shard: u16, order: DiskOrder, memory: &mut SimMemory) -> DiskDone {
         match order {
             DiskOrder::MakeFolder { place } => self.step(Step::MakeFolder { place }),
@@ -344,7 +344,7 @@ impl SimDisk {
     }
 
     fn open(&mut self, shard: u16, file: FileId, inode: InodeId) {
-        // A driver follows a rename for one handle only, and would take the file of the other one for lost.
+        // A driver tracks a rename for only one handle, and would consider the other handle's file lost.
         let has_handle = self.handles.values().any(|open| *open == inode);
         assert!(
             !has_handle,

@@ -1,10 +1,10 @@
-//! The steps of a file system's life, as a trace records them.
+//! The file system operations that a trace records.
 
 use std::sync::Arc;
 
 use corelog_base::io::disk::DiskPath;
 
-/// A file, whatever its name. Never reused.
+/// Identifies a file regardless of its name. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct InodeId(pub u32);
 
@@ -36,8 +36,8 @@ impl Content {
     }
 }
 
-/// One step. Writes, flushes and folder syncs take time, so that they start and end; the rest
-/// happens at once. `id`s tie an end to its start.
+/// One step. Writes, file fsyncs and folder fsyncs take time, so they have a start and an end, which share an `id`.
+/// Everything else happens instantly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     MakeFolder {
@@ -54,12 +54,12 @@ pub enum Step {
         position: u64,
         content: Content,
     },
-    /// Not `ok`: the device refused, and any part of the write may or may not be there.
+    /// If not `ok`, the device refused the write, and any part of it may or may not be on disk.
     WriteEnd {
         id: u64,
         ok: bool,
     },
-    /// The device reports success, and has done nothing: a fault that voids every promise.
+    /// The device reports success but has done nothing. This fault invalidates every guarantee.
     WriteLost {
         id: u64,
     },
@@ -67,8 +67,7 @@ pub enum Step {
         id: u64,
         inode: InodeId,
     },
-    /// Not `ok`: what the flush would have covered is in doubt for ever; a later flush that
-    /// succeeds does not cover it either.
+    /// If not `ok`, the writes that the fsync would have covered stay in doubt forever, even if a later fsync succeeds.
     FlushEnd {
         id: u64,
         ok: bool,

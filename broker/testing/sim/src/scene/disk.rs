@@ -1,4 +1,4 @@
-//! The disk: it works at once, unless it is held, full or broken.
+//! The simulated disk. It completes requests immediately, unless it is held, full or broken.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, DiskPath, ListedFile, OpId};
 use corelog_base::io::memory::Memory;
@@ -12,7 +12,7 @@ impl World {
         self.disk_bytes_max.saturating_sub(used as u64)
     }
 
-    /// Changes one byte behind each copy of these bytes on the disk. Returns the number of copies.
+    /// Corrupts the byte after each occurrence of `needle` on the disk. Returns the number of occurrences.
     pub fn corrupt(&mut self, needle: &[u8]) -> usize {
         let mut count = 0;
         for bytes in self.files.values_mut() {
@@ -29,12 +29,12 @@ impl World {
         count
     }
 
-    /// Returns the bytes of a file, to damage them.
+    /// Returns the bytes of a file, so that a test can damage them.
     pub fn file_mut(&mut self, path: &str) -> Option<&mut Vec<u8>> {
         self.files.iter_mut().find(|(place, _)| *place.path == *path).map(|(_, bytes)| bytes)
     }
 
-    /// The file of this name is not there any more. No process has it open.
+    /// Removes a file. No process may have it open.
     pub fn remove_file(&mut self, path: &str) {
         self.files.retain(|place, _| *place.path != *path);
     }
@@ -51,7 +51,7 @@ impl World {
         file.is_some_and(|place| place.path.starts_with(&folder))
     }
 
-    /// Completes the orders that the disk has held back.
+    /// Completes the requests that the disk has held back.
     pub fn release_disk(&mut self) {
         self.is_disk_held = false;
         while let Some((shard, op, order)) = self.held.pop_front() {

@@ -1,4 +1,4 @@
-//! Whole frames, as clients send and receive them.
+//! Complete frames, as clients send and receive them.
 
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -29,7 +29,7 @@ impl Frame {
         assert_eq!(self.kind, FrameKind::Error, "{self:?}");
         ErrorReply::decode(&self.control).unwrap()
     }
-    /// The base offset of an acknowledgment, or the code of a refusal.
+    /// The base offset of an acknowledgment, or the error code of a rejection.
     pub fn offset(&self) -> Result<Offset, ErrorCode> {
         match self.kind {
             FrameKind::Error => Err(self.error().code),
@@ -47,7 +47,7 @@ impl Frame {
 }
 
 impl World {
-    /// A connection that has said hello.
+    /// Opens a connection and completes the hello exchange.
     pub fn client(&mut self, shard: usize) -> Client {
         let client = self.connect(shard);
         self.ask(client, 1, &Hello::new("test"));
@@ -62,7 +62,7 @@ impl World {
         self.send(client, &bytes);
     }
 
-    /// All whole frames that have come.
+    /// Takes all complete frames received so far.
     pub fn take(&mut self, client: Client) -> Vec<Frame> {
         let inbox = std::mem::take(&mut self.link(client).inbox);
         let mut frames = Vec::new();
@@ -80,14 +80,14 @@ impl World {
         frames
     }
 
-    /// The only frame that has come.
+    /// Takes the received frame, of which there must be exactly one.
     pub fn take_one(&mut self, client: Client) -> Frame {
         let mut frames = self.take(client);
         assert_eq!(frames.len(), 1, "{frames:?}");
         frames.remove(0)
     }
 
-    /// Sends a request and returns its reply, which must come at once and alone.
+    /// Sends a request and returns its reply, which must arrive immediately and be the only frame.
     pub fn call(&mut self, client: Client, correlation: u64, message: &impl Message) -> Frame {
         self.ask(client, correlation, message);
         self.take_one(client)
@@ -112,7 +112,7 @@ impl World {
         TopicDescribeReply::decode(&frame.control).expect("a reply").topic
     }
 
-    /// Where a partition of this client's shard ends.
+    /// Returns the high watermark of a partition on this client's shard.
     pub fn committed_end(&mut self, client: Client, partition: PartitionId) -> u64 {
         let query = OffsetsQuery::bounds(partition);
         self.ask(client, 4, &Offsets { partitions: vec![query] });
@@ -142,7 +142,7 @@ impl World {
     }
 }
 
-/// One batch of `count` records that say `text`.
+/// Builds a batch of `count` records that contain `text`.
 pub fn batch(text: &str, count: u32) -> Vec<u8> {
     let mut builder = BatchBuilder::new(8 << 20, 10_000);
     for _ in 0..count {
@@ -163,7 +163,7 @@ pub fn topic_create(name: &str, partitions: u32) -> TopicCreate {
     TopicCreate { name: name.into(), settings, configs: Vec::new(), timeout_ms: 0 }
 }
 
-/// A frame with any content under a valid header.
+/// Builds a frame with a valid header and arbitrary content.
 pub fn frame(kind: FrameKind, correlation: u64, control: &[u8], payload: &[u8]) -> Vec<u8> {
     let header = FrameHeader::new(kind, correlation, control, payload.len());
     let mut bytes = [&header.encode(), control].concat();

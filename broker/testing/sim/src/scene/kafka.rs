@@ -20,7 +20,7 @@ impl World {
         self.send(client, &encode_request(request, version, correlation, "test"));
     }
 
-    /// Takes the oldest response that has come, with its correlation id.
+    /// Takes the oldest received response, with its correlation id.
     pub fn kafka_take<R: Api>(
         &mut self,
         client: Client,
@@ -30,7 +30,7 @@ impl World {
         Some(decode_response::<R>(&message, version).expect("a valid response"))
     }
 
-    /// Sends a request and returns its response, which must come at once.
+    /// Sends a request and returns its response, which must arrive immediately.
     pub fn kafka_call<R: Api>(&mut self, client: Client, version: i16, request: &R) -> R::Response {
         self.kafka_ask(client, version, 1, request);
         let (correlation, response) = self.kafka_take::<R>(client, version).expect("a response");
@@ -39,14 +39,14 @@ impl World {
     }
 }
 
-/// A request with `acks=all` and one native batch, for the versions up to 12.
+/// A request with `acks=all` and one native batch, for versions up to 12.
 pub fn kafka_produce(topic: &str, index: i32, batch: &[u8]) -> ProduceRequest {
     let partition_data = vec![ProduceRequestPartition { index, records: records_of(batch) }];
     let topic = ProduceRequestTopic { name: topic.into(), partition_data, ..Default::default() };
     ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data: vec![topic] }
 }
 
-/// A request for one partition that does not wait, for the versions up to 12.
+/// A fetch request for one partition that does not wait for records, for versions up to 12.
 pub fn kafka_fetch(topic: &str, partition: i32, fetch_offset: i64) -> FetchRequest {
     let partitions = vec![FetchRequestPartition {
         partition,

@@ -1,4 +1,4 @@
-//! Connections: bytes on their way to a shard, and those that it has sent.
+//! Connections: the bytes in flight to a shard, and the bytes that the shard has sent.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,31 +17,31 @@ pub const CLIENT_ADDRESS: [u8; 16] = [1; 16];
 /// A client's end of a connection.
 #[derive(Debug, Default)]
 pub struct Link {
-    /// Sent and not read by the shard yet.
+    /// Bytes that were sent but not yet read by the shard.
     outbox: VecDeque<u8>,
-    /// Received and not taken yet.
+    /// Bytes that were received but not yet taken.
     pub(super) inbox: Vec<u8>,
     pub(super) target: Option<Piece>,
     pub(super) is_shared: bool,
     pub is_closed: bool,
-    /// The client does not read: sends stay with the driver.
+    /// Whether the client has stopped reading, so that sends stay pending in the driver.
     pub is_stalled: bool,
     pub(super) stalled: VecDeque<Vec<Piece>>,
     /// Bytes of the oldest stalled send that the client has read.
     read_bytes: usize,
     pub generation: u32,
-    /// Times that the shard has got bytes of this client.
+    /// Number of times that the shard has received bytes from this client.
     pub reads: u64,
 }
 
-/// A client: its shard and its place there.
+/// Identifies a client by its shard and its connection slot on that shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Client {
     pub shard: usize,
     pub link: usize,
 }
 
-/// A connection that a shard wants, and that is not answered yet.
+/// A shard's outgoing connection attempt that is still pending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Dial {
     pub shard: usize,
@@ -78,12 +78,12 @@ impl World {
         false
     }
 
-    /// A connection of which nothing has been said yet.
+    /// Opens a connection without sending anything.
     pub fn connect(&mut self, shard: usize) -> Client {
         self.connect_from(shard, CLIENT_ADDRESS, Transport::Plain)
     }
 
-    /// Like [`connect`](Self::connect), after a TLS handshake that has proved `transport`.
+    /// Like [`connect`](Self::connect), but after a TLS handshake that has established `transport`.
     pub fn connect_with(&mut self, shard: usize, transport: Transport) -> Client {
         self.connect_from(shard, CLIENT_ADDRESS, transport)
     }
@@ -100,7 +100,7 @@ impl World {
         client
     }
 
-    /// A connection to the port for Kafka's protocol.
+    /// Opens a connection to the Kafka port.
     pub fn connect_kafka(&mut self, shard: usize) -> Client {
         self.connect_kafka_with(shard, Transport::Plain)
     }
@@ -112,31 +112,31 @@ impl World {
         client
     }
 
-    /// Returns the dials of the shards since the last call.
+    /// Returns the shards' connection attempts since the last call.
     pub fn take_dials(&mut self) -> Vec<Dial> {
         std::mem::take(&mut self.dials)
     }
 
-    /// Connects a dial. Returns the other end of the connection.
+    /// Accepts a connection attempt. Returns the other end of the connection.
     pub fn answer_dial(&mut self, dial: Dial) -> Client {
         let (client, conn) = self.new_link(dial.shard);
         self.tell(dial.shard, Event::Dialed { dial: dial.dial, conn: Some(conn) });
         client
     }
 
-    /// Refuses a dial, as a port without a listener does.
+    /// Refuses a connection attempt, as a port without a listener does.
     pub fn refuse_dial(&mut self, dial: Dial) {
         self.tell(dial.shard, Event::DialRefused { dial: dial.dial });
     }
 
-    /// No answer comes.
+    /// Drops a connection attempt without responding.
     pub fn drop_dial(&mut self, dial: Dial) {
         self.tell(dial.shard, Event::Dialed { dial: dial.dial, conn: None });
     }
 
     fn new_link(&mut self, shard: usize) -> (Client, Conn) {
         let links = &mut self.nodes[shard].links;
-        // Places are used again, as a driver does; the shard has heard of the end of the one before.
+        // Slots are reused, as in a real driver. The shard already knows that the previous connection has closed.
         let at = links.iter().position(|link| link.is_closed).unwrap_or(links.len());
         let generation = links.get(at).map_or(1, |link| link.generation + 1);
         let link = Link { generation, ..Link::default() };
@@ -160,7 +160,7 @@ impl World {
         self.run();
     }
 
-    /// Bytes on their way, to be read at the next [`run`](Self::run).
+    /// Queues bytes for the shard to read at the next [`run`](Self::run).
     pub fn queue(&mut self, client: Client, bytes: &[u8]) {
         self.link(client).outbox.extend(bytes);
     }
@@ -188,7 +188,7 @@ impl World {
         self.events.push_back((shard, Event::Closed { conn }));
     }
 
-    /// The client reads again.
+    /// The client resumes reading.
     pub fn unstall(&mut self, client: Client) {
         self.link(client).is_stalled = false;
         while !self.link(client).stalled.is_empty() {
@@ -222,7 +222,8 @@ impl World {
         count
     }
 
-    /// The client reads the oldest stalled send. Returns its bytes. The shard learns of it at the next [`run`](Self::run).
+    /// The client reads the oldest stalled send. Returns its size in bytes. The shard is notified at the next
+    /// [`run`](Self::run).
     pub fn complete_stalled_send(&mut self, client: Client) -> usize {
         let node = &mut self.nodes[client.shard];
         let link = &mut node.links[client.link];

@@ -1,4 +1,5 @@
-//! A broker with a cluster key, and logins to it. There is no TLS here: a test states what the handshake has proved.
+//! A broker with a cluster key, and logins to it. There is no real TLS here: a test specifies the outcome of the
+//! handshake.
 
 use std::sync::LazyLock;
 
@@ -29,7 +30,7 @@ pub const ADMIN: &str = "admin";
 /// The password of every user, so that a test program runs PBKDF2 only once for each mechanism.
 pub const PASSWORD: &str = "correct horse";
 
-/// The randomness of every client's nonce.
+/// The random bytes of every client's nonce.
 const CLIENT_RANDOM: [u8; 16] = [9; 16];
 
 fn salted_password(mechanism: Mechanism) -> &'static SaltedPassword {
@@ -49,7 +50,7 @@ pub fn verifier(mechanism: Mechanism) -> Verifier {
     salted_password(mechanism).verifier()
 }
 
-/// Settings of a broker that takes every mechanism under TLS, and none without.
+/// Settings of a broker that accepts every mechanism over TLS, and none without TLS.
 pub fn security() -> SecurityConfig {
     SecurityConfig {
         cluster_secret: Secret::new([2; 32]),
@@ -63,7 +64,7 @@ pub fn security() -> SecurityConfig {
     }
 }
 
-/// A token that the scene takes for well signed. The driver checks real signatures, and has its own tests.
+/// A token that the scene treats as validly signed. The driver checks real signatures, and has its own tests.
 pub fn token(subject: &str, expires_at: Wall) -> String {
     format!("{}.{subject}", expires_at.0)
 }
@@ -73,7 +74,7 @@ fn verify_token(token: &str) -> Option<Verdict> {
     Some(Verdict::Token { subject: subject.into(), expires_at: Wall(expires_at.parse().ok()?) })
 }
 
-/// Answers a challenge. [`PASSWORD`] costs no PBKDF2.
+/// Responds to a challenge. With [`PASSWORD`], this does not need to run PBKDF2.
 pub fn respond(
     exchange: &mut ClientExchange,
     mechanism: Mechanism,
@@ -85,7 +86,7 @@ pub fn respond(
 }
 
 impl Frame {
-    /// The bytes of an `AuthChallenge`, or the code of a refusal.
+    /// The bytes of an `AuthChallenge`, or the error code of a rejection.
     pub fn challenge(&self) -> Result<Vec<u8>, ErrorCode> {
         match self.kind {
             FrameKind::AuthChallenge => {
@@ -95,7 +96,7 @@ impl Frame {
         }
     }
 
-    /// A `HelloReply`, or the code of a refusal.
+    /// A `HelloReply`, or the error code of a rejection.
     pub fn login(&self) -> Result<HelloReply, ErrorCode> {
         match self.kind {
             FrameKind::HelloReply => Ok(HelloReply::decode(&self.control).expect("a reply")),
@@ -110,14 +111,14 @@ impl World {
         Self::with(shards, |config| config.security = Some(security()))
     }
 
-    /// A connection of the holder of the cluster key.
+    /// Opens a connection that is authenticated by the cluster key.
     pub fn superuser(&mut self, shard: usize) -> Client {
         let client = self.connect_with(shard, Transport::ClusterKey(KeyHolder::Superuser));
         self.call(client, 1, &Hello::new("test")).login().expect("the superuser needs no login");
         client
     }
 
-    /// Changes users, rules or roles as the superuser.
+    /// Changes users, ACL rules or roles as the superuser.
     pub fn change_access(&mut self, edits: &[AccessEdit]) {
         let client = self.superuser(0);
         let frame = self.call(client, 2, &AccessChange { edits: edits.to_vec() });
@@ -141,7 +142,7 @@ impl World {
         client
     }
 
-    /// Sends `hello` with SCRAM, makes the whole exchange, and checks the broker's proof.
+    /// Sends `hello` with SCRAM, runs the whole exchange, and checks the broker's proof.
     pub fn log_in(
         &mut self,
         client: Client,
@@ -162,7 +163,7 @@ impl World {
         Ok(reply)
     }
 
-    /// A connection of a Kafka client that has logged in as this user.
+    /// A Kafka client connection that has logged in as this user.
     pub fn kafka_user(&mut self, shard: usize, name: &str) -> Client {
         let client = self.connect_kafka_with(shard, Transport::Tls);
         let response = self.kafka_log_in(client, Mechanism::Sha256, name, PASSWORD);
@@ -170,7 +171,7 @@ impl World {
         client
     }
 
-    /// Makes a whole exchange of SCRAM in Kafka's protocol, and returns the last response.
+    /// Runs a whole SCRAM exchange over the Kafka protocol, and returns the last response.
     pub fn kafka_log_in(
         &mut self,
         client: Client,
@@ -188,7 +189,7 @@ impl World {
         response
     }
 
-    /// Sends SaslHandshake and the first message of the mechanism, and returns the response to that.
+    /// Sends SaslHandshake and the mechanism's first message, and returns the response to the latter.
     pub fn kafka_sasl(
         &mut self,
         client: Client,
@@ -201,7 +202,7 @@ impl World {
         self.kafka_call(client, 2, &SaslAuthenticateRequest { auth_bytes })
     }
 
-    /// Carries out `Effect::Verify`.
+    /// Executes `Effect::Verify`.
     pub(super) fn verify(&mut self, shard: usize, conn: Conn, credential: &Credential) {
         let verdict = match credential {
             Credential::Password(check) => check.run(),

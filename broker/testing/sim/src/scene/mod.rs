@@ -1,5 +1,5 @@
-//! A broker of a few shards on one thread, with a disk that works at once unless it is held, and
-//! clients that are lists of bytes. No chance in it: for that there is the simulator.
+//! A broker with a few shards on one thread. Its disk completes requests immediately unless it is held, and its clients
+//! are plain byte buffers. Nothing here is random; use the simulator for randomized testing.
 
 mod disk;
 mod frames;
@@ -40,7 +40,7 @@ pub const INCARNATION: Incarnation = Incarnation(7);
 
 pub type Files = BTreeMap<DiskPath, Vec<u8>>;
 
-/// Returns the result of an order to the bucket, or `None` to let the bucket carry it out.
+/// Returns the result of a bucket request, or `None` to let the bucket execute the request.
 pub type BucketFault = Box<dyn FnMut(&BucketOrder) -> Option<BucketResult>>;
 
 pub struct Node {
@@ -62,32 +62,32 @@ pub struct World {
     /// The disk. A test may change it while no process runs.
     pub files: Files,
     events: VecDeque<(usize, Event)>,
-    /// Completions wait here while the disk is held.
+    /// Whether the disk is held, which delays its completions.
     pub is_disk_held: bool,
-    /// While the disk is held: holds only orders for files of this lane.
+    /// If set, a held disk holds back only the requests for this lane's files.
     pub held_lane: Option<LaneId>,
     held: VecDeque<(usize, OpId, DiskOrder)>,
-    /// Duration of each flush. With it, a test can count the flushes that a request waits for in a row.
+    /// Duration of each fsync. It lets a test count how many consecutive fsyncs a request waits for.
     pub flush_time: Nanos,
-    /// The flushes in progress, each with the time of its completion. Oldest first.
+    /// The fsyncs in progress with their completion times, oldest first.
     flushes: VecDeque<(Monotonic, usize, OpId)>,
     pub fail_writes: bool,
-    /// Capacity of the disk. Less than its present content means that nothing more fits.
+    /// Capacity of the disk. If it is below the current usage, nothing more can be written.
     pub disk_bytes_max: u64,
     config: Box<dyn Fn(&mut ShardConfig)>,
-    /// The owner of this world answers its dials.
+    /// Whether the owner of this world handles its connection attempts.
     pub is_networked: bool,
     dials: Vec<Dial>,
-    /// While present, the results of `Effect::Verify` wait here, each with its shard.
+    /// If set, the results of `Effect::Verify` are held here, each with its shard.
     pub held_verdicts: Option<Vec<(usize, Event)>>,
     /// The events that the shards have reported for the audit log.
     pub audit: Vec<AuditEvent>,
-    /// While present, the tasks of `Effect::Offload` wait here, each with its shard.
+    /// If set, the tasks of `Effect::Offload` are held here, each with its shard.
     pub held_tasks: Option<Vec<(usize, Task)>>,
     pub bucket: SimBucket,
-    /// While present, orders to the bucket wait here, each with its shard.
+    /// If set, bucket requests are held here, each with its shard.
     pub held_bucket_orders: Option<Vec<(usize, PendingOrder)>>,
-    /// If present, this carries out the orders to the bucket.
+    /// If set, this hook intercepts the bucket requests.
     pub bucket_fault: Option<BucketFault>,
     /// The most work that a shard has counted in one step.
     pub step_work_max: u64,
@@ -169,14 +169,14 @@ impl World {
         self.run();
     }
 
-    /// The process ends without a word, and another starts with this many shards.
+    /// Kills the process, and starts a new one with this many shards.
     pub fn crash_and_restart(&mut self, shards: u16) {
         self.crash();
         self.make_nodes(shards);
         self.start();
     }
 
-    /// The process ends without a word. What the disk has done stays.
+    /// Kills the process. Whatever the disk has completed is kept.
     pub fn crash(&mut self) {
         self.nodes.clear();
         self.events.clear();
@@ -186,7 +186,7 @@ impl World {
         self.held_bucket_orders.iter_mut().for_each(Vec::clear);
     }
 
-    /// The disk is empty from now on. Of a broker that does not run.
+    /// Erases the disk. The broker must not be running.
     pub fn wipe(&mut self) {
         assert!(self.nodes.is_empty());
         self.files.clear();
@@ -202,7 +202,7 @@ impl World {
         self.run_until(|_| false);
     }
 
-    /// As [`run`](Self::run), but stops after the step that makes a condition true.
+    /// Like [`run`](Self::run), but stops after the step that makes a condition true.
     pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Self) -> bool) {
         for _ in 0..1_000_000 {
             if is_reached(self) {
@@ -217,7 +217,7 @@ impl World {
         panic!("the shards never come to rest");
     }
 
-    /// Lets time pass, waking the shards when they asked to be.
+    /// Advances time, waking each shard at the time that it requested.
     pub fn pass(&mut self, length: Nanos) {
         let end = self.now.monotonic + length;
         self.run();
@@ -228,13 +228,13 @@ impl World {
         self.advance(end - self.now.monotonic);
     }
 
-    /// When the first of the shards asked to be woken, or a flush completes.
+    /// The earliest time at which a shard wants to be woken or an fsync completes.
     pub fn next_wake(&self) -> Option<Monotonic> {
         let flush = self.flushes.front().map(|(at, ..)| *at);
         self.nodes.iter().filter_map(|node| node.wake).chain(flush).min()
     }
 
-    /// Wakes the one that asked for the earliest time, if any did.
+    /// Wakes the shard with the earliest requested wake time, if any.
     pub fn wake(&mut self) {
         let now = self.now.monotonic;
         if let Some((_, shard, op)) = self.flushes.pop_front_if(|(at, ..)| *at <= now) {
@@ -314,7 +314,7 @@ impl World {
             }
             Effect::Dial { dial, address, shard: wanted, .. } => match self.is_networked {
                 true => self.dials.push(Dial { shard, dial, address, wanted }),
-                // A world of its own has no other broker.
+                // A standalone world has no other brokers.
                 false => self.events.push_back((shard, Event::Dialed { dial, conn: None })),
             },
             Effect::Verify { conn, credential, .. } => self.verify(shard, conn, &credential),
@@ -347,20 +347,20 @@ impl World {
         }
     }
 
-    /// Does the work of a shard's helper thread. The shard learns of it at the next [`run`](Self::run).
+    /// Does the work of a shard's helper thread. The shard is notified at the next [`run`](Self::run).
     pub fn run_task(&mut self, shard: usize, task: Task) {
         task.run();
         self.events.push_back((shard, Event::Offloaded));
     }
 
-    /// The shard learns of the result at the next [`run`](Self::run).
+    /// The shard receives the result at the next [`run`](Self::run).
     pub fn complete_bucket_order(&mut self, shard: usize, pending: &PendingOrder) {
         let faulty = self.bucket_fault.as_mut().and_then(|fault| fault(&pending.order));
         let result = faulty.unwrap_or_else(|| self.bucket.execute(&pending.order, self.now.wall));
         self.events.push_back((shard, Event::Bucket { op: pending.op, result: Box::new(result) }));
     }
 
-    /// Changes a shard without an event, and carries out its effects. Returns false if a message could not be sent.
+    /// Modifies a shard without an event, and executes its effects. Returns false if a message could not be sent.
     pub fn intervene(&mut self, shard: usize, intervention: Intervention<'_>) -> bool {
         let node = &mut self.nodes[shard];
         let mut effects = std::mem::take(&mut node.effects);
@@ -370,7 +370,7 @@ impl World {
         is_sent
     }
 
-    /// Returns the faults of groups, queues and transactions that the shards report for the broker's health.
+    /// Returns the group, queue and transaction faults that the shards report to the broker's health checks.
     pub fn consumer_faults(&mut self) -> Vec<Fault> {
         let mut faults = Vec::new();
         for node in &mut self.nodes {
@@ -391,7 +391,7 @@ impl World {
         found.expect("a counter of this name")
     }
 
-    /// Commits of all the shard's lanes.
+    /// Number of write groups across all of the shard's lanes.
     pub fn commits(&self, shard: usize) -> u64 {
         let lanes = self.nodes[shard].shard.lane_counters();
         lanes.map(|(_, counters)| counters.commits).sum()

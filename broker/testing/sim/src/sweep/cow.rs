@@ -1,8 +1,8 @@
-//! A disk without latency or faults, whose images share their bytes: to recover from a million
-//! images that differ in a few sectors, without copying any.
+//! A copy-on-write disk without latency or faults. Its images share their bytes, so a sweep can recover from a million
+//! images that differ in a few sectors without copying any of them.
 //!
-//! A file is a shared base and the blocks that differ from it. [`CowDisk`] carries an order out when it
-//! finishes; all it holds counts as durable. Crashes are the business of `crate::disk`.
+//! A file consists of a shared base and the blocks that differ from it. [`CowDisk`] executes a request when the request
+//! completes, and treats all its contents as durable. Crashes are modeled by `crate::disk`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ enum Block {
 #[derive(Clone, Debug)]
 struct CowFile {
     bytes: u64,
-    /// May be shorter than the file: the rest is zeros.
+    /// May be shorter than the file, in which case the rest is zeros.
     base: Arc<Vec<u8>>,
     /// Changed blocks by number.
     blocks: BTreeMap<u32, Block>,
@@ -49,7 +49,7 @@ impl CowFile {
     }
 }
 
-/// An image whose clones share all blocks that do not differ.
+/// A disk image whose clones share all unchanged blocks.
 #[derive(Clone, Default, Debug)]
 pub struct CowImage {
     folders: Arc<BTreeSet<DiskPath>>,
@@ -97,12 +97,12 @@ impl CowImage {
     }
 }
 
-/// A disk over such an image.
+/// A disk backed by a `CowImage`.
 #[derive(Debug, Default)]
 pub struct CowDisk {
     folders: Arc<BTreeSet<DiskPath>>,
     names: BTreeMap<DiskPath, usize>,
-    /// Never shrinks: an unlinked file may still be open.
+    /// Never shrinks, because an unlinked file may still be open.
     files: Vec<CowFile>,
     handles: Vec<(FileId, usize)>,
     started: Vec<(OpId, DiskOrder)>,
@@ -115,7 +115,7 @@ impl CowDisk {
         Self { folders: image.folders.clone(), names: names.collect(), files, ..Self::default() }
     }
 
-    /// Returns the present content of the disk.
+    /// Returns the current contents of the disk.
     pub fn image(&self) -> CowImage {
         let files =
             self.names.iter().map(|(place, index)| (place.clone(), self.files[*index].clone()));

@@ -1,5 +1,5 @@
-//! Every crash of a life: after each of its steps, with every choice (or a sample of the choices) of the unflushed changes
-//! that the disk keeps.
+//! Crashes a recorded run of a log after each of its steps. At each step, it tries every subset (or a sample of the
+//! subsets) of the unsynced changes that the disk might keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,32 +13,33 @@ use crate::sweep::cow::CowImage;
 use crate::sweep::life::{Life, Trial};
 use crate::sweep::survey::Survey;
 
-/// How much is tried.
+/// How thorough a sweep is.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// Up to this many loose things, every subset is tried.
+    /// With up to this many unsynced changes, every subset is tried.
     pub exhaustive_max: usize,
-    /// Beyond it: none, all, each alone left out, whole writes, and so many random subsets.
+    /// Number of random subsets to try above that limit. The sweep then also tries keeping nothing, everything, all but
+    /// one change, and whole writes.
     pub samples: usize,
-    /// Every so many different images of a life, the recovery is crashed, too, at each of its steps. Never if 0.
+    /// For every nth distinct image of a run, the recovery is also crashed at each of its steps. 0 disables this.
     pub nest_every: usize,
-    /// How often a recovery is crashed within a recovery.
+    /// How deeply crashes during recovery are nested.
     pub nest_depth: u32,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Count {
     pub lives: u64,
-    /// Moments of crash.
+    /// Number of crash points.
     pub prefixes: u64,
-    /// Crashes: moments and choices.
+    /// Number of crashes, each a combination of a crash point and a subset of changes.
     pub crashes: u64,
-    /// Different images among them, each of which was recovered three times.
+    /// Number of distinct images that the crashes produced. Each was recovered three times.
     pub images: u64,
     /// Recoveries that were crashed at each of their own steps.
     pub recoveries_crashed: u64,
     pub loose_max: u64,
-    /// Images whose recovery dropped commits.
+    /// Images whose recovery dropped write groups.
     pub truncated: u64,
 }
 
@@ -70,10 +71,10 @@ impl fmt::Display for Count {
     }
 }
 
-/// The unflushed changes that a crash keeps. Names an image among those with the same durable bytes.
+/// The unsynced changes that survive a crash. Identifies an image among those with the same durable bytes.
 type Kept = Vec<(u8, u64, u64)>;
 
-/// Crashes the trial everywhere. The error names the moment and the choice.
+/// Crashes the trial at every step. The error names the crash point and the changes that were kept.
 pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Checked<()> {
     let mut random = Random::new(seed);
     let mut files = Files::load(&trial.first);
@@ -137,7 +138,7 @@ pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Ch
     Ok(())
 }
 
-/// Recovers the image on a disk that records, and crashes that.
+/// Recovers the image on a recording disk, and then crashes that recovery at every step.
 fn crash_the_recovery(
     trial: &Trial,
     image: &CowImage,
@@ -150,13 +151,13 @@ fn crash_the_recovery(
     life.rig.settle()?;
     let inner = life.end("its recovery");
     count.recoveries_crashed += 1;
-    // Deeper levels would multiply: fewer recoveries of a recovery are crashed again.
+    // The work multiplies with each level, so nested recoveries are crashed less often.
     let nest_every = effort.nest_every * 16 + 1;
     let effort = Effort { nest_depth: effort.nest_depth - 1, nest_every, ..*effort };
     sweep(&inner, &effort, seed, count)
 }
 
-/// Whether the same choice of unflushed changes gives another image after this step.
+/// Whether keeping the same unsynced changes produces a different image after this step.
 fn changes_durable_state(step: &Step) -> bool {
     !matches!(
         step,
@@ -188,7 +189,7 @@ fn describe(step: &Step) -> String {
     }
 }
 
-/// Returns the choices of unflushed changes to keep, one for each crash at this moment.
+/// Returns the subsets of unsynced changes to keep, one for each crash at this crash point.
 fn choices(loose: &[Loose], effort: &Effort, random: &mut Random) -> BTreeSet<Vec<bool>> {
     let count = loose.len();
     let mut choices = BTreeSet::new();
@@ -198,13 +199,13 @@ fn choices(loose: &[Loose], effort: &Effort, random: &mut Random) -> BTreeSet<Ve
     }
     choices.insert(vec![false; count]);
     choices.insert(vec![true; count]);
-    // Large writes of one kind: a few of their sectors stand for all.
+    // The sectors of large writes are all alike, so a few of them represent the rest.
     let stride = count.div_ceil(32);
     for one in (0..count).step_by(stride) {
         choices.insert(subset(count, |at| at != one));
         choices.insert(subset(count, |at| at == one));
     }
-    // Whole writes, in any combination: commits overtake each other.
+    // Keep whole writes in any combination, because write groups can overtake each other.
     let group = |loose: &Loose| match loose {
         Loose::Sector { write, .. } => (0, *write),
         Loose::Size { inode } => (1, u64::from(inode.0)),
@@ -219,7 +220,7 @@ fn choices(loose: &[Loose], effort: &Effort, random: &mut Random) -> BTreeSet<Ve
         choices.insert(subset(count, |at| bits >> (number(at) % 64) & 1 == 1));
     }
     for sample in 0..effort.samples {
-        // Few, half, and most.
+        // Keep few, half or most of the changes.
         let keep = [1, 4, 7][sample % 3];
         choices.insert(subset(count, |_| random.chance(keep, 8)));
     }

@@ -1,4 +1,5 @@
-//! The entries given to a log and its answers, with the moment of each, and the comparison with the result of a recovery.
+//! Records the entries appended to a log and the log's responses, each with its step, and compares them with the result
+//! of a recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +10,11 @@ use crate::sweep::Checked;
 use crate::sweep::rig::Seen;
 use crate::sweep::survey::Survey;
 
-/// An entry that the log has taken.
+/// An entry that the log has accepted.
 #[derive(Clone, Debug)]
 pub struct Given {
     pub seen: Seen,
-    /// How many steps the disk had made by then.
+    /// Number of disk steps at the time of the append.
     pub appended_at: usize,
 }
 
@@ -21,18 +22,18 @@ pub struct Given {
 pub struct ExpectedRecords {
     /// Appended entries.
     given: BTreeMap<Lsn, Given>,
-    /// Steps of the disk, and through which LSN everything was acknowledged durable then.
+    /// Pairs of a disk step count and the LSN up to which everything had been acknowledged as durable by then.
     acknowledged: Vec<(usize, Lsn)>,
-    /// CRCs of bodies that were refused: the caller was told that they are nowhere.
+    /// CRCs of rejected bodies. The caller was promised that these are not stored.
     refused: BTreeSet<u32>,
-    /// Stored bytes that retention must leave to a partition.
+    /// Stored bytes that retention must keep for each partition.
     retention: BTreeMap<PartitionId, u64>,
-    /// Where partitions began when this life did.
+    /// The log start offset of each partition at the beginning of this run.
     starts: BTreeMap<PartitionId, Offset>,
 }
 
 impl ExpectedRecords {
-    /// Takes the result of a survey as the state that must not change any more.
+    /// Uses the result of a survey as the state that must not change anymore.
     pub fn from_survey(survey: &Survey) -> Self {
         let given = survey.entries().into_iter().map(|seen| {
             let given = Given { seen: seen.clone(), appended_at: 0 };
@@ -60,7 +61,7 @@ impl ExpectedRecords {
         self.acknowledged.push((step, through));
     }
 
-    /// Whole batches beyond the newest `bytes` of the partition may go.
+    /// Allows retention to delete whole batches beyond the partition's newest `bytes`.
     pub fn retain(&mut self, partition: PartitionId, bytes: u64) {
         self.retention.insert(partition, bytes);
     }
@@ -77,12 +78,12 @@ impl ExpectedRecords {
         self.refused.len()
     }
 
-    /// Through which LSN everything was acknowledged when the disk had made `steps` steps.
+    /// Returns the LSN up to which everything had been acknowledged after `steps` disk steps.
     pub fn acknowledged_at(&self, steps: usize) -> Option<Lsn> {
         self.acknowledged.iter().rev().find(|(step, _)| *step <= steps).map(|(_, lsn)| *lsn)
     }
 
-    /// The greatest offset that retention may have moved the log start to.
+    /// The highest log start offset that retention may have set.
     fn log_start_max(&self, partition: PartitionId, steps: usize) -> Offset {
         let first = self.starts.get(&partition).copied().unwrap_or_default();
         let Some(keep) = self.retention.get(&partition) else {
@@ -99,8 +100,8 @@ impl ExpectedRecords {
         first
     }
 
-    /// Compares with what a recovery found after `steps` steps and a crash. Nothing is corrupt after a mere
-    /// crash, so that nothing may be missing.
+    /// Checks what recovery found after a crash at `steps` steps. A crash alone corrupts nothing, so nothing may be
+    /// missing.
     pub fn check(&self, survey: &Survey, steps: usize) -> Checked<()> {
         if survey.report.entries_corrupt > 0 {
             return Err(format!("a crash is taken for corruption: {:?}", survey.report));

@@ -1,17 +1,17 @@
 //! Flips the bits of a data directory one at a time, and recovers the log after each flip.
 //!
 //! The directory has sealed segments with footers, checkpoints, an active segment and a prepared one. Its lane was idle
-//! at the end, so all entries are known to be durable, and recovery may not take a flip for a torn write.
+//! at the end, so all entries are known to be durable, and recovery must not mistake a flip for a torn write.
 //!
-//! A *survey* recovers a log from a disk image and reads all of it. The survey after each flip is compared with that of
+//! A survey recovers a log from a disk image and reads all of it. The survey after each flip is compared with that of
 //! the intact directory:
 //!
-//! - Recovery must end, and must serve no changed entry.
+//! - Recovery must terminate, and must not serve a modified entry.
 //! - Only the entry that contains the bit may be lost.
 //! - The offsets of a lost batch must be reported as corrupt (`RangeCorrupt`).
 //!
 //! For example, a flip in the body of a batch costs that batch. A flip in a footer costs nothing, since recovery can
-//! walk the segment instead. Errors name the violated invariant by its number, such as I4.
+//! scan the segment instead. Errors name the violated invariant by its number, such as I4.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +30,7 @@ use crate::sweep::life::Life;
 use crate::sweep::rig::{Found, Seen, small_config};
 use crate::sweep::survey::{Survey, Surveyor};
 
-/// An entry, and the range of its bytes in its file.
+/// An entry and its byte range in its file.
 #[derive(Clone, Debug)]
 struct Located {
     bytes: Range<u64>,
@@ -39,20 +39,20 @@ struct Located {
     kind: EntryKind,
 }
 
-/// A directory whose bits are flipped, and its content without a flip.
+/// A directory whose bits are flipped, together with its intact contents.
 pub struct Target {
     /// The intact files.
     image: Image,
     /// The same files as a copy-on-write image, which is cheap to clone for each flip.
     shared: CowImage,
     surveyor: Surveyor,
-    /// The survey without a flip: the expected result.
+    /// The survey of the intact directory, which is the expected result.
     intact: Survey,
     /// The entries of each file, to tell which one a flip hits.
     entries: BTreeMap<DiskPath, Vec<Located>>,
 }
 
-/// The number of flips, in all and by their outcome.
+/// The number of flips, in total and by outcome.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct FlipCount {
     pub flips: u64,
@@ -60,7 +60,7 @@ pub struct FlipCount {
     pub harmless: u64,
     /// Nothing was missing, although recovery or a read noticed the damage.
     pub rebuilt: u64,
-    /// Flips after which the entry with the bit was reported as corrupt, and every other entry was there.
+    /// Flips after which the affected entry was reported as corrupt, and every other entry was present.
     pub marked: u64,
 }
 
@@ -82,7 +82,7 @@ impl fmt::Display for FlipCount {
 
 impl Target {
     /// Runs a log to fill a directory: several segments, large and small batches, entries that recovery replays to the
-    /// shard, and a tail of small commits.
+    /// shard, and a tail of small write groups.
     pub fn build(seed: u64) -> Checked<Self> {
         let partitions: Vec<_> =
             [21, 22, 23].map(|id| (PartitionId(id), Retention::default())).to_vec();
@@ -90,7 +90,7 @@ impl Target {
         let mut life = Life::begin(small_config(), partitions, seed).recovered()?;
         let mut random = Random::new(seed);
 
-        // The disk makes a random amount of progress between appends, so that the commits differ in size.
+        // The disk makes a random amount of progress between appends, so that the write groups differ in size.
         while life.rig.reported.rolls < 4 {
             let id = ids[random.below(3) as usize];
             let bytes = [60, 900, 5_000, 9_000][random.below(4) as usize];
@@ -108,7 +108,7 @@ impl Target {
         }
         let _ = life.append_state(ids[0], 50);
 
-        // An idle log writes a padding commit, which records that the last entries are durable.
+        // An idle log appends a padding write group, which records that the last entries are durable.
         life.idle()?;
         let image = life.rig.disk.settled();
         let trial = life.end("flips");
@@ -155,8 +155,9 @@ impl Target {
 
     /// Flips bits one at a time, and checks the log after each flip.
     ///
-    /// Zeros and the middle of bodies are most of the bytes, and all alike. There only every `stride`-th bit is chosen,
-    /// and elsewhere every bit. The chosen bits are dealt out to `parts` callers, and this call flips those of `part`.
+    /// Most bytes are zeros or in the middle of a body, and these all behave alike. In those regions only every
+    /// `stride`-th bit is chosen, and elsewhere every bit. The chosen bits are divided among `parts` callers, and this
+    /// call flips the share of `part`.
     pub fn flip(&self, stride: u64, part: u64, parts: u64) -> Checked<FlipCount> {
         let mut count = FlipCount::default();
         let mut number = 0;
@@ -188,7 +189,7 @@ impl Target {
         Ok(count)
     }
 
-    /// Checks the log with one flipped bit. `entry`: the entry that contains the bit, if any.
+    /// Checks the log with one flipped bit. `entry` is the entry that contains the bit, if any.
     fn flip_one(
         &self,
         place: &DiskPath,
@@ -200,7 +201,7 @@ impl Target {
         image.flip_bit(place, bit);
         let (survey, rig) = self.surveyor.look(&image, bit)?;
 
-        // A local entry has no LSN of its own, so a flip in it excuses no loss.
+        // A local entry has no LSN of its own, so a flip in it does not justify any loss.
         let lost = self.lost(&survey, entry.is_some())?;
         let allowed = entry.filter(|entry| !entry.is_local).map(|entry| entry.lsn);
         if let Some(lsn) = lost.iter().find(|lsn| Some(**lsn) != allowed) {
@@ -227,8 +228,8 @@ impl Target {
 
     /// Returns the LSNs that the intact survey has and this one lacks. Any other difference is an error.
     ///
-    /// `may_skip`: the flip may have destroyed the only record of an entry's partition and offsets. Recovery then lets
-    /// partitions skip offsets, and marks these as corrupt, so that no offset is used twice.
+    /// `may_skip` is set if the flip may have destroyed the only record of an entry's partition and offsets. Recovery
+    /// then lets partitions skip offsets, and marks these as corrupt, so that no offset is used twice.
     fn lost(&self, survey: &Survey, may_skip: bool) -> Checked<Vec<Lsn>> {
         let mut lost = Vec::new();
         for ((id, intact_bounds, intact), (_, bounds, found)) in
@@ -238,7 +239,7 @@ impl Target {
                 return Err(format!("I4: {id:?}: {bounds:?} instead of {intact_bounds:?}"));
             }
 
-            // Each intact batch must either be served unchanged, or lie wholly inside a range that is reported as
+            // Each intact batch must either be served unchanged, or fall entirely within a range that is reported as
             // corrupt.
             let mut intact = intact.iter().filter_map(Found::entry).peekable();
             for found in found {
@@ -277,7 +278,7 @@ impl Target {
     }
 }
 
-/// Whether recovery has kept the partition's start, and has skipped offsets at its end.
+/// Whether recovery has kept the partition's log start offset and skipped offsets at its end.
 fn skips(intact: Option<PartitionBounds>, found: Option<PartitionBounds>) -> bool {
     match (intact, found) {
         (Some(intact), Some(found)) => {
@@ -292,7 +293,7 @@ fn differs(expected: Option<&Seen>, seen: &Seen) -> String {
     format!("LSN {} at offset {} where {lsn:?} was", seen.lsn, seen.base_offset)
 }
 
-/// Finds the intact entries of a file without the log's own walker: it tries each position that is aligned to 8 bytes.
+/// Finds the intact entries of a file without using the log's own scanner, by trying every 8-byte-aligned position.
 fn locate(bytes: &[u8]) -> Vec<Located> {
     let mut located = Vec::new();
     let mut at = 0;

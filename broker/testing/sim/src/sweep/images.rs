@@ -1,5 +1,5 @@
-//! Any bytes at all as each part of a segment that is not an entry, behind checksums that are right: what a
-//! decoder believes must make sense to it again, and nothing may make it panic (I15).
+//! Feeds arbitrary bytes with valid checksums to the decoder of each segment structure other than entries. Whatever a
+//! decoder accepts must survive a round trip, and no input may make it panic (I15).
 
 use corelog_log::format::checkpoint::{self, CheckpointImage, EpochImage, PartitionImage};
 use corelog_log::format::commit_header::CommitHeader;
@@ -14,10 +14,10 @@ use corelog_testkit::sealed;
 
 const PAGES_BYTES: u32 = 1 << 19;
 
-/// The image of a footer, under a trailer that fits it.
+/// Decodes `image` as a serialized footer, using a matching trailer.
 ///
 /// # Panics
-/// If an index that was believed is not, once it is written again.
+/// If an accepted index does not survive a round trip.
 pub fn footer(image: &[u8]) -> bool {
     let trailer = |image: &[u8]| {
         let image_bytes = image.len() as u64;
@@ -41,7 +41,7 @@ pub fn footer(image: &[u8]) -> bool {
         assert!(found == partition);
     }
 
-    // A stored image has no points. Those of this one serve as the input for the pages.
+    // A stored footer image has no index entries. If this one has any, they serve as input for the pages.
     let has_points =
         |part: &IndexPartition| index.points_of(part).len() == part.point_count as usize;
     if index.partitions.iter().all(has_points) {
@@ -56,30 +56,30 @@ pub fn footer(image: &[u8]) -> bool {
     true
 }
 
-/// The last block of a file.
+/// Decodes the last block of a file.
 ///
 /// # Panics
-/// If a trailer that was believed points outside of its file.
+/// If an accepted trailer points outside its file.
 pub fn trailer(block: &[u8], file_bytes: u64) -> bool {
     let Some(trailer) = Trailer::decode(block, file_bytes) else { return false };
     assert!(trailer.image_position + trailer.index_bytes() <= file_bytes);
     true
 }
 
-/// The body of a log's own checkpoint.
+/// Decodes the body of a log's own checkpoint.
 ///
 /// # Panics
-/// If an image that was believed is not, once it is written again.
+/// If an accepted checkpoint does not survive a round trip.
 pub fn checkpoint(body: &[u8]) -> bool {
     let Some(image) = checkpoint::decode(&sealed(body)) else { return false };
     assert!(checkpoint::decode(&checkpoint::encode(&image)) == Some(image));
     true
 }
 
-/// The body of a log start entry.
+/// Decodes the body of a log start entry.
 ///
 /// # Panics
-/// If starts that were believed are not, once they are written again.
+/// If accepted log start offsets do not survive a round trip.
 pub fn log_starts(body: &[u8]) -> bool {
     let body = sealed(body);
     let Some(starts) = log_start::decode(&body) else { return false };
@@ -89,10 +89,10 @@ pub fn log_starts(body: &[u8]) -> bool {
     true
 }
 
-/// The two header blocks of a segment, and the header of a commit.
+/// Decodes the bytes as the two header blocks of a segment, and as a write group header.
 ///
 /// # Panics
-/// If a header that was believed is not, once it is written again.
+/// If an accepted header does not survive a round trip.
 pub fn headers(bytes: &[u8]) -> bool {
     let segment = SegmentHeader::decode_blocks(bytes);
     if let Ok(header) = segment {
@@ -106,7 +106,7 @@ pub fn headers(bytes: &[u8]) -> bool {
     segment.is_ok() || commit.is_some()
 }
 
-/// A footer's image, a checkpoint and a log start that are as they should be.
+/// Returns valid samples of a serialized footer, a checkpoint and a log start entry.
 pub fn samples() -> [Vec<u8>; 3] {
     let state = |partition| PartitionImage { partition, deleted: 0, log_start: 1, next_offset: 9 };
     let states: Vec<_> = (1..4).map(state).collect();

@@ -1,4 +1,4 @@
-//! One life of a log on a disk that records every step, and the promises that the log made in it.
+//! One run of a log on a disk that records every step, together with the promises that the log made during the run.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
@@ -15,7 +15,7 @@ use crate::sweep::survey::{Survey, Surveyor, batch};
 
 type Attempt = Result<Appended, AppendError>;
 
-/// A life that can be cut off after each of its steps.
+/// A recorded run that can be cut off after any of its steps.
 pub struct Trial {
     pub name: String,
     pub first: Image,
@@ -30,23 +30,23 @@ pub struct Life {
     first: Image,
     partitions: Vec<(PartitionId, Retention)>,
     config: LogConfig,
-    /// Of the next body: no two are alike.
+    /// Fill value of the next body, so that no two bodies are alike.
     fill: u64,
     wall_ms: i64,
 }
 
-/// When the first life of a disk begins, Unix ms, and how far apart lives are.
+/// The start time of the first run on a disk (Unix ms), and the interval between runs.
 const FIRST_WALL_MS: i64 = 1_700_000_000_000;
 const LIFE_MS: i64 = 3_600_000;
 
 impl Life {
-    /// On an empty disk. Recovery has begun; nothing is complete.
+    /// Starts a run on an empty disk. Recovery has begun, but nothing has completed yet.
     pub fn begin(config: LogConfig, partitions: Vec<(PartitionId, Retention)>, seed: u64) -> Self {
         let expected = ExpectedRecords::default();
         Self::on(Image::default(), expected, config, partitions, seed, FIRST_WALL_MS)
     }
 
-    /// The next life after a crash of this trial's disk that left `image`, which recovers to `survey`.
+    /// Starts the next run, after a crash left this trial's disk as `image`, which recovers to `survey`.
     pub fn after(trial: &Trial, image: &CowImage, survey: &Survey, seed: u64) -> Self {
         let Surveyor { config, partitions, wall_ms, .. } = &trial.surveyor;
         let partitions = partitions.iter().map(|id| (*id, Retention::default())).collect();
@@ -85,13 +85,13 @@ impl Life {
         batch(records, bytes, self.fill)
     }
 
-    /// Makes one attempt, and notes its outcome in the expected records.
+    /// Attempts one append, and adds the outcome to the expected records.
     pub fn append(&mut self, partition: PartitionId, records: u32, value_bytes: usize) -> Attempt {
         let body = self.body(records, value_bytes);
         self.append_body(EntryKind::Batch, partition, records, body)
     }
 
-    /// An entry for the shard's fold.
+    /// Appends a state entry, which recovery replays to the shard.
     pub fn append_state(&mut self, partition: PartitionId, bytes: usize) -> Attempt {
         let body = self.body(1, bytes);
         self.append_body(EntryKind::ProducerState, partition, 0, body)
@@ -125,7 +125,7 @@ impl Life {
         appended
     }
 
-    /// Tries until the log takes it; each attempt is another batch.
+    /// Retries until the log accepts the append. Each attempt uses a different batch.
     pub fn append_patiently(
         &mut self,
         partition: PartitionId,
@@ -142,7 +142,7 @@ impl Life {
         Err("an append: busy for ever".into())
     }
 
-    /// Lets the log close its commit, and `completions` orders complete.
+    /// Lets the log close its write group, and completes `completions` requests.
     pub fn go_on(&mut self, completions: usize) {
         if self.rig.log.wants_turn() {
             self.rig.call(corelog_log::Log::on_turn);
@@ -158,7 +158,7 @@ impl Life {
         self.rig.run("durability", |rig| rig.log.durable_end() >= next)
     }
 
-    /// The lane falls idle, for long enough that its last acknowledgment is covered.
+    /// Leaves the lane idle until a padding write group covers its last acknowledgment.
     pub fn idle(&mut self) -> Checked<()> {
         let before = self.rig.log.counters().commits_idle_padding;
         self.durable()?;
@@ -167,7 +167,7 @@ impl Life {
         self.rig.settle()
     }
 
-    /// Time passes in `steps` steps, with all that the log does about it.
+    /// Advances time in `steps` steps, and lets the log do the work that becomes due.
     pub fn pass(&mut self, length: Nanos, steps: u32) -> Checked<()> {
         for _ in 0..steps {
             self.rig.pass(length);
@@ -176,7 +176,7 @@ impl Life {
         Ok(())
     }
 
-    /// The end of the story.
+    /// Ends the run and returns it as a trial.
     pub fn end(mut self, name: impl Into<String>) -> Trial {
         for (step, through) in std::mem::take(&mut self.rig.reported.durable) {
             self.expected.acknowledge(step, through);

@@ -1,5 +1,5 @@
-//! The long runs: all workloads from many seeds, nested deeper, and every bit. For `simulate --sweep` and
-//! `simulate --flips`.
+//! The long sweeps, for `simulate --sweep` and `simulate --flips`. They run all workloads with many seeds and deeper
+//! nesting, and flip every bit.
 
 use corelog_base::planted::{self, Bug};
 
@@ -11,14 +11,14 @@ use crate::threads::add_up;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The first seed, and how many.
+    /// The first seed, and the number of seeds.
     pub seed: u64,
     pub seeds: u64,
     /// How long each workload is; 1 in tests.
     pub length: usize,
     pub threads: usize,
     pub effort: Effort,
-    /// Of the bits inside bodies and of zeros, each so-many-th is flipped: 1 flips them all.
+    /// Only every nth bit inside bodies and zeroed regions is flipped. 1 flips them all.
     pub flip_stride: u64,
 }
 
@@ -30,14 +30,14 @@ impl Default for Options {
 }
 
 impl Options {
-    /// For a run of minutes. The default takes an hour of processor time.
+    /// Options for a run that takes minutes. The default takes an hour of CPU time.
     pub fn shallow() -> Self {
         let effort = Effort { exhaustive_max: 5, samples: 16, nest_every: 64, nest_depth: 1 };
         Self { length: 1, effort, ..Self::default() }
     }
 }
 
-/// Crashes every workload everywhere. A line for each through `say`; the first violation ends it.
+/// Crashes every workload at every step. Reports one line per workload through `say`, and stops at the first violation.
 pub fn crashes(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<Count> {
     let jobs: Vec<(u64, &str, Workload)> = (options.seed..options.seed + options.seeds)
         .flat_map(|seed| workloads::ALL.map(|(name, workload)| (seed, name, workload)))
@@ -56,10 +56,9 @@ pub fn crashes(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<Count>
     })
 }
 
-/// Flips every bit of a directory, one at a time. A line now and then through `say`; the first violation
-/// ends it.
+/// Flips every bit of a directory, one at a time. Reports progress through `say`, and stops at the first violation.
 pub fn flips(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<FlipCount> {
-    /// So many parts: for progress, and so that no thread waits long for another.
+    /// Enough parts to report progress, and to keep threads from waiting long for each other.
     const PARTS: u64 = 64;
     let target = Target::build(options.seed)?;
     say(&format!("a directory of {} bits in {} files", target.bits(), target.files()));
@@ -70,8 +69,8 @@ pub fn flips(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<FlipCoun
     })
 }
 
-/// How many lives of a workload, swept from seed `first` on, it takes until a planted bug is caught, at most
-/// `bound`; and what caught it. For a bug in what a whole broker meets too rarely.
+/// Sweeps up to `bound` runs of a workload, starting at seed `first`. Returns how many runs it took to catch a planted
+/// bug, and the violation that caught it. Meant for bugs in situations that a whole broker hits too rarely.
 pub fn lives_until_caught(
     bug: Bug,
     workload: Workload,
@@ -86,7 +85,7 @@ pub fn lives_until_caught(
     };
     (0..bound).find_map(|count| {
         let sign = planted::with(bug, || sweep_one(first + count)).err()?;
-        // A finding that the life shows without the bug is no sign of it.
+        // A violation that also occurs without the bug is not evidence of the bug.
         sweep_one(first + count).is_ok().then_some((count + 1, sign))
     })
 }

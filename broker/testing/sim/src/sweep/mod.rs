@@ -1,13 +1,14 @@
-//! Every crash and every bit flip, without chance: what the simulator tries at random on a whole
-//! broker, this tries exhaustively on the log alone.
+//! Exhaustive testing of crashes and bit flips. The simulator tries these at random on a whole broker, while this
+//! module tries all of them on the log alone.
 //!
-//! - [`crash`]: a life of a log is recorded step by step ([`life`], [`workloads`]); after each step the power fails,
-//!   with every choice of what the disk keeps; each image is recovered ([`survey`]) and compared with what
-//!   was promised by then ([`expected`]). Recoveries are crashed in turn.
-//! - [`flips`]: each bit of a data directory, one at a time.
-//! - [`images`]: any bytes at all as each part of a segment, with checksums that are right.
+//! - [`crash`]: records a run of a log step by step ([`life`], [`workloads`]), and cuts the power after each step, with
+//!   every combination of changes that the disk might keep. Each image is recovered ([`survey`]) and compared with what
+//!   had been promised by then ([`expected`]). The recoveries are crashed as well.
+//! - [`flips`]: flips each bit of a data directory, one at a time.
+//! - [`images`]: decodes arbitrary bytes with valid checksums as each part of a segment.
 //!
-//! [`long`] runs both at length. [`cow`] is the disk that makes millions of recoveries cheap; [`rig`] drives a log on it.
+//! [`long`] has the long versions of the crash and flip sweeps. [`cow`] is the disk that makes millions of recoveries
+//! cheap, and [`rig`] drives a log on it.
 
 pub mod cow;
 pub mod crash;
@@ -22,10 +23,10 @@ pub mod workloads;
 
 use crate::threads::caught;
 
-/// The result of a check. The error is a text for people.
+/// The result of a check. The error is a human-readable message.
 pub type Checked<T> = Result<T, String>;
 
-/// Runs a check in which a panic is a violation (I15), and names its place.
+/// Runs a check, treating a panic as a violation (I15). Errors are prefixed with `place`.
 pub fn guarded<T>(place: &dyn Fn() -> String, check: impl FnOnce() -> Checked<T>) -> Checked<T> {
     match caught(check) {
         Ok(outcome) => outcome.map_err(|error| format!("{}: {error}", place())),

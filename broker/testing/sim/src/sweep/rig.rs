@@ -1,7 +1,7 @@
-//! One log over one disk, on a clock of its own, driven to any moment that a test wants.
+//! A test rig with one log, one disk and its own clock, which a test can drive to any state.
 //!
-//! Carries out the log's orders, in the order given or in one that a seed chose, and writes down what the log
-//! says. Decides nothing for it.
+//! The rig executes the log's I/O requests, either in submission order or in an order chosen by a seed, and records the
+//! events that the log reports. It makes no decisions on the log's behalf.
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, OpId};
 use corelog_base::io::memory::{Memory, Piece};
@@ -20,7 +20,7 @@ use corelog_testkit::SimMemory;
 use crate::disk::{Fault, SimDisk};
 use crate::sweep::Checked;
 
-/// A disk that a rig can drive. Orders are in flight between `start` and `finish`.
+/// A disk that a rig can drive. Requests are in flight between `start` and `finish`.
 pub trait Device {
     fn start(&mut self, op: OpId, order: DiskOrder, memory: &mut SimMemory);
     fn finish(&mut self, op: OpId, refused: Option<DiskError>, memory: &mut SimMemory) -> DiskDone;
@@ -42,7 +42,7 @@ impl Device for SimDisk {
     }
 }
 
-/// The kind of an order, on which the choice of the next completion depends.
+/// The kind of an I/O request, which affects the choice of the next completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OrderKind {
     Write,
@@ -66,7 +66,7 @@ pub struct Seen {
 #[derive(Default, Debug)]
 pub struct Reported {
     pub recovered: Option<RecoveryReport>,
-    /// How many steps the disk had recorded when each `Durable` came, and through where.
+    /// For each `Durable` event, the number of disk steps recorded by then and the durable LSN.
     pub durable: Vec<(usize, Lsn)>,
     pub failed: Option<LogFailure>,
     pub stopped: bool,
@@ -99,16 +99,16 @@ pub struct Rig<D> {
     in_flight: Vec<(OpId, OrderKind)>,
     effects: Effects,
     ops: OpIds,
-    /// `None`: orders complete in the order given.
+    /// If `None`, requests complete in submission order.
     shuffle: Option<Random>,
-    /// The next order of this kind is refused with an IO error.
+    /// The next request of this kind fails with an I/O error.
     pub refuse: Option<OrderKind>,
 }
 
-/// Rounds after which a log that is still busy counts as hung.
+/// Number of iterations after which a log that is still busy counts as hung.
 const ROUNDS_MAX: u32 = 20_000;
 
-/// Segments of 64 KiB, bodies of up to 16 KiB, and commits that do not wait for company.
+/// Segments of 64 KiB, bodies of up to 16 KiB, and write groups that do not linger for more entries.
 pub fn small_config() -> LogConfig {
     LogConfig {
         segment_bytes: 64 << 10,
@@ -129,7 +129,7 @@ pub fn small_config() -> LogConfig {
 }
 
 impl<D: Device> Rig<D> {
-    /// Makes a log and starts its recovery; nothing has been completed yet.
+    /// Creates a log and starts its recovery. No request has completed yet.
     pub fn boot(
         config: LogConfig,
         disk: D,
@@ -158,18 +158,18 @@ impl<D: Device> Rig<D> {
         rig
     }
 
-    /// Orders complete in a random order from now on.
+    /// Makes requests complete in random order from now on.
     pub fn shuffle(&mut self, seed: u64) {
         self.shuffle = Some(Random::new(seed));
     }
 
-    /// Recovers to the end.
+    /// Runs recovery to completion.
     pub fn recover(&mut self) -> Checked<RecoveryReport> {
         self.run("recovery", |rig| rig.reported.recovered.is_some())?;
         Ok(self.reported.recovered.clone().expect("reported just now"))
     }
 
-    /// Makes one call into the log, and carries out its effects.
+    /// Makes one call into the log, and executes its effects.
     pub fn call<R>(&mut self, call: impl FnOnce(&mut Log, &mut Io<'_>) -> R) -> R {
         let mut io = Io {
             now: self.now,
@@ -178,7 +178,7 @@ impl<D: Device> Rig<D> {
             ops: &mut self.ops,
         };
         let result = call(&mut self.log, &mut io);
-        // Events first: an acknowledgment may leave before any of the effects is carried out.
+        // Handle events first, because an acknowledgment may be sent before any of the effects is executed.
         self.listen();
         for effect in std::mem::take(&mut self.effects.list) {
             match effect {
@@ -244,8 +244,8 @@ impl<D: Device> Rig<D> {
         }
     }
 
-    /// Makes the next thing happen: a turn if the log wants one, else a completion, else the clock advances to the log's
-    /// next deadline. Returns false if the log waits for nothing.
+    /// Makes progress by running a turn if the log wants one, or else completing a request, or else advancing the clock
+    /// to the log's next deadline. Returns false if the log is not waiting for anything.
     pub fn round(&mut self) -> bool {
         let eager = self.shuffle.as_mut().is_some_and(|random| random.chance(1, 3));
         if self.log.wants_turn() && (!eager || self.in_flight.is_empty()) {
@@ -260,7 +260,7 @@ impl<D: Device> Rig<D> {
         true
     }
 
-    /// Completes one order in flight, if there is one.
+    /// Completes one in-flight request, if there is one.
     pub fn complete_one(&mut self) -> bool {
         if self.in_flight.is_empty() {
             return false;
@@ -277,14 +277,14 @@ impl<D: Device> Rig<D> {
         true
     }
 
-    /// Time passes; the log is woken.
+    /// Advances time and wakes the log.
     pub fn pass(&mut self, length: Nanos) {
         self.now.monotonic = self.now.monotonic + length;
         self.now.wall.0 += length.as_millis() as i64;
         self.call(Log::on_wake);
     }
 
-    /// Goes on until `done` says so; a log that fails meanwhile, falls silent or never ends is a violation.
+    /// Runs until `done` returns true. It is a violation if the log fails, stalls or never finishes.
     pub fn run(&mut self, what: &str, done: impl Fn(&Self) -> bool) -> Checked<()> {
         let failed_before = self.reported.failed;
         for _ in 0..ROUNDS_MAX {
@@ -301,7 +301,7 @@ impl<D: Device> Rig<D> {
         Err(format!("{what}: no end after {ROUNDS_MAX} rounds"))
     }
 
-    /// Runs until no order is in flight and no turn is due. The clock does not advance to deadlines.
+    /// Runs until no request is in flight and no turn is due. The clock does not advance to deadlines.
     pub fn settle(&mut self) -> Checked<()> {
         for _ in 0..ROUNDS_MAX {
             if self.log.wants_turn() {
@@ -343,7 +343,7 @@ impl<D: Device> Rig<D> {
         self.call(|log, io| log.append(io, entry))
     }
 
-    /// I3: a reader sees nothing that is not durable yet, wherever it asks.
+    /// Checks I3: a reader never sees data that is not yet durable, at any offset.
     pub fn check_visible(&mut self, partition: PartitionId) -> Checked<()> {
         let Some(bounds) = self.log.partition(partition) else { return Ok(()) };
         let newest = Offset(bounds.next_offset.0.saturating_sub(1)).max(bounds.log_start);
@@ -361,7 +361,7 @@ impl<D: Device> Rig<D> {
         Ok(())
     }
 
-    /// A clean stop, after which the pool is empty.
+    /// Shuts down cleanly, after which the pool must be empty.
     pub fn stop(&mut self) -> Checked<()> {
         self.call(|log, io| log.stop(io));
         self.run("a clean stop", |rig| rig.reported.stopped)?;
@@ -372,7 +372,7 @@ impl<D: Device> Rig<D> {
         }
     }
 
-    /// Reads a partition from its log start to its committed end.
+    /// Reads a partition from its log start offset to its high watermark.
     pub fn read_all(&mut self, partition: PartitionId) -> Checked<Vec<Found>> {
         let mut found = Vec::new();
         let Some(bounds) = self.log.partition(partition) else { return Ok(found) };
@@ -406,7 +406,7 @@ impl<D: Device> Rig<D> {
         Ok(found)
     }
 
-    /// One read, to its answer, with the bytes of its pieces.
+    /// Runs one read to completion, and returns its result with the bytes of its pieces.
     pub fn read(
         &mut self,
         partition: PartitionId,
@@ -426,7 +426,7 @@ impl<D: Device> Rig<D> {
     }
 }
 
-/// A commit ends in zeros: old bytes of the buffer must not reach the disk.
+/// Checks that a write group is padded with zeros, because stale buffer contents must not reach the disk.
 fn check_padding(bytes: &[u8]) {
     let Some((header, _)) = bytes.split_first_chunk::<64>() else { return };
     if header.starts_with(b"CRLC") {
@@ -436,13 +436,14 @@ fn check_padding(bytes: &[u8]) {
     }
 }
 
-/// Takes the answer of a read apart, and believes nothing.
+/// Parses the result of a read into entries, validating everything.
 fn entries(mut bytes: &[u8]) -> Checked<Vec<Seen>> {
     let mut seen = Vec::new();
     if bytes.is_empty() {
         return Err("a read is ready with no bytes".into());
     }
-    // Not `Entries`: the log serves an entry whose padding is damaged, since no checksum covers that.
+    // `Entries` is not used here, because the log serves an entry whose padding is damaged: no checksum covers the
+    // padding.
     while !bytes.is_empty() {
         let header = EntryHeader::decode(bytes).map_err(|error| format!("served: {error}"))?;
         let end = ENTRY_HEADER_BYTES + header.body_len as usize;

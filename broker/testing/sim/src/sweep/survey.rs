@@ -1,6 +1,6 @@
-//! The result of recovering an image: everything that can be read, and whether it stays the same.
+//! A survey recovers a disk image, reads everything that can be read, and checks that the result is stable.
 //!
-//! A survey does not know the promises about the image; [`crate::sweep::expected`] compares.
+//! It does not know what was promised about the image. That comparison is done by [`crate::sweep::expected`].
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::sweep::Checked;
 use crate::sweep::cow::{CowDisk, CowImage};
 use crate::sweep::rig::{Found, Rig, Seen};
 
-/// The state that a recovery ends in.
+/// The state after a recovery.
 #[derive(Clone, Debug)]
 pub struct Survey {
     pub report: RecoveryReport,
     pub partitions: Vec<(PartitionId, Option<PartitionBounds>, Vec<Found>)>,
-    /// Entries for the shard's fold, in LSN order.
+    /// Entries that recovery replayed to the shard, in LSN order.
     pub replayed: Vec<Seen>,
     pub next_lsn: Lsn,
 }
@@ -42,7 +42,7 @@ impl Survey {
         })
     }
 
-    /// Recovery said nothing else the second time: the same entries at the same places.
+    /// Checks that a second recovery found the same entries at the same positions.
     fn same_state(&self, other: &Self) -> Checked<()> {
         for (one, two) in self.partitions.iter().zip(&other.partitions) {
             if one != two {
@@ -79,7 +79,7 @@ fn describe(bounds: &Option<PartitionBounds>, found: &[Found]) -> String {
 pub struct Surveyor {
     pub config: LogConfig,
     pub partitions: Vec<PartitionId>,
-    /// Later than all that the workload did.
+    /// A time later than everything that the workload did.
     pub wall_ms: i64,
     probe: Arc<[u8]>,
 }
@@ -122,8 +122,8 @@ impl Surveyor {
         Ok(Survey { report, partitions, replayed, next_lsn: rig.log.next_lsn() })
     }
 
-    /// Recovers, and demands all that must hold whatever was on the disk before: the log takes
-    /// appends at the next offsets, and a second recovery changes nothing, with and without them.
+    /// Recovers, and checks what must hold regardless of the disk's previous contents: the log accepts appends at the
+    /// next offsets, and a second recovery changes nothing, with or without those appends.
     pub fn survey(&self, image: &CowImage, seed: u64) -> Checked<Survey> {
         let (first, mut rig) = self.look(image, seed)?;
         rig.settle()?;
@@ -155,7 +155,7 @@ impl Surveyor {
         for id in &self.partitions {
             let before = rig.log.partition(*id);
             let next = before.map_or(Offset(0), |bounds| bounds.next_offset);
-            // A busy pipeline or a segment that is not ready yet: try again a little later.
+            // If the pipeline is busy or a segment is not ready yet, retry a little later.
             let appended = loop {
                 match rig.append(EntryKind::Batch, *id, PROBE_RECORDS, &self.probe) {
                     Ok(appended) => break appended,

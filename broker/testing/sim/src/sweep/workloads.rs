@@ -1,5 +1,5 @@
-//! The lives that are crashed. Each tells one story of a log, in 64 KiB segments, and demands of itself
-//! that the story really happened.
+//! The workloads that the sweep crashes. Each drives a log with 64 KiB segments through one scenario, and verifies that
+//! the scenario really occurred.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
@@ -12,11 +12,10 @@ use crate::sweep::cow::CowImage;
 use crate::sweep::life::{Life, Trial};
 use crate::sweep::rig::{OrderKind, small_config};
 
-/// A story: how it is told depends on the seed, and on how long it may be (1 for tests, more for long
-/// runs).
+/// A scenario. Its details depend on the seed and on its length (1 for tests, more for long runs).
 pub type Workload = fn(seed: u64, length: usize) -> Checked<Trial>;
 
-/// Returns the workload of this name.
+/// All workloads, with their names.
 pub const ALL: [(&str, Workload); 8] = [
     ("appends", appends),
     ("rolls", rolls),
@@ -41,7 +40,7 @@ fn demand(is_so: bool, story: &str) -> Checked<()> {
     if is_so { Ok(()) } else { Err(format!("the workload is not about {story}")) }
 }
 
-/// Batches and states of three partitions, with several commits in flight, whose writes and flushes
+/// Batches and state entries for three partitions. Several write groups are in flight, and their writes and fsyncs
 /// complete in any order.
 pub fn appends(seed: u64, length: usize) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
@@ -51,7 +50,7 @@ pub fn appends(seed: u64, length: usize) -> Checked<Trial> {
     Ok(life.end("appends"))
 }
 
-/// Appends of mixed sizes; orders complete at random between them.
+/// Appends entries of mixed sizes, and completes requests at random in between.
 fn write_some(life: &mut Life, seed: u64, count: usize) -> Checked<()> {
     let mut random = Random::new(seed);
     let mut in_flight_max = 0;
@@ -66,7 +65,7 @@ fn write_some(life: &mut Life, seed: u64, count: usize) -> Checked<()> {
         if number % 4 == 3 {
             life.rig.check_visible(partition)?;
         }
-        // Now and then nothing completes for a while, until the pipeline is full.
+        // Sometimes nothing completes for a while, so the pipeline fills up.
         life.go_on([0, 0, 0, 1, 2, 5][random.below(6) as usize]);
     }
     demand(count < 10 || in_flight_max > 1, "several commits in flight")
@@ -88,7 +87,7 @@ pub fn rolls(seed: u64, length: usize) -> Checked<Trial> {
     Ok(life.end("rolls"))
 }
 
-/// Old segments expire, are dropped, and their files are used again.
+/// Old segments expire and are dropped, and their files are reused.
 pub fn retention(seed: u64, length: usize) -> Checked<Trial> {
     let keep = Retention { bytes: Some(24 << 10), ..Retention::default() };
     let mut life = begin(small_config(), keep, seed)?;
@@ -100,7 +99,7 @@ pub fn retention(seed: u64, length: usize) -> Checked<Trial> {
         if number % 6 == 5 {
             life.durable()?;
             life.pass(Nanos::from_secs(1), 3)?;
-            // Nothing but the log's own entries may hold a segment back.
+            // Only the log's own entries may keep a segment from being dropped.
             let needed = life.rig.log.next_lsn();
             life.rig.log.set_needed_from(needed);
         }
@@ -113,8 +112,8 @@ pub fn retention(seed: u64, length: usize) -> Checked<Trial> {
     Ok(life.end("retention"))
 }
 
-/// Two crashes that leave a later commit without an earlier one. The swept life begins after the second crash: it truncates
-/// the log, appends other entries at the same LSNs, and is crashed.
+/// Two crashes that each keep a later write group but lose an earlier one. The swept run begins after the second crash.
+/// It truncates the log, appends different entries at the same LSNs, and is then crashed.
 pub fn truncation(seed: u64, length: usize) -> Checked<Trial> {
     let mut trial = appends(seed, 1)?;
     for life_number in 1..=2 {
@@ -148,7 +147,7 @@ fn torn(trial: &Trial) -> Vec<crate::disk::Image> {
         let all_sectors = loose.iter().all(|loose| writes(loose).is_some());
         let first = loose.iter().filter_map(writes).min();
         let last = loose.iter().filter_map(writes).max();
-        // Two commits of one segment, not the header and the commit of a new one.
+        // Look for two write groups of one segment, rather than the header and a write group of a new segment.
         let near = loose.len() > 2
             && loose
                 .iter()
@@ -160,7 +159,7 @@ fn torn(trial: &Trial) -> Vec<crate::disk::Image> {
     torn
 }
 
-/// The disk is full. Refused entries stay refused, and the log continues when there is room again.
+/// The disk is full. Rejected entries are never stored, and the log resumes when space is available again.
 pub fn full_disk(seed: u64, length: usize) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
     life.rig.settle()?;
@@ -194,7 +193,7 @@ pub fn full_disk(seed: u64, length: usize) -> Checked<Trial> {
     Ok(life.end("full-disk"))
 }
 
-/// The lane falls idle again and again, and each time says that its last commit is durable.
+/// The lane goes idle repeatedly, and each time records that its last write group is durable.
 pub fn idle(seed: u64, length: usize) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
     for number in 0..3 * length {
@@ -205,12 +204,12 @@ pub fn idle(seed: u64, length: usize) -> Checked<Trial> {
     Ok(life.end("idle"))
 }
 
-/// The device refuses a write. Nothing is acknowledged from then on.
+/// The device fails a write. Nothing is acknowledged from then on.
 pub fn write_refused(seed: u64, length: usize) -> Checked<Trial> {
     refused(seed, length, OrderKind::Write, "write-refused")
 }
 
-/// The device refuses a flush: the writes that it should have covered stay in doubt.
+/// The device fails an fsync, so the writes that it should have covered remain in doubt.
 pub fn flush_refused(seed: u64, length: usize) -> Checked<Trial> {
     refused(seed, length, OrderKind::Flush, "flush-refused")
 }
@@ -218,7 +217,7 @@ pub fn flush_refused(seed: u64, length: usize) -> Checked<Trial> {
 fn refused(seed: u64, length: usize, kind: OrderKind, name: &str) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
     write_some(&mut life, seed, 4 * length)?;
-    // The preparation of segments is not what this is about.
+    // This scenario is not about segment preparation.
     life.durable()?;
     life.rig.settle()?;
     life.rig.refuse = Some(kind);

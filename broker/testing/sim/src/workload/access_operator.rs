@@ -1,6 +1,8 @@
-//! The operator of users, passwords, roles and rules. It changes those of the intruder at random, faults or not.
+//! The operator that manages users, passwords, roles and ACL rules. It changes the intruder's at random, even during
+//! faults.
 //!
-//! It also changes those of the honest applications, but each change leaves their password and their rights as they were.
+//! It also changes those of the well-behaved applications, but each change preserves their password and effective
+//! permissions.
 
 use std::net::IpAddr;
 
@@ -23,11 +25,11 @@ use crate::world::plan::{Plan, Theme};
 const MILLIS: u64 = 1_000_000;
 /// Longer than a revocation may take.
 const LOCKOUT: u64 = 1_200 * MILLIS;
-/// The role that the applications have at times, in place of rules of their own.
+/// The role that the applications sometimes have instead of their own ACL rules.
 const STAFF: &str = "staff";
-/// The role that the intruder has at times.
+/// The role that the intruder sometimes has.
 const GUESTS: &str = "guests";
-/// Number of the intruder's rules above which the operator adds none.
+/// The operator adds no more ACL rules once the intruder has more than this many.
 const RULES_MAX: usize = 7;
 
 /// The administrator's first request in a run with a cluster key: it creates the users.
@@ -40,7 +42,8 @@ pub fn create_users(cx: &mut Cx) {
     cx.ask(ADMIN, AdminRequest::call(AccessChange { edits }));
 }
 
-/// Reads the answer to [`create_users`]. An earlier request whose answer was lost may have created them.
+/// Interprets the response to [`create_users`]. An earlier request whose response was lost may already have created the
+/// users.
 pub fn are_users_created(answer: &Result<AdminReply, Error>) -> bool {
     match answer {
         Err(Error::Refused(refusal)) => refusal.code == ErrorCode::UserExists,
@@ -51,9 +54,9 @@ pub fn are_users_created(answer: &Result<AdminReply, Error>) -> bool {
 #[derive(Debug)]
 pub struct AccessOperator {
     client: usize,
-    /// The address of the intruder, for rules that name a host.
+    /// The intruder's address, for ACL rules that name a host.
     intruder_address: IpAddr,
-    /// The open request, and the least version of the table that its change can get.
+    /// The pending request, and the lowest table version that its change can get.
     request: Option<(RequestId, u64)>,
     /// The operator changes nothing before this time.
     rests_until: u64,
@@ -77,7 +80,7 @@ impl AccessOperator {
                 configs: Vec::new(),
                 timeout_ms: 0,
             }),
-            // The brokers create the topic of all groups when a client first asks for it.
+            // The brokers create the groups topic when a client first asks for it.
             None if state.topic(GROUPS_TOPIC).is_none() => {
                 AdminRequest::call(TopicDescribe { name: GROUPS_TOPIC.into() })
             }
@@ -97,18 +100,21 @@ impl AccessOperator {
         for broker in brokers.into_iter().filter(|id| !reply.brokers_behind.contains(id)) {
             cx.checks_mut().access.on_confirmed(broker.0 as usize - 1, version);
         }
-        // Some seeds leave the rules alone for long, so that no later change hides a missed revocation.
+        // Some seeds leave the ACL rules unchanged for a long time, so that a later change cannot hide a missed
+        // revocation.
         let pause = 1 + cx.below((60 * MILLIS) << (2 * (cx.plan().seed / 5 % 3)));
         cx.plan_work(self.client, pause.max(self.rests_until.saturating_sub(cx.now())));
     }
 
-    /// `table` is the latest one. A change whose answer was lost may still overtake this one, which may fail then.
+    /// `table` is the latest access table. A change whose response was lost may still overtake this one and make it
+    /// fail.
     fn draw_edits(&mut self, cx: &mut Cx, table: &AccessTable) -> Vec<AccessEdit> {
         let password = Password::ALL[cx.below(3) as usize];
         if table.credentials(INTRUDER).is_none() {
             return create_intruder(password);
         }
-        // In half of the seeds, the intruder's first long polls lose their right until they must have ended.
+        // In half of the seeds, revoke the permission of the intruder's first long polls for long enough that they must
+        // have ended.
         let is_due = self.rests_until == 0 && cx.counted("long polls of the intruder") >= 2;
         if is_due && cx.plan().seed.is_multiple_of(2) {
             self.rests_until = cx.now() + LOCKOUT;
@@ -118,7 +124,7 @@ impl AccessOperator {
         let honest = [principal(APPLICATION), role(STAFF)];
         let rules: Vec<_> =
             table.rules().filter(|rule| !honest.contains(&rule.principal)).cloned().collect();
-        // In these runs no connection of an application may break without a fault of the plan.
+        // In these runs, only a planned fault may break an application's connection.
         let is_quiet = matches!(cx.plan().theme, Theme::Calm | Theme::Silence);
         match cx.below(24) {
             0 => vec![AccessEdit::DeleteUser { name: INTRUDER.into() }],
@@ -126,7 +132,7 @@ impl AccessOperator {
                 let keep_previous_ms = cx.below(2) * cx.below(500);
                 vec![set_password(INTRUDER, password, keep_previous_ms)]
             }
-            // The same password becomes a new credential, which closes the connections of all applications.
+            // Setting the same password creates a new credential, which closes the connections of all applications.
             3 if !is_quiet && cx.chance(1, 4) => {
                 vec![set_password(APPLICATION, Password::First, 0)]
             }
@@ -153,7 +159,7 @@ impl AccessOperator {
         };
         let pattern = patterns[cx.below(4) as usize];
         let principal = match cx.below(4) {
-            // With the wildcard, this rule would apply to the names of the applications.
+            // With the wildcard, this rule would also match the applications' resources.
             0 if pattern != "*" => Principal::everyone(),
             1 => role(GUESTS),
             _ => principal(INTRUDER),
@@ -196,7 +202,7 @@ fn application_rules(principal: &Principal) -> [Rule; 3] {
     })
 }
 
-/// Replaces the applications' own rules by their role, or the role by their own rules.
+/// Switches the applications from their own ACL rules to their role, or back.
 fn exchange_application_rights(table: &AccessTable) -> Vec<AccessEdit> {
     let toggle = toggle_membership(table, STAFF, APPLICATION);
     let edit = match toggle {
@@ -206,7 +212,7 @@ fn exchange_application_rights(table: &AccessTable) -> Vec<AccessEdit> {
     application_rules(&principal(APPLICATION)).map(edit).into_iter().chain([toggle]).collect()
 }
 
-/// The rules with which the intruder may do most of its work.
+/// The ACL rules that allow most of the intruder's requests.
 fn first_rules() -> [Rule; 3] {
     [(Read, Topic, "vault-*"), (Write, Topic, "vault-*"), (Read, Group, "club-*")].map(
         |(operation, kind, pattern)| {
@@ -221,7 +227,7 @@ fn create_intruder(password: Password) -> Vec<AccessEdit> {
 }
 
 impl Plan {
-    /// Gives the brokers a cluster key, and adds the operator of users and the intruder to the workload.
+    /// Gives the brokers a cluster key, and adds the access operator and the intruder to the workload.
     #[must_use]
     pub fn with_security(self) -> Self {
         Self { is_secured: true, ..self }

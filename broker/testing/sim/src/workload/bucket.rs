@@ -1,5 +1,5 @@
-//! A simulated operator that attaches the bucket. Now and then it asks for a restore point or a verification, or
-//! detaches the bucket for a moment.
+//! A simulated operator that attaches the bucket. It occasionally requests a restore point or a verification, or
+//! briefly detaches the bucket.
 
 use corelog::engine::AdminRequest;
 use corelog_controller::bucket::DefectStage;
@@ -18,7 +18,7 @@ pub fn work(cx: &mut Cx, client: usize) {
         .is_some_and(|record| record.is_in_use() && !(record.is_owner() && record.is_emptied()));
 
     // Records that expire while their pack is damaged can never be repaired, so the broker reports them until an
-    // operator accepts their loss. The checkers excuse no record that has not expired.
+    // operator accepts their loss. The checkers do not tolerate the loss of an unexpired record.
     let record = cx.latest_metadata().bucket();
     let defects = record.and_then(|record| record.inspections.condition.defects());
     let has_expired_loss = defects.is_some_and(|defects| {

@@ -1,5 +1,5 @@
-//! Topics that are created, filled and deleted again and again, so that segments expire on every replica at once, whichever
-//! broker leads.
+//! Repeatedly creates, fills and deletes topics, so that segments expire on all replicas at the same time, whichever
+//! broker is the leader.
 
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{Durability, Error, ErrorCode};
@@ -44,7 +44,7 @@ impl Churn {
         }
         let topic = topic.unwrap_or_else(|| cx.checks_mut().history.add_topic(Default::default()));
         let name = topic_name(topic);
-        // In a cluster, enough to fill segments.
+        // In a cluster, the values are large enough to fill segments.
         let value_bytes = if cx.plan().brokers == 1 { 100 } else { 4_000 };
         let (mut asked, mut next) = (None, step);
         match step {
@@ -77,7 +77,8 @@ impl Churn {
         (self.topic, self.request, self.step) = (Some(topic), asked, next);
     }
 
-    /// Handles the answer to a creation or a deletion. Only a deletion is repeated until the topic is known to be gone.
+    /// Handles the response to a topic creation or deletion. Only deletions are retried, until the topic is known to be
+    /// gone.
     pub fn on_answered(&mut self, cx: &mut Cx, answer: &Result<AdminReply, Error>) {
         let is_done = match answer {
             Ok(_) | Err(Error::UnknownTopic(_)) => true,

@@ -1,5 +1,5 @@
-//! The consumers: they check every byte, the order and the offsets, each at its own speed. Some of them also seek
-//! and pause single partitions, and must then get every record from the new position on.
+//! The consumers. Each reads at its own speed, and checks every byte, the order and the offsets. Some of them also seek
+//! and pause individual partitions, and must then receive every record from the new position on.
 
 use std::collections::BTreeMap;
 
@@ -24,16 +24,16 @@ pub struct Consumer {
     plan: ConsumerPlan,
     id: Option<ConsumerId>,
     reads: BTreeMap<AssignmentId, Reader>,
-    /// Seeks and pauses so far, without those after an error.
+    /// Number of seeks and pauses so far, excluding those after an error.
     seeks: u32,
 }
 
-/// How far an assignment has come.
+/// The progress of an assignment.
 #[derive(Debug)]
 struct Reader {
     place: PartitionRef,
     next: Option<u64>,
-    /// The offset after the highest record that was read. No seek goes further, so its target has existed.
+    /// The offset after the highest record read. Seeks never go beyond it, so their target is known to have existed.
     reached: u64,
     is_paused: bool,
 }
@@ -46,7 +46,7 @@ impl Consumer {
     pub fn work(&mut self, cx: &mut Cx) {
         let (client, plan) = (self.client, self.plan);
         let Some(consumer) = self.id else { return self.start(cx) };
-        // A slow consumer takes one batch and rests.
+        // A slow consumer takes one batch and then sleeps.
         for _ in 0..if plan.slowness > 0 { 1 } else { 64 } {
             let fetched =
                 cx.with_client(client, |engine, now, effects| engine.take(now, consumer, effects));
@@ -86,7 +86,7 @@ impl Consumer {
         cx.plan_reading(client);
     }
 
-    /// Moves or pauses one partition, and leaves the fetches of the others in flight.
+    /// Seeks or pauses one partition, while the fetches of the others stay in flight.
     fn seek_or_pause(&mut self, cx: &mut Cx) {
         if self.seeks == SEEKS_MAX || cx.is_ending() {
             return;
@@ -120,7 +120,7 @@ impl Consumer {
         cx.seek(client, assignment, Position::Offset(Offset(target)));
     }
 
-    /// Continues after a pause, or after an error at the next offset.
+    /// Resumes after a pause, or seeks to the next offset after an error.
     pub fn seek_next(&mut self, cx: &mut Cx, assignment: AssignmentId) {
         let client = self.client;
         if let Some(reader) = self.reads.get_mut(&assignment)
@@ -180,11 +180,11 @@ impl Consumer {
                 let text = format!("a consumer was served nonsense: {error}");
                 cx.violated(Violation::new("I10", text));
             }
-            // Consumers begin when all topics exist.
+            // Consumers only start once all topics exist.
             Error::UnknownTopic(_) if !cx.is_damaged() => {
                 cx.violated(Violation::new("I19", format!("a consumer was told: {error}")));
             }
-            // The consumer continues by itself.
+            // The consumer recovers on its own.
             Error::Unreachable(_) => {}
             // The partition may not exist yet.
             _ => {

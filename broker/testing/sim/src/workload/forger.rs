@@ -1,8 +1,9 @@
-//! A producer whose records look like the log's own structure: entries, commit headers, footers, and whole segment files.
+//! A producer whose records mimic the log's own structures: entries, write group headers, footers, and whole segment
+//! files.
 //!
-//! The forger knows the formats, and all that a consumer can fetch: a lane's epoch, LSNs, partitions and offsets. It
-//! guesses the LSNs to come, and aligns its bytes with the blocks of the segment. It does not know the nonce of a
-//! segment that is still written. `check/forgeries.rs` notices if a broker falls for any of it.
+//! The forger knows the formats, and everything that a consumer can fetch: a lane's epoch, LSNs, partitions and
+//! offsets. It guesses upcoming LSNs, and aligns its bytes with the segment's blocks. It does not know the nonce of a
+//! segment that is still being written. `check/forgeries.rs` detects if a broker falls for any of this.
 
 use std::ops::Range;
 
@@ -25,10 +26,10 @@ use crate::world::plan::{Plan, Theme};
 
 /// Records that the forger sends in a run.
 const RECORDS: u64 = 120;
-/// How far ahead the forger aims, in LSNs: at the neighbours of its own entry, and at the next life of its file.
+/// How far ahead the forger aims, in LSNs: at the neighbours of its own entry, and at the next reuse of its file.
 const NEIGHBOURS: Range<u64> = 0..4;
 const NEXT_LIFE: Range<u64> = 32..256;
-/// Bytes of a record's frame besides those that it carries.
+/// Size of a record's frame, excluding the carried bytes.
 const FRAME_OVERHEAD_BYTES: usize = 1024;
 
 #[derive(Debug)]
@@ -73,7 +74,8 @@ impl Forger {
         }
     }
 
-    /// Sends a record in which `blocks` begin at a block boundary of the segment, if its batch begins a commit.
+    /// Sends a record in which `blocks` start at a block boundary of the segment, provided that its batch is the first
+    /// in a write group.
     fn send(&self, cx: &mut Cx, topic: usize, partition: u32, blocks: &[u8]) {
         let field = [Field::Key, Field::Value, Field::Value, Field::Header][cx.below(4) as usize];
         let carried_bytes = BLOCK_BYTES + blocks.len();
@@ -108,7 +110,7 @@ impl Carrier {
         Self { key, value, header: carried_in(Field::Header).to_vec() }
     }
 
-    /// Where so many carried bytes begin in a commit that begins with their record.
+    /// Returns the position of the carried bytes in a write group that starts with their record.
     fn position_in_commit(id: RecordId, field: Field, carried_bytes: usize) -> usize {
         const PROBE: u8 = 0xa5;
         let Self { key, value, header } = Self::new(id, field, &vec![PROBE; carried_bytes]);
@@ -136,7 +138,8 @@ fn copy_segment(cx: &mut Cx) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// One or two blocks of forged structure for the lane of this partition. `None` until the lane has a batch to imitate.
+/// Forges one or two blocks of log structures for this partition's lane. Returns `None` until the lane has a batch to
+/// imitate.
 fn forge_blocks(cx: &mut Cx, topic: usize, partition: u32) -> Option<Vec<u8>> {
     let topic = cx.latest_metadata().topic(&topic_name(topic))?;
     let lane = topic.assignments.get(partition as usize)?.lane;
@@ -151,7 +154,7 @@ fn forge_blocks(cx: &mut Cx, topic: usize, partition: u32) -> Option<Vec<u8>> {
     Some(blocks.collect::<Vec<_>>().concat())
 }
 
-/// A block that looks like a commit at the start and like a footer at the end. `models`: the newest batches of the lane.
+/// Forges a block that starts like a write group and ends like a footer. `models` are the lane's newest batches.
 fn forge_block(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
     let ahead = if cx.chance(1, 4) { NEIGHBOURS } else { NEXT_LIFE };
     let first_lsn = models[0].next_lsn().advance(ahead.start + cx.below(ahead.end - ahead.start));
@@ -161,7 +164,7 @@ fn forge_block(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
     };
     let body = batch_of(&NewRecord { value: Some(b"forged"), ..NewRecord::default() });
 
-    // The entries continue each other, and each is a batch that some partition of the lane is about to get.
+    // The entries are consecutive, and each is a batch that some partition of the lane is about to receive.
     let mut entries = Vec::new();
     let mut header_crcs = Vec::new();
     let mut lsn = first_lsn;
@@ -207,7 +210,8 @@ fn forge_block(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
         pages_bytes: 0,
     };
 
-    // The entries follow an intact commit header, or one that seems destroyed, or go on where another block has ended.
+    // The entries follow an intact write group header, follow one that appears destroyed, or continue from the end of
+    // another block.
     let mut block = match cx.below(4) {
         0 => commit.encode().to_vec(),
         1 => Vec::new(),

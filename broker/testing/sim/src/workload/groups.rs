@@ -1,5 +1,5 @@
-//! The workload of consumer groups. Members join, process, stall, leave, crash and are cut off. An auditor reads the
-//! committed offsets, removes members, and sends old requests of members again, as a slow network might.
+//! The consumer group workload. Members join, process records, stall, leave, crash and get cut off. An auditor reads
+//! the committed offsets, removes members, and replays old member requests, as a slow network might.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,9 +30,9 @@ use crate::world::plan::{Plan, RACKS, Theme, rack_name};
 const MILLIS: u64 = 1_000_000;
 const SESSION: u64 = 600 * MILLIS;
 const GRACE: u64 = 300 * MILLIS;
-/// Time in which a coordinator notices a closed connection: one tick, and some delay.
+/// Time for a coordinator to notice a closed connection: one tick plus some delay.
 const NOTICED_WITHIN: u64 = 300 * MILLIS;
-/// Short times and small snapshots, so that a run of seconds has many of each.
+/// Short timeouts and small snapshots, so that a run of a few seconds has many of each.
 pub const SETTINGS: GroupSettings = GroupSettings {
     heartbeat_interval_ms: 100,
     reconnect_grace_ms: (GRACE / MILLIS) as u32,
@@ -44,12 +44,12 @@ pub const SETTINGS: GroupSettings = GroupSettings {
     transactional_id_retention_ms: 7 * 24 * 3_600_000,
     snapshot_bytes: 1 << 10,
 };
-/// The first two share a home.
+/// The first two groups share a coordinator partition.
 const NAMES: [&str; 3] = ["billing", "audit-26", "search"];
-/// The members of this group start at the end.
+/// The members of this group start at the end of each partition.
 const FROM_END: &str = NAMES[2];
 const MEMBERS_MAX: usize = 8;
-/// Time after the faults in which every group must have processed and committed everything.
+/// Time limit after the faults for every group to process and commit everything.
 const RECOVERY: u64 = 30_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -57,19 +57,19 @@ pub struct Groups {
     /// The members that have neither left nor crashed, by client.
     members: BTreeMap<usize, Application>,
     checks: BTreeMap<String, GroupCheck>,
-    /// Requests without an answer, by stream and correlation id.
+    /// Pending requests, by stream and correlation id.
     asked: BTreeMap<(usize, u64), Asked>,
-    /// The requests of members so far.
+    /// The requests that members have sent so far.
     past_requests: Vec<GroupRequest>,
-    /// The latest answer about each group's offsets, and its time.
+    /// The latest response with each group's offsets, and its time.
     audits: BTreeMap<String, (u64, Vec<GroupPartition>)>,
-    /// The clients' wall clock at the first answer to a member of each group, ms. The group has begun by then.
+    /// The clients' wall clock (ms) when a member of each group first got a response. The group has started by then.
     begun_by: BTreeMap<String, i64>,
-    /// The latest answered heartbeat of each member.
+    /// Each member's latest heartbeat that got a response.
     last_heartbeats: BTreeMap<String, Heartbeat>,
     /// Members that have had two heartbeats in flight. The coordinator may have executed these in either order.
     overlapping: BTreeSet<String>,
-    /// A coordinator has reported records of groups that no replica can read.
+    /// Whether a coordinator has reported group records that no replica can read.
     has_lost_state: bool,
 }
 
@@ -77,11 +77,11 @@ pub struct Groups {
 struct Heartbeat {
     coordinator: CoordinatorRun,
     stream: usize,
-    /// When the broker learned that the stream has closed.
+    /// When the broker learned that the stream had closed.
     closed_at: Option<u64>,
 }
 
-/// Changes when a coordinator is replaced, which forgets the connections of its members.
+/// Identifies a coordinator instance. A replacement coordinator does not know the connections of its members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CoordinatorRun {
     broker: usize,
@@ -96,7 +96,7 @@ struct Application {
     commits: Commits,
     /// Records that the client has returned, and that a crash would leave unprocessed.
     in_progress: Option<(PartitionRef, Range<u64>)>,
-    /// The offset that each partition must continue at, while the member owns it.
+    /// The next expected offset of each partition, while the member owns it.
     next_offsets: BTreeMap<PartitionRef, u64>,
 }
 
@@ -137,7 +137,7 @@ impl Groups {
         let count = self.members.len();
         let chosen = cx.below(count as u64) as usize;
         let Some(&client) = self.members.keys().nth(chosen) else { return };
-        // Some seeds leave their groups alone for long, so that no later rebalance hides a missing one.
+        // Some seeds leave their groups alone for a long time, so that a later rebalance cannot hide a missing one.
         match cx.below(16 << (2 * (cx.plan().seed / 3 % 3))) {
             0..=3 if count < MEMBERS_MAX => self.add_member(cx, group),
             4 => {
@@ -277,7 +277,8 @@ impl Groups {
         }
     }
 
-    /// A member gets every offset of its partitions, as a record or in an error. That also holds under retention.
+    /// Checks that a member sees every offset of its partitions, either as a record or in an error. This also holds
+    /// under retention.
     fn check_continues(
         &mut self,
         cx: &mut Cx,
@@ -318,7 +319,8 @@ impl Groups {
         }
     }
 
-    /// Whether the records below this offset may have existed when the group began, as far as the brokers' clocks can tell.
+    /// Whether the records below this offset may have existed when the group started, given the accuracy of the
+    /// brokers' clocks.
     fn may_precede_group(&self, cx: &Cx, group: &str, place: PartitionRef, end: u64) -> bool {
         let skew_ms = cx.clock_skew_ms();
         let clocks_jump = cx.plan().has_clock_jumps();
@@ -406,7 +408,8 @@ impl Groups {
             self.past_requests.push(request.clone());
         }
         if let GroupRequest::Heartbeat(heartbeat) = &request {
-            // The coordinator may or may not accept this heartbeat, so the member's connection is unknown until the answer.
+            // The coordinator may or may not accept this heartbeat, so the member's connection is unknown until the
+            // response arrives.
             self.last_heartbeats.remove(&heartbeat.member);
             let is_of_member = |asked: &Asked| match &asked.request {
                 GroupRequest::Heartbeat(other) => other.member == heartbeat.member,
@@ -433,7 +436,7 @@ impl Groups {
         let Ok(reply) = GroupReply::decode(header.kind, control) else { return };
         cx.line(|| format!("broker {broker} answers {:?} with {reply:?}", asked.request));
         if super::transactions::GROUPS.contains(&asked.request.group()) {
-            // Transactions move the offsets of these groups, and their own checker judges them.
+            // Transactions move the offsets of these groups, and the transaction checker verifies them.
             return;
         }
         let home_epoch = |shard: &Shard| {
@@ -461,7 +464,7 @@ impl Groups {
             {
                 let wall_ms = cx.wall_ms();
                 self.begun_by.entry(group).or_insert(wall_ms);
-                // A held answer may follow the close of its stream.
+                // A response that the coordinator held back may be sent after its stream has closed.
                 if reply.assignment.is_none() && !self.overlapping.contains(&heartbeat.member) {
                     self.last_heartbeats.insert(
                         heartbeat.member,
@@ -493,12 +496,13 @@ impl Groups {
         }
     }
 
-    /// A paused process may describe a group before its overdue tick has seen the closed connections.
+    /// Forgets the members' streams, because a paused process may describe a group before its overdue tick has seen the
+    /// closed connections.
     pub fn forget_streams(&mut self) {
         self.last_heartbeats.clear();
     }
 
-    /// Checks that a coordinator has noticed the closed connections of the members that it has answered.
+    /// Checks that a coordinator has noticed the closed connections of the members that it has responded to.
     fn check_disconnected(
         &mut self,
         cx: &mut Cx,
@@ -524,8 +528,8 @@ impl Groups {
         }
     }
 
-    /// Whether audits of the last `waited` ns show every partition with a living owner and committed to its end. It is a
-    /// violation if that takes too long.
+    /// Whether audits within the last `waited` ns show that every partition has a live owner and is committed to its
+    /// end. Reports a violation if that takes too long.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         let clients: Vec<_> = self.members.keys().copied().collect();
         let id = |client| self.with_member(cx, client, |member| member.id().to_owned());

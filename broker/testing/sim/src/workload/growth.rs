@@ -1,7 +1,7 @@
-//! A simulated operator that executes the client's plans, as the command line does. A plan changes the number of
-//! replicas, drains a disk, balances the cluster, or moves an only copy.
+//! A simulated operator that executes the client's plans, as the CLI does. A plan changes the replication factor,
+//! drains a disk, balances the cluster, or moves a lane's only replica.
 //!
-//! Some plans are abandoned halfway. All are mixed with the commands of the operator in `operator.rs`.
+//! Some plans are abandoned halfway. All are interleaved with the commands of the operator in `operator.rs`.
 
 use corelog::cluster::{
     ClusterStatusReply, Operation, Standing, plan_balance, plan_disk_drain, plan_move_of_only_copy,
@@ -33,10 +33,10 @@ enum Request {
 #[derive(Debug, Default)]
 pub struct GrowthOperator {
     request: Request,
-    /// The latest status, until the next operation is chosen from it.
+    /// The latest status, kept until the next operation is chosen from it.
     status: Option<ClusterStatusReply>,
     goal: Option<Goal>,
-    /// The running operation, and the version of the metadata in which it began.
+    /// The running operation, and the metadata version in which it began.
     begun: Option<(Operation, u64)>,
     /// Number of replicas of each lane in the last status.
     replicas: Vec<usize>,
@@ -101,7 +101,7 @@ impl GrowthOperator {
         if steps.is_empty() {
             self.goal = None;
         }
-        // A step that only waits would cancel the running operation.
+        // Skip steps that are already in progress, because sending one again would cancel the running operation.
         steps
             .into_iter()
             .find(|step| !matches!(standing(step, status), Standing::InProgress { .. }))

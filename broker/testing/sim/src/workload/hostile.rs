@@ -1,5 +1,5 @@
-//! A client that breaks the protocol: garbage, changed frames, frames that never end, replies that it never reads, many
-//! connections. None of it may harm the other clients.
+//! A client that violates the protocol. It sends garbage, modified frames and frames that never end, never reads its
+//! replies, and opens many connections. None of this may harm the other clients.
 
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -14,14 +14,14 @@ const RECORDED_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub struct Hostile {
-    /// Connections that it has opened.
+    /// Number of connections opened so far.
     opened: u32,
-    /// First requests of honest clients.
+    /// The first requests of well-behaved clients.
     recorded: Vec<u8>,
 }
 
 impl Hostile {
-    /// Keeps the first requests of other clients, to send them again with changes.
+    /// Records the first requests of other clients, to replay them with modifications.
     pub fn record_honest(&mut self, kind: FrameKind, frame: &[u8]) {
         use FrameKind::{Fetch, Hello, Offsets, TopicDescribe};
         if matches!(kind, Hello | Fetch | TopicDescribe | Offsets) {
@@ -41,7 +41,7 @@ impl Hostile {
         let is_crowd = cx.plan().theme == Theme::Flood;
         let pause = 1 + cx.below(if is_crowd { 8_000_000 } else { 40_000_000 });
         cx.plan_work(client, pause);
-        // A third of the connections of a client alone end by the broker's own deadlines.
+        // Outside of a flood, a third of the connections are left for the broker's own timeouts to close.
         if is_crowd || cx.chance(2, 3) {
             let (least, most) =
                 if is_crowd { (200_000_000, 800_000_000) } else { (0, 200_000_000) };
@@ -62,7 +62,7 @@ impl Hostile {
             9 => {}
             0 => bytes.extend((0..200).map(|_| cx.random().next_u64() as u8)),
             1 => bytes[..10].fill(0x16),
-            // A part of a frame.
+            // A partial frame.
             2 => {
                 let most = self.recorded.len().min(400);
                 bytes.extend_from_slice(&self.recorded[..most * 2 / 3]);
@@ -84,7 +84,7 @@ impl Hostile {
         cx.send(stream, &bytes);
     }
 
-    /// A hello, and most of a frame of the greatest size.
+    /// Writes a hello, followed by most of a maximum-size frame.
     fn endless_frame(&mut self, cx: &mut Cx, bytes: &mut Vec<u8>) {
         self.say_hello(cx, bytes);
         let control = [0; 16];
@@ -95,7 +95,7 @@ impl Hostile {
         bytes.resize(bytes.len() + payload / 8 * 7, 0x5a);
     }
 
-    /// With a cluster key, a recorded hello would only begin a login. So the client mostly relies on its certificate.
+    /// With a cluster key, a recorded hello would only start a login, so the client usually relies on its certificate.
     fn say_hello(&self, cx: &mut Cx, bytes: &mut Vec<u8>) {
         if cx.plan().is_secured && cx.chance(7, 8) {
             Hello::new("hostile").encode(1, bytes);
@@ -105,7 +105,8 @@ impl Hostile {
         }
     }
 
-    /// Intact headers of frames that no broker accepts: of an unknown kind or version, or too large, before or after a hello.
+    /// Writes intact headers of frames that no broker accepts, before or after a hello. The frames have an unknown kind
+    /// or version, or are too large.
     fn unwelcome_frames(&mut self, cx: &mut Cx, bytes: &mut Vec<u8>) {
         if cx.chance(1, 2) {
             self.say_hello(cx, bytes);
@@ -116,7 +117,7 @@ impl Hostile {
                 0 => header[5] = 200 + cx.below(50) as u8,
                 1 => header[4] = 9,
                 2 => header[12..16].copy_from_slice(&u32::MAX.to_le_bytes()),
-                // The broker skips the payload, of which nothing comes.
+                // The broker tries to skip the payload, which never arrives.
                 _ => (header[5], header[12]) = (222, 40),
             }
             let crc = crc32c(&header[..28]);

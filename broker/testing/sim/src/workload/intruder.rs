@@ -1,7 +1,8 @@
-//! A user whose rights come and go, and whose password is changed or deleted. It tries everything all the time, with both
-//! protocols, and `check/access.rs` judges the answers.
+//! A user whose permissions come and go, and whose password gets changed or deleted. It constantly tries every
+//! operation over both protocols, and `check/access.rs` verifies the responses.
 //!
-//! The intruder has no engine: it knows the ids of partitions without asking, and no denial stops it.
+//! The intruder does not use the client engine. It knows the partition ids without asking, and keeps going after a
+//! denial.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +33,14 @@ use crate::world::Cx;
 const MILLIS: u64 = 1_000_000;
 const TICK: u64 = 20 * MILLIS;
 const CONNECTIONS: usize = 8;
-/// Longer than a revocation may take, so that a missed one shows.
+/// Longer than a revocation may take, so that a missed revocation becomes visible.
 const LONG_POLL_MS: u32 = 2_500;
-/// A connection is closed if a login or a request takes longer.
+/// A connection is closed if a login or a request takes longer than this.
 const PATIENCE: u64 = 3_000 * MILLIS;
-/// More than the intruder's topics ever have, so a fetch that asks for this much waits.
+/// More than the intruder's topics ever hold, so a fetch that asks for this much has to wait.
 const FETCH_BYTES: u32 = 32 << 10;
 
-/// The purposes of each protocol. Those that occur twice are drawn more often.
+/// The request purposes for each protocol. Those listed twice are drawn more often.
 const KAFKA_PURPOSES: &[Purpose] = &[
     Purpose::Produce,
     Purpose::Produce,
@@ -76,7 +77,7 @@ pub struct Intruder {
     client: usize,
     /// Open connections, by stream.
     connections: BTreeMap<usize, Connection>,
-    /// Requests so far. Gives each its correlation id, and each batch its content.
+    /// Number of requests so far. Provides each request's correlation id and each batch's content.
     request_count: i32,
 }
 
@@ -84,7 +85,7 @@ pub struct Intruder {
 struct Connection {
     received: Received,
     state: State,
-    /// The time of the next request if the connection is idle, and otherwise the time to give it up.
+    /// When to send the next request if the connection is idle. Otherwise, when the connection times out.
     due_at: u64,
 }
 
@@ -98,7 +99,7 @@ enum Received {
 enum State {
     LoggingIn(Login),
     Idle,
-    /// A request is open, or the login was refused and the broker will close the connection.
+    /// A request is pending, or the login was rejected and the broker will close the connection.
     Waiting,
 }
 
@@ -107,7 +108,7 @@ impl Intruder {
         Self { client, connections: BTreeMap::new(), request_count: 0 }
     }
 
-    /// After the faults the connections stay open and silent, so that the last revocations are checked too.
+    /// After the faults, the connections stay open and idle, so that the last revocations are checked too.
     pub fn work(&mut self, cx: &mut Cx) {
         if cx.is_ending() {
             return;
@@ -180,7 +181,7 @@ impl Intruder {
         self.request_count += 1;
         let correlation = self.request_count;
         let batch = match purpose {
-            // The value is too short to pass for a record of an honest producer.
+            // The value is too short to be mistaken for a record of a well-behaved producer.
             Purpose::Produce => batch(&format!("{correlation:04x}"), 1),
             _ => Vec::new(),
         };
@@ -217,7 +218,7 @@ impl Intruder {
                 Progress::Waiting => {}
                 Progress::Refused => *state = State::Waiting,
                 Progress::LoggedIn => {
-                    // Some connections rest for longer than a revocation may take.
+                    // Some connections stay idle for longer than a revocation may take.
                     let pause_max = if cx.chance(1, 32) { 2_000 } else { 40 } * MILLIS;
                     (*state, *due_at) = (State::Idle, cx.now() + cx.below(pause_max));
                 }
@@ -227,8 +228,8 @@ impl Intruder {
 }
 
 impl Received {
-    /// Takes the next whole answer, and passes it to the login if there is one. Any other answer counts as
-    /// [`Progress::LoggedIn`], since the connection is free for a request after it.
+    /// Takes the next complete response, and passes it to the login if one is in progress. Any other response counts as
+    /// [`Progress::LoggedIn`], since it frees the connection for the next request.
     fn take_answer(&mut self, cx: &mut Cx, state: &mut State) -> Option<Progress> {
         let login = if let State::LoggingIn(login) = state { Some(login) } else { None };
         let progress = match self {
@@ -246,7 +247,7 @@ impl Received {
     }
 }
 
-/// Mostly the current password.
+/// Usually returns the current password.
 fn draw_password(cx: &mut Cx) -> Password {
     let credentials = cx.latest_metadata().access().credentials(INTRUDER);
     let current = credentials.and_then(|all| all.accepted(SCRAM, Wall(0)).next());
@@ -315,7 +316,7 @@ fn native_request(attempt: &Attempt, wait_ms: u32) -> Vec<u8> {
             &QueueFetch { partition, queue: group, records_max: 8, ..Default::default() },
         ),
         Purpose::ChangeRules => {
-            // The rule does not exist, so an allowed change takes no right from any user.
+            // The ACL rule does not exist, so even if the change is allowed, no user loses a permission.
             let pattern = Pattern::from_text("absent");
             let rule =
                 Rule::allow(principal(INTRUDER), Operation::Read, ResourceKind::Topic, pattern);

@@ -1,4 +1,4 @@
-//! The logins of the clients that have no engine: Kafka's clients and the intruder. Each draws SCRAM or PLAIN.
+//! Logins for the clients that have no engine: the Kafka clients and the intruder. Each picks SCRAM or PLAIN at random.
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -22,11 +22,11 @@ const RESPONSE: u64 = HELLO + 1;
 pub struct Login {
     stream: usize,
     password: Password,
-    /// `None`: the mechanism is PLAIN.
+    /// `None` if the mechanism is PLAIN.
     exchange: Option<ClientExchange>,
 }
 
-/// The state of a login after a message of the broker.
+/// The state of a login after a message from the broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
     Waiting,
@@ -50,8 +50,8 @@ impl Login {
         (Self { stream, password, exchange: Some(exchange) }, SCRAM.name().into(), first)
     }
 
-    /// Answers the challenge of SCRAM. The false salt of an unknown user would cost a PBKDF2, so the proof always uses
-    /// the simulator's salt. It is wrong in that case anyway.
+    /// Responds to the SCRAM challenge. The fake salt of an unknown user would require running PBKDF2, so the proof
+    /// always uses the simulator's salt. The proof is wrong in that case anyway.
     fn respond(&mut self, challenge: &[u8]) -> Vec<u8> {
         let exchange = self.exchange.as_mut().expect("only SCRAM has a challenge");
         let challenge = String::from_utf8_lossy(challenge);
@@ -61,7 +61,7 @@ impl Login {
         exchange.respond(challenge.as_bytes(), text, &mut Some(salted)).expect("a valid challenge")
     }
 
-    /// Sends the hello of a native connection, whose preamble is sent already.
+    /// Sends the hello on a native connection whose preamble has already been sent.
     pub fn begin_native(cx: &mut Cx, stream: usize, user: &str, password: Password) -> Self {
         let (login, mechanism, credentials) = Self::draw(cx, stream, user, password);
         let mut bytes = Vec::new();
@@ -99,7 +99,7 @@ impl Login {
         cx.send(self.stream, &encode_request(&request, SASL_VERSION, correlation, "simulator"));
     }
 
-    /// Takes a response without its length.
+    /// Handles a response, given without its length prefix.
     pub fn on_kafka_response(&mut self, cx: &mut Cx, message: &[u8]) -> Progress {
         if correlation_of(message) == Some(LOGIN_HANDSHAKE) {
             return Progress::Waiting;

@@ -35,45 +35,45 @@ pub const ADMIN: usize = 0;
 /// The workload that a client belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Creates the users and the topics, and adds partitions to them, then asks where partitions end.
+    /// Creates the users and the topics, adds partitions to the topics, and then queries end offsets.
     Admin,
     /// The producer with this index in the plan.
     Producer(usize),
     /// The consumer with this index in the plan.
     Consumer(usize),
-    /// Creates, fills and deletes a topic, again and again.
+    /// Repeatedly creates, fills and deletes a topic.
     Churn,
-    /// Hides entries, commits and footers in its records.
+    /// Hides forged entries, write groups and footers in its records.
     Forger,
-    /// Breaks the protocol.
+    /// Violates the protocol.
     Hostile,
     /// Moves lanes and drains brokers.
     Operator,
-    /// Changes the number of replicas, moves them between disks, and erases deleted topics.
+    /// Changes the replication factor, moves replicas between disks, and erases deleted topics.
     GrowthOperator,
     /// Attaches the bucket, and asks for restore points.
     BucketOperator,
-    /// Starts and disturbs the members of groups, and reads their offsets.
+    /// Starts and disrupts group members, and reads their offsets.
     Auditor,
-    /// The member of a group.
+    /// A group member.
     Member,
-    /// Starts and disturbs the workers of queues, and reads the status of the queues.
+    /// Starts and disrupts queue workers, and reads the status of the queues.
     Supervisor,
-    /// The worker of a queue.
+    /// A queue worker.
     Worker,
-    /// Starts and disturbs Kafka's clients.
+    /// Starts and disrupts the Kafka clients.
     KafkaDirector,
     /// A Kafka producer, consumer or member. Its native engine stays idle.
     KafkaClient,
-    /// A transactional producer, or the auditor of their results.
+    /// A transactional producer, or the auditor that checks the transactions.
     Transactions,
-    /// Changes users, passwords, roles and rules.
+    /// Changes users, passwords, roles and ACL rules.
     AccessOperator,
-    /// Tries everything, whatever its rights are. Its native engine stays idle.
+    /// Tries every operation, regardless of its permissions. Its native engine stays idle.
     Intruder,
-    /// Writes to each partition after the faults. The end of the run drives it.
+    /// Writes to each partition after the faults. Driven by the final phase of the run.
     Probe,
-    /// Reads everything back. The end of the run drives it.
+    /// Reads everything back. Driven by the final phase of the run.
     Verifier,
 }
 
@@ -112,7 +112,7 @@ pub fn topic_number(name: &str) -> Option<usize> {
 }
 
 impl Workloads {
-    /// The administrator begins, and wakes the other clients when the topics exist.
+    /// Starts the administrator, which wakes the other clients once the topics exist.
     pub fn start(&mut self, cx: &mut Cx) {
         assert_eq!(cx.add_client(Role::Admin, |_| {}), ADMIN);
         if !self.awaits_users(cx) {
@@ -183,7 +183,7 @@ impl Workloads {
         self.security.as_mut().expect("its clients exist")
     }
 
-    /// Does the work that [`Cx::plan_work`] has planned.
+    /// Does the work scheduled by [`Cx::plan_work`].
     pub fn work(&mut self, cx: &mut Cx, client: usize, role: Role) {
         match role {
             Role::Admin if self.awaits_users(cx) => access_operator::create_users(cx),
@@ -240,7 +240,7 @@ impl Workloads {
         }
     }
 
-    /// Takes an event of a connection that no engine reads.
+    /// Handles an event on a connection that has no client engine.
     pub fn on_stream_event(
         &mut self,
         cx: &mut Cx,
@@ -256,7 +256,7 @@ impl Workloads {
         }
     }
 
-    /// Does the seek that [`Cx::plan_seek`] has planned.
+    /// Performs the seek scheduled by [`Cx::plan_seek`].
     pub fn seek_next(&mut self, cx: &mut Cx, role: Role, assignment: AssignmentId) {
         if let Role::Consumer(index) = role {
             self.consumers[index].seek_next(cx, assignment);
@@ -276,7 +276,7 @@ impl Workloads {
         self.queues.overhear_request(cx, stream, header, frame);
     }
 
-    /// Reads a native frame at the moment in which a shard sends it.
+    /// Reads a native frame at the moment a shard sends it.
     pub fn overhear_answer(
         &mut self,
         cx: &mut Cx,
@@ -289,9 +289,9 @@ impl Workloads {
         self.queues.overhear_answer(cx, stream, header, control);
     }
 
-    /// Whether every workload has finished its work in the `waited` ns since the faults have ended.
+    /// Whether every workload has finished its work in the `waited` ns since the faults ended.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
-        // Kafka's clients come last, since they are closed when they have recovered.
+        // The Kafka clients are checked last, since they are closed once they have recovered.
         self.groups.have_recovered(cx, waited)
             && self.queues.have_recovered(cx, waited)
             && self.transactions.have_recovered(cx, waited)

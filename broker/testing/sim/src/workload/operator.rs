@@ -1,5 +1,5 @@
-//! The operator: looks at the cluster, and has lanes transferred and brokers drained at random, faults or not. In a calm
-//! run nothing else moves lanes, and nothing that was acknowledged may be lost, at any level.
+//! The operator. It inspects the cluster, and transfers lanes and drains brokers at random, even during faults. In a
+//! calm run, nothing else moves lanes, and no acknowledged record may be lost at any durability level.
 
 use corelog::cluster::{
     ClusterStatusReply, Operation, Standing, plan_balance, plan_removal, standing,
@@ -10,19 +10,18 @@ use corelog_protocol::message::{AdminAnswer, ClusterStatus, Operate, OperateRepl
 
 use crate::world::Cx;
 
-/// The operator adds none to so many lanes.
+/// The operator stops adding lanes once there are this many.
 const LANES_GROWN_MAX: usize = 12;
 
-/// The state of the operator.
 #[derive(Debug, Default)]
 pub struct Operator {
     request: Option<RequestId>,
-    /// The status that was reported last.
+    /// The most recently reported status.
     status: ClusterStatusReply,
-    /// This broker is being drained and removed, step by step.
+    /// The broker that is being drained and removed, step by step.
     goes: Option<BrokerId>,
     asked: Option<(Operation, bool)>,
-    /// Begun in this version of the metadata.
+    /// The running operation, and the metadata version in which it began.
     begun: Option<(Operation, u64)>,
 }
 
@@ -38,13 +37,13 @@ impl Operator {
         let broker = BrokerId(1 + cx.below(brokers) as u32);
         let is_begun = self.begun.is_some();
         let lane = cx.below(self.status.lanes.len().max(1) as u64) as usize;
-        // The cluster keeps as many brokers as a lane has replicas.
+        // The cluster must keep at least as many brokers as a lane has replicas.
         let may_go = self.status.brokers.len()
             > usize::from(self.status.replicas_wanted).max(cx.plan().replicas);
         if self.goes.is_none() && may_go && cx.chance(1, 32) {
             self.goes = Some(broker);
         }
-        // An order to keep everything as it is would cancel a running operation.
+        // A request to leave everything as it is would cancel a running operation.
         let begins = |steps: Vec<Operation>| {
             let first = steps.into_iter().next()?;
             let now = standing(&first, &self.status);
@@ -59,7 +58,7 @@ impl Operator {
             (7, Some(_)) if may_go && cx.chance(1, 2) => {
                 plan_balance(&self.status).ok().and_then(begins)
             }
-            // Another one in the place of any but the leader.
+            // Replace a random replica with another broker.
             (2 | 3, Some(lane)) if lane.replicas.len() < cx.plan().brokers => {
                 let mut replicas: Vec<BrokerId> =
                     lane.replicas.iter().map(|it| it.broker).collect();

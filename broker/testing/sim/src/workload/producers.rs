@@ -29,7 +29,7 @@ impl Producer {
         let client = cx.add_client(role, |config| {
             config.producer.window_batches = plan.window;
             config.producer.linger_nanos = plan.linger;
-            // Producers that do not gather fill their windows more often.
+            // Producers that do not accumulate records fill their windows more often.
             config.producer.gather_nanos *= u64::from(shard);
             config.producer.delivery_nanos_max = plan.delivery;
             config.producer.batch_bytes_max = plan.batch_bytes;
@@ -48,7 +48,7 @@ impl Producer {
         let burst = (1 + cx.below(plan.burst)).min(u64::from(left));
         for _ in 0..burst {
             let topic = cx.below(cx.plan().topics.len() as u64) as usize;
-            // Now and then a producer writes to a partition that is still to be added.
+            // Occasionally a producer writes to a partition that has not been added yet.
             let is_early = cx.plan().theme != Theme::Calm && cx.chance(1, 32);
             let all = match is_early {
                 true => cx.plan().topics[topic].partitions,
@@ -85,7 +85,7 @@ impl Producer {
 }
 
 impl Plan {
-    /// Gives half of the producers' records a deadline of their own.
+    /// Gives half of the producers' records their own deadline.
     #[must_use]
     pub fn with_deadlines(self) -> Self {
         Self { has_deadlines: true, ..self }

@@ -1,5 +1,5 @@
-//! The workload of queues. Workers accept, release, reject, renew, detach, stall, leave and crash. A supervisor starts them, and
-//! reads the status of the queues after the faults. One queue reads the dead letters of the rest.
+//! The queue workload. Workers accept, release, reject, renew, detach, stall, leave and crash. A supervisor starts
+//! them, and reads the status of the queues after the faults. One queue consumes the dead letters of the others.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -26,11 +26,11 @@ use crate::world::plan::{Plan, Theme};
 
 const MILLIS: u64 = 1_000_000;
 const LEASE: u64 = 200 * MILLIS;
-/// A lease that outlasts a failover, and the grace of a worker that has crashed.
+/// A lease that outlasts both a failover and the grace period of a crashed worker.
 const LONG_LEASE: u64 = 8_000 * MILLIS;
 const DEAD_LETTERS: &str = "jobs.dead";
 const WORKERS_MAX: usize = 8;
-/// Time after the faults in which every queue must have finished all records.
+/// Time limit after the faults for every queue to finish all records.
 const RECOVERY: u64 = 30_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -39,11 +39,11 @@ pub struct Queues {
     configs: Vec<QueueConfig>,
     /// The workers that have neither left nor crashed, by client.
     workers: BTreeMap<usize, Application>,
-    /// Checkers by queue and number of the partition.
+    /// Checkers, by queue and partition number.
     checks: BTreeMap<(usize, u32), QueueCheck>,
-    /// The latest status, and the time of its request.
+    /// The latest status, and the time at which it was requested.
     audits: BTreeMap<(usize, u32), (u64, QueueStatus)>,
-    /// Requests without an answer, by stream and correlation id.
+    /// Pending requests, by stream and correlation id.
     asked: BTreeMap<(usize, u64), (QueueRequest, Moment)>,
 }
 
@@ -52,7 +52,7 @@ struct Application {
     id: ConsumerId,
     queue: usize,
     held: Vec<Receipt>,
-    /// The final answers whose outcome is open.
+    /// The final acknowledgments whose outcome is still pending.
     answered: BTreeMap<RequestId, Receipt>,
 }
 
@@ -115,7 +115,7 @@ impl Queues {
         cx.plan_work(client, 400 * MILLIS);
     }
 
-    /// Each queue of the plan with each of its partitions.
+    /// Returns every combination of a planned queue and one of its partitions.
     fn queue_places(&self, cx: &Cx) -> Vec<(usize, PartitionRef)> {
         let all = self.configs.iter().enumerate().flat_map(|(queue, config)| {
             let places =
@@ -167,7 +167,7 @@ impl Queues {
         cx.with_client(client, |engine, now, effects| engine.worker(now, id, effects, act))
     }
 
-    /// Answers the records that the application holds, and asks for more.
+    /// Acknowledges the records that the application holds, and requests more.
     pub fn worker_work(&mut self, cx: &mut Cx, client: usize) {
         let Some(application) = self.workers.get_mut(&client) else { return };
         let (queue, mut held) = (application.queue, std::mem::take(&mut application.held));
@@ -210,7 +210,7 @@ impl Queues {
         cx.plan_work(client, pause);
     }
 
-    /// Checks that a worker reports an answer as durable only after a leader has confirmed it.
+    /// Checks that a worker reports an acknowledgment as durable only after a leader has confirmed it.
     pub fn on_answer_ended(
         &mut self,
         cx: &mut Cx,
@@ -350,8 +350,8 @@ impl Queues {
         }
     }
 
-    /// Whether audits of the last `waited` ns show all records finished, and each was accepted, has a dead letter, or may
-    /// have expired. It is a violation if that takes too long.
+    /// Whether audits within the last `waited` ns show that all records are finished, and that each was accepted, has a
+    /// dead letter, or may have expired. Reports a violation if that takes too long.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         for (queue, place) in self.queue_places(cx) {
             let end = if has_unreadable_records(cx) {
@@ -388,7 +388,8 @@ impl Queues {
     }
 }
 
-/// Name and value of a header that delays a new record, now and then. Brokers refuse a delay beyond the topic's retention.
+/// Occasionally returns the name and value of a header that delays a new record. Brokers reject a delay beyond the
+/// topic's retention.
 pub(super) fn draw_due(cx: &mut Cx, topic: usize) -> Option<(&'static str, String)> {
     let age_ms = cx.plan().topics.get(topic)?.kept.age_ms.unwrap_or(u64::MAX);
     let is_delayed = cx.plan().queues > 0 && cx.chance(1, 8);
@@ -408,7 +409,7 @@ fn steady_wall_ms(cx: &Cx) -> Option<i64> {
 }
 
 pub(super) fn has_unreadable_records(cx: &Cx) -> bool {
-    // The counts include those of processes that have ended.
+    // The counts include those of processes that have exited.
     let has_losses = cx.counted("queue_losses") > 0
         || cx.shards().any(|shard| shard.counters().queue_losses > 0);
     cx.is_damaged() || cx.plan().theme == Theme::Decay && has_losses
@@ -428,7 +429,7 @@ impl Plan {
     #[must_use]
     pub fn with_queues(mut self) -> Self {
         self.queues = 1 + (self.seed / 2 % 2) as usize;
-        // A second queue might be created after the first one has finished records, and would rightly miss those.
+        // A second queue might be created after the first one has finished records, and would legitimately miss them.
         if self.queues == 1 && !self.seed.is_multiple_of(3) {
             for topic in self.topics.iter_mut().filter(|topic| topic.kept == Kept::default()) {
                 topic.kept = kept_for_queues();

@@ -1,4 +1,5 @@
-//! Sending and reading records, for all workloads and for the end of a run. Each record passes the checkers here.
+//! Sending and reading records, for all workloads and for the final phase of a run. Every record goes through the
+//! checkers here.
 
 use core::time::Duration;
 use std::ops::Range;
@@ -21,7 +22,7 @@ pub struct Sender {
     pub client: usize,
     /// The producer's number in the history.
     pub producer: u32,
-    /// The delivery timeout in ns, if the times of the results are checked.
+    /// The delivery timeout in ns, if the timing of the results is checked.
     pub delivery: Option<u64>,
 }
 
@@ -59,7 +60,7 @@ impl Cx<'_> {
         });
     }
 
-    /// Checks every record of a batch, and says which there are.
+    /// Checks every record of a batch, and returns the records that it contains.
     pub fn read_batch(
         &mut self,
         place: PartitionRef,
@@ -108,7 +109,8 @@ impl Cx<'_> {
         self.plan().topics.get(place.topic).is_none_or(|topic| topic.kept != Kept::default())
     }
 
-    /// I3: the start of a partition moves only by retention, its end never falls, unless the medium has lost data.
+    /// Checks I3: unless the medium has lost data, only retention moves a partition's start, and its end never
+    /// decreases.
     pub fn check_out_of_range(&mut self, place: PartitionRef, error: &Error) -> Checked {
         let Error::OffsetOutOfRange { offset, log_start, committed_end } = error else {
             return Ok(());
@@ -117,7 +119,7 @@ impl Cx<'_> {
             true => self.may_expire(place) || self.is_damaged(),
             false => {
                 let history = &self.checks().history;
-                // After damage, a partition without records begins at a greater offset, until the next restart.
+                // After damage, an empty partition starts at a higher offset until the next restart.
                 let follows_a_record =
                     offset.0.checked_sub(1).is_some_and(|last| history.is_known(place, last));
                 history.may_have_ended(place, committed_end.0)
@@ -129,7 +131,7 @@ impl Cx<'_> {
         if is_excused { Ok(()) } else { Err(violation()) }
     }
 
-    /// I10: a range may be refused as corrupt only where no intact copy is left.
+    /// Checks I10: a range may be reported as corrupt only if no intact copy is left.
     pub fn check_corrupt(&mut self, place: PartitionRef, next: u64, range: Range<u64>) -> Checked {
         self.count("corrupt ranges found");
         match self.is_damaged() {
@@ -159,7 +161,7 @@ impl Cx<'_> {
         let due =
             due.as_ref().map(|(name, text)| corelog::Header { name, value: Some(text.as_bytes()) });
         record.headers = due.as_slice();
-        // A tombstone has its identity in a header.
+        // A tombstone carries its identity in a header.
         let identity = [corelog::Header { name: "id", value: Some(&value) }];
         if is_compacted && bytes.is_multiple_of(3) {
             (record.value, record.headers) = (None, &identity);
@@ -167,7 +169,7 @@ impl Cx<'_> {
         self.send_record(sender, id, record);
     }
 
-    /// Hands a record to its client. The history knows of it already.
+    /// Passes a record to its client. The record is already in the history.
     pub fn send_record(&mut self, sender: Sender, id: RecordId, mut record: Record<'_>) {
         let Sender { client, mut delivery, .. } = sender;
         self.count("records sent");
@@ -176,7 +178,7 @@ impl Cx<'_> {
             && record.value.is_some()
             && self.chance(1, 2)
         {
-            // Each order of magnitude up to 1.6 s is as likely, so records expire in every state.
+            // Every order of magnitude up to 1.6 s is equally likely, so records expire in every state.
             let nanos_max = 50_000 << self.below(16);
             let nanos = self.below(nanos_max);
             let deadline = self.now() + nanos;

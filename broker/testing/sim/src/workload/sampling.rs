@@ -1,5 +1,5 @@
-//! I19: asks where partitions end while the faults strike. An answer may fail, but must not be out of date.
-//! Every second request also searches for a timestamp.
+//! Checks I19 by querying the end offsets of partitions while faults are being injected. A query may fail, but must not
+//! return a stale offset. Every second request also searches for a timestamp.
 
 use corelog::Error;
 use corelog::engine::{AdminReply, AdminRequest, Position, RequestId};
@@ -9,7 +9,7 @@ use crate::check::history::PartitionRef;
 use crate::trace::Violation;
 use crate::world::Cx;
 
-/// Keeps long runs short.
+/// Limits the work in long runs.
 const SAMPLES_MAX: u32 = 300;
 const PAUSE_NANOS_MAX: u64 = 100_000_000;
 
@@ -23,14 +23,14 @@ pub struct Sampling {
 struct Sample {
     request: RequestId,
     place: PartitionRef,
-    /// End of the records that were acknowledged `quorum_durable` or read before the request.
+    /// End offset of the records that were acknowledged at `quorum_durable` or read before the request.
     end_min: u64,
-    /// The timestamp that is searched for.
+    /// The timestamp to search for.
     time: Option<i64>,
 }
 
 impl Sampling {
-    /// Lets the administrator ask for the end of a partition. All topics exist by now.
+    /// Makes the administrator query the end offset of a partition. All topics exist by now.
     pub fn sample_end(&mut self, cx: &mut Cx) {
         let Sampling { count, open: None } = *self else { return };
         if cx.plan().brokers == 1 || cx.is_ending() || count == SAMPLES_MAX {
@@ -40,7 +40,7 @@ impl Sampling {
         let place = places[cx.below(places.len() as u64) as usize];
         let end_min = cx.checks().history.high_watermark_at_least(place);
         let (topic, partition) = (topic_name(place.topic), place.partition);
-        // The timestamp of a record, or just after it.
+        // Search for a record's timestamp, or for a time just after it.
         let (offset, later) = (end_min * u64::from(count % 7) / 7, i64::from(count / 2 % 2));
         let time = cx.checks().history.timestamp_at(place, offset).filter(|_| count % 2 == 1);
         let time = time.map(|time| time + later);
@@ -49,7 +49,7 @@ impl Sampling {
         *self = Sampling { count: count + 1, open: Some(Sample { request, place, end_min, time }) };
     }
 
-    /// Checks the answer if it is that of a sample, and returns whether it is.
+    /// Checks the response if it belongs to a sample, and returns whether it does.
     pub fn on_sample(
         &mut self,
         cx: &mut Cx,
@@ -75,7 +75,7 @@ impl Sampling {
         if let (Some(time), Ok(AdminReply::Offsets(offsets))) = (sample.time, answer)
             && !cx.is_damaged()
         {
-            // A search must stop at a record that no replica can read, since that record may be the answer.
+            // A search must stop at a record that no replica can read, since that record may be the match.
             let is_lost = cx.checks().corrupt.is_offset_lost(sample.place, offsets.found.0);
             if offsets.found < offsets.committed_end && offsets.timestamp_ms.is_none() && !is_lost {
                 let place = sample.place;

@@ -1,4 +1,4 @@
-//! The administrator's first work: it creates the plan's topics, and adds partitions while they are used.
+//! The administrator's first job: it creates the planned topics, and adds partitions while the topics are in use.
 
 use corelog::engine::{AdminReply, AdminRequest, RequestId};
 use corelog::{Error, ErrorCode};
@@ -18,7 +18,7 @@ pub struct Topics {
     /// Number of topics that have all their partitions.
     grown: usize,
     request: Option<RequestId>,
-    /// No broker has had the pool, so the remaining topics are ordinary ones.
+    /// Set if no broker had the pool, in which case the remaining topics are created without one.
     lacks_pool: bool,
 }
 
@@ -76,7 +76,7 @@ impl Topics {
         }
         self.lacks_pool |=
             matches!(answer, Err(error) if error.code() == Some(ErrorCode::InvalidConfig));
-        // A first request whose answer was lost may have created the topic.
+        // An earlier request whose response was lost may have created the topic.
         let exists = matches!(answer, Err(Error::Refused(refusal)) if refusal.code == ErrorCode::TopicExists);
         if !self.are_created(cx.plan()) && (answer.is_ok() || exists) {
             self.created += 1;
@@ -93,7 +93,7 @@ impl Topics {
                 cx.plan_work(other, delay);
             }
         }
-        // Topics grow while they are used.
+        // Topics grow while they are in use.
         let most = if are_created && !cx.is_ending() { 1_000_000_000 } else { 10_000_000 };
         let pause = 1 + cx.below(most);
         cx.plan_work(ADMIN, pause);

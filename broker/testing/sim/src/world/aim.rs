@@ -1,5 +1,5 @@
-//! Power cuts at the worst moment: right after a message between brokers, whose promise must survive them, or when a
-//! forged entry would continue the log.
+//! Power cuts timed for the worst moment: right after a broker-to-broker message whose promise must survive the cut, or
+//! when a forged entry would continue the log.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::BLOCK_BYTES;
@@ -39,7 +39,8 @@ pub fn moment_of_records(message: &PeerMessage) -> Option<Moment> {
 }
 
 impl World {
-    /// This was said by one broker to another.
+    /// Called when one broker sends a message to another. Triggers the power cut that is waiting for this `moment`, if
+    /// any.
     pub(super) fn aim(&mut self, moment: Option<Moment>, from: usize, to: usize) {
         let Some(moment) = moment.filter(|_| !self.ending.has_begun()) else { return };
         let Some(at) = self.aimed.iter().position(|aimed| aimed.moment == moment) else { return };
@@ -61,8 +62,8 @@ impl World {
         }
     }
 
-    /// Cuts the power if this fsync ends the log just before the LSN of a forged entry in the same file. A real forger
-    /// gets there by producing up to that LSN and waiting for a restart.
+    /// Cuts the power if, after this fsync, the log ends just before the LSN of a forged entry in the same file. A real
+    /// forger could achieve this by producing up to that LSN and waiting for a restart.
     pub(super) fn aim_at_forgery(&mut self, broker: usize, shard: u16, op: OpId) {
         let disk = &self.machines[broker].disk;
         let is_hit = disk.covered_by(shard, op).any(|(inode, _, content)| match content {
@@ -70,7 +71,7 @@ impl World {
             _ => false,
         });
 
-        // The checkers of a plan without power cuts may count on that.
+        // If the plan has no power cuts, its checkers may rely on there being none.
         let is_cut = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::PowerCut { .. });
         if is_hit && !self.ending.has_begun() && self.plan.faults.iter().any(is_cut) {
             self.counts.one("power cuts before a forged entry");
@@ -79,7 +80,7 @@ impl World {
     }
 }
 
-/// Whether a later block of `file` seems to begin a commit with the entry that follows `commit`.
+/// Whether a later block of `file` looks like a write group that starts with the entry following `commit`.
 fn is_continued_by_forgery(commit: &[u8], file: &[u8]) -> bool {
     let Some(header) = CommitHeader::decode(commit) else { return false };
     let later = file.get(header.position as usize + commit.len()..).unwrap_or_default();

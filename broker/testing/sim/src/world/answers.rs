@@ -1,4 +1,4 @@
-//! Listens to the connections between clients and brokers.
+//! Observes the connections between clients and brokers.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
@@ -15,7 +15,7 @@ use crate::check::record::record_ids;
 use crate::trace::Violation;
 
 impl World {
-    /// Reads the frames that a client hands over, before they travel.
+    /// Reads the frames that a client sends, before they enter the network.
     pub(super) fn overhear_client(&mut self, stream: usize, bytes: &[u8]) {
         self.checks.access.on_client_sends(stream, bytes.len());
         if self.streams[stream].protocol != Protocol::Native {

@@ -1,6 +1,8 @@
-//! A machine that starts on an outdated copy of its own disk, as after the restore of a snapshot. The real disk returns.
+//! A machine that starts from an outdated copy of its own disk, as after restoring a snapshot. The real disk comes back
+//! later.
 //!
-//! The copy has forgotten votes and acknowledgments, so the other brokers must keep it out. No checker makes an exception.
+//! The copy is missing votes and acknowledgments, so the other brokers must keep it out. No checker makes an exception
+//! for this fault.
 
 use super::machine::number;
 use super::plan::CutStyle;

@@ -1,4 +1,5 @@
-//! The way to the bucket: it is slow, fails, flips bits, and completes orders after their timeout.
+//! The simulated connection to the bucket. It is slow, fails, flips bits, and completes requests after they have timed
+//! out.
 
 use corelog_base::io::bucket::{BucketDone, BucketOrder, BucketResult};
 use corelog_base::io::disk::OpId;
@@ -12,7 +13,7 @@ use crate::bucket::{SimBucket, unavailable};
 use crate::check::commits::Commits;
 use crate::trace::Checked;
 
-/// Longest time of an order that takes effect after its broker has given up, in ns.
+/// Maximum latency, in ns, of a request that takes effect after its broker has abandoned it.
 const LATE_NANOS_MAX: u64 = 20_000_000_000;
 
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ pub(super) struct Store {
 #[derive(Debug)]
 pub(super) struct Request {
     order: BucketOrder,
-    /// `None` if the broker has been told of a failure already.
+    /// `None` if the broker has already received a failure.
     caller: Option<Caller>,
 }
 
@@ -91,7 +92,7 @@ impl World {
         self.after(delay, Action::Broker { broker, life, shard, what });
     }
 
-    /// Checks the effect of an order on the records and on the restore points.
+    /// Checks the effect of a bucket request on the records and the restore points.
     fn check_bucket_order(&mut self, order: &BucketOrder, broker: Option<usize>) -> Checked {
         let Commits { bucket, expired, .. } = &mut self.checks.commits;
         match order {

@@ -1,7 +1,7 @@
-//! Lasting damage in the bucket: objects vanish, shrink or rot, and the store forgets its last writes.
+//! Permanent damage in the bucket: objects vanish, shrink or rot, and the store loses its latest writes.
 //!
-//! No checker excuses a lost record. So at the end of the faults, the operator puts back the packs
-//! with evicted records. That is possible only until a verification has called the bucket intact.
+//! No checker tolerates a lost record, so when the faults end, the operator puts back the packs that contain evicted
+//! records. That is only possible until a verification has declared the bucket intact.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +12,21 @@ use super::World;
 use crate::check::entries::entry_positions;
 use crate::trace::Violation;
 
-/// Time for all repairs, in ns. The cluster takes up to 20 s to confirm that its claim is lost.
+/// Time limit for all repairs, in ns. The cluster takes up to 20 s to confirm that its claim is lost.
 const REPAIR_NANOS_MAX: u64 = 60_000_000_000;
 const FAULTS_MAX: u32 = 6;
-/// A fault hits one of so many newest objects of its kind. Most older ones are unused.
+/// A fault hits one of this many newest objects of its kind, because most older ones are unused.
 const RECENT_MAX: u64 = 6;
 const KINDS: [&str; 9] =
     [".root", ".root", ".catalog", ".catalog", ".pack", ".pack", ".state", "points/", "claims/"];
 
 #[derive(Debug, Default)]
 pub(super) struct BucketDamage {
-    /// The objects that the brokers have stored and not deleted, the oldest first.
+    /// The objects that the brokers have stored and not deleted, oldest first.
     written: Vec<Box<str>>,
-    /// The former contents of the damaged packs.
+    /// The original contents of the damaged packs.
     old_versions: BTreeMap<Box<str>, Bytes>,
-    /// Version of the metadata at the last fault, until a later verification has passed.
+    /// The metadata version at the last fault. Cleared once a later verification has passed.
     unverified: Option<u64>,
     count: u32,
 }
@@ -38,7 +38,7 @@ impl BucketDamage {
 }
 
 impl World {
-    /// The bucket has carried out an order.
+    /// Called after the bucket has executed a request.
     pub(super) fn damage_bucket(&mut self, order: &BucketOrder) {
         let Some(period) = self.plan.bucket.and_then(|plan| plan.damage_period) else { return };
         self.end_bucket_damage();
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// `since`: the end of the faults.
+    /// `since` is the time at which the faults ended.
     pub(super) fn awaits_bucket_repair(&mut self, since: u64) -> bool {
         let is_damaged = self.store.damage.is_unverified();
         if is_damaged && self.now > since + REPAIR_NANOS_MAX {
@@ -100,7 +100,7 @@ impl World {
         let at = self.random.below(content.len() as u64) as usize;
         let mut rotten = content.to_vec();
         rotten[at] ^= 1;
-        // A repair corrects one bit in a header. Only worse damage hides where the next entry begins.
+        // A repair can correct one bit in a header, so it takes worse damage to hide where the next entry begins.
         if self.plan.has_forger && self.random.chance(2, 3) {
             let starts: Vec<_> = entry_positions(&content, 0).collect();
             let start = starts.get(self.random.below(starts.len() as u64 + 1) as usize);
@@ -139,7 +139,7 @@ impl World {
             return;
         };
 
-        // A verification that ends at the missing claim has read nothing.
+        // A verification that stops at the missing claim has read nothing.
         if record.is_emptied() {
             damage.unverified = Some(commits.expired.state().version());
         }

@@ -1,4 +1,4 @@
-//! Bytes in a socket: in at the back, out at the front, moved in whole pieces.
+//! A FIFO buffer for the bytes in a socket, which are moved in chunks.
 
 #[derive(Debug, Default)]
 pub struct Bytes {
@@ -25,7 +25,7 @@ impl Bytes {
     }
 
     /// # Panics
-    /// If there are not so many.
+    /// If fewer than `count` bytes are buffered.
     pub fn take(&mut self, count: usize) -> Vec<u8> {
         let taken = self.buffer[self.start..self.start + count].to_vec();
         self.start += count;

@@ -1,4 +1,4 @@
-//! The clients: real engines, whose effects the world carries out.
+//! The clients: real engines, whose effects the world executes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::users::Password;
 use crate::workload::kafka::StreamEvent;
 use crate::workload::{Role, topic_number};
 
-/// The answer to a client's request, for its workload.
+/// The response to a client's request, to be passed to its workload.
 #[derive(Debug)]
 pub struct Notice {
     client: usize,
@@ -29,7 +29,7 @@ pub struct Notice {
 }
 
 pub struct Client {
-    /// Shared with the futures of transactions.
+    /// Shared with the transactions' futures.
     pub engine: Rc<RefCell<Engine<RecordId>>>,
     effects: Effects<RecordId>,
     pub links: BTreeMap<LinkId, usize>,
@@ -40,9 +40,9 @@ pub struct Client {
 
 impl World {
     pub(super) fn add_client(&mut self, role: Role, adjust: impl FnOnce(&mut Config)) -> usize {
-        // The addresses come in another order for each client. Some clients know a single address, of a broker that has
-        // been there from the beginning. Clients of the end know all addresses: the operator may have removed some
-        // brokers. The supervisor connects only then.
+        // Each client gets the addresses in a different order. Some clients know only one address, that of a broker
+        // that has existed from the start. Clients that connect in the final phase know all addresses, because the
+        // operator may have removed some brokers. That includes the supervisor, which only connects then.
         let brokers = self.plan.brokers;
         let connects_at_end = self.ending.has_begun() || matches!(role, Role::Supervisor);
         let known = if self.random.chance(1, 4) && !connects_at_end { 1 } else { brokers };
@@ -99,7 +99,7 @@ impl World {
         Now { monotonic: Monotonic(self.now), wall: Wall(wall_ms) }
     }
 
-    /// Calls the engine, then carries out its effects.
+    /// Calls the engine, then executes its effects.
     pub(super) fn with_client<R>(
         &mut self,
         client: usize,
@@ -148,7 +148,7 @@ impl World {
         self.client_event(client, Event::Resolved { name, found });
     }
 
-    /// The client at the end of a stream that it dialed.
+    /// Returns the client that dialed a stream.
     fn client_of(&self, stream: usize) -> Option<(usize, LinkId)> {
         let state = &self.streams[stream];
         match state.ends[0].owner {
@@ -161,7 +161,7 @@ impl World {
 
     pub(super) fn client_connected(&mut self, stream: usize) {
         if self.engineless_client_of(stream).is_some() {
-            // The client's requests have waited for the connection.
+            // The client's requests have been waiting for the connection.
             return self.pump_soon(stream, 0);
         }
         if self.streams[stream].protocol == Protocol::Hostile {
@@ -171,7 +171,7 @@ impl World {
         self.client_event(client, Event::Connected { link });
     }
 
-    /// The client at the end of a stream whose bytes a workload reads by itself.
+    /// Returns the client of a stream whose bytes a workload reads directly.
     fn engineless_client_of(&self, stream: usize) -> Option<usize> {
         let state = &self.streams[stream];
         match (state.ends[0].owner, state.protocol) {
@@ -321,7 +321,8 @@ impl World {
         }
     }
 
-    /// Passes a result on to the client's workload: at once, or when the workload that acts now has returned.
+    /// Passes a result to the client's workload, either immediately or once the currently running workload has
+    /// returned.
     pub(super) fn notify(&mut self, notice: Notice) {
         if self.workloads.is_none() {
             return self.notices.push_back(notice);

@@ -1,7 +1,8 @@
-//! Corruption on the disks of a cluster. Either a committed entry has an intact copy on another disk, and in the end all copies
-//! must be intact again. Or every copy is corrupted, and only this entry is lost. [`CorruptEntries`] keeps the two apart.
+//! Corruption on the disks of a cluster. If a committed entry has an intact copy on another disk, all copies must
+//! eventually be intact again. If every copy is corrupted, only that entry may be lost. [`CorruptEntries`]
+//! distinguishes the two cases.
 //!
-//! The metadata lane is spared, since its broker would take no further part, and so are the two header blocks of a segment,
+//! The metadata lane is spared, since its broker would stop participating. So are the two header blocks of a segment,
 //! without which a broker does not start.
 //!
 //! [`CorruptEntries`]: crate::check::corrupt::CorruptEntries
@@ -24,14 +25,14 @@ use crate::disk::{InodeId, SECTOR_BYTES};
 use crate::workload::topic_number;
 
 const METADATA: &str = "lanes/0";
-/// Changes several bits: readers repair a single one in a header.
+/// Changes several bits, because readers repair a single flipped bit in a header.
 const CORRUPTION_MASK: u8 = 0x5a;
-/// Number of later entries after which the commits on every disk attest that an entry was durable. If every copy of a
-/// younger entry is corrupted, the log looks torn, and no replica can tell the difference.
+/// Number of later entries after which the write groups on every disk attest that an entry was durable. If every copy
+/// of a newer entry is corrupted, no replica can distinguish that from a torn write.
 const ATTESTED: usize = 32;
 
 impl World {
-    /// Anything in a commit, headers too.
+    /// Corrupts any part of a write group, including headers.
     pub(super) fn corrupt_commits(&mut self, broker: usize, places: u32) {
         for _ in 0..places {
             let found = self.blocks_with_entries(broker);
@@ -39,7 +40,7 @@ impl World {
                 return;
             }
             let (inode, block) = found[self.random.below(found.len() as u64) as usize];
-            // Behind a header that cannot be read, the rest of the commit is lost as well.
+            // After an unreadable header, the rest of the write group is lost as well.
             let bytes = self.machines[broker].disk.files().durable(inode);
             replicated(bytes, block)
                 .for_each(|header| self.checks.corrupt.on_corrupted(broker, &header));
@@ -50,7 +51,8 @@ impl World {
             let at = start + self.random.below(BLOCK_BYTES as u64) as usize;
             self.corrupt_byte(broker, inode, at);
 
-            // Without the commit's header, nothing tells its entries from those in the forger's records.
+            // Without the write group header, its entries cannot be distinguished from those inside the forger's
+            // records.
             if may_wipe && self.random.chance(1, 2) {
                 let files = self.machines[broker].disk.files_mut();
                 files.damage(inode, start as u64, SECTOR_BYTES, |sector| sector.fill(0));
@@ -59,7 +61,7 @@ impl World {
         }
     }
 
-    /// One batch, wherever there is a copy of it.
+    /// Corrupts every copy of one batch.
     pub(super) fn corrupt_everywhere(&mut self) {
         let Some(header) = self.draw_batch(ATTESTED) else { return };
         let Some(place) = self.place_of(header.partition) else { return };
@@ -71,14 +73,14 @@ impl World {
         self.line(|| format!("MARKED LOST {place:?}: {header:?}"));
     }
 
-    /// On every disk something else.
+    /// Corrupts different batches on each disk.
     pub(super) fn corrupt_apart(&mut self) {
         for broker in 0..self.plan.brokers {
             self.corrupt_recovery_data(broker);
             for _ in 0..1 + self.random.below(3) {
                 let Some(header) = self.draw_batch(0) else { return };
                 let mut others = (0..self.plan.brokers).filter(|other| *other != broker);
-                // Where one replica lags, or has left, there may be no other copy.
+                // If a replica lags or has left, there may be no other copy.
                 if others.any(|other| !self.copies(other, &header).is_empty())
                     && self.corrupt_body(broker, &header)
                 {
@@ -89,7 +91,7 @@ impl World {
         }
     }
 
-    /// A committed batch that is not corrupt anywhere, with so many entries behind it.
+    /// Picks a committed batch that is not corrupt anywhere, and is followed by `behind` entries.
     fn draw_batch(&mut self, behind: usize) -> Option<EntryHeader> {
         let checks = &self.checks;
         let mut batches = Vec::new();
@@ -107,7 +109,7 @@ impl World {
         (count > 0).then(|| batches[self.random.below(count) as usize])
     }
 
-    /// One byte of the body, in each copy on this disk. False: there is none.
+    /// Corrupts one byte of the body in each copy on this disk. Returns false if there is no copy.
     fn corrupt_body(&mut self, broker: usize, header: &EntryHeader) -> bool {
         let copies = self.copies(broker, header);
         for &(inode, at) in &copies {
@@ -118,7 +120,8 @@ impl World {
         !copies.is_empty()
     }
 
-    /// If nothing else is in the block, half of the time the device does not give it any more.
+    /// Corrupts one byte. If its block contains nothing but this body, the block also becomes unreadable half of the
+    /// time.
     fn corrupt_inside(&mut self, broker: usize, inode: InodeId, at: usize, body: Range<usize>) {
         let block = at - at % BLOCK_BYTES;
         let is_alone = body.start <= block && block + BLOCK_BYTES <= body.end;
@@ -141,7 +144,7 @@ impl World {
         });
     }
 
-    /// Where this disk has the entry, whole.
+    /// Returns the locations of the entry's complete copies on this disk.
     fn copies(&self, broker: usize, header: &EntryHeader) -> Vec<(InodeId, usize)> {
         let (wanted, length) = (header.encode(), header.body_len as usize);
         let files = self.machines[broker].disk.files();
@@ -172,7 +175,7 @@ impl World {
         names.filter(|(place, _)| is_data(place)).map(|(_, inode)| *inode)
     }
 
-    /// Where commits begin of which every entry may be corrupted on this disk.
+    /// Returns the start positions of the write groups on this disk whose entries may all be corrupted.
     fn blocks_with_entries(&self, broker: usize) -> Vec<(InodeId, usize)> {
         let files = self.machines[broker].disk.files();
         let mut found = Vec::new();
@@ -189,7 +192,7 @@ impl World {
         found
     }
 
-    /// Returns the partition by the names that clients use, as any broker knows it.
+    /// Returns the client-visible name of a partition, from any broker that knows it.
     fn place_of(&self, partition: PartitionId) -> Option<PartitionRef> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.flat_map(|process| &process.shards).find_map(|sim| {
@@ -206,14 +209,15 @@ pub(super) fn is_data(place: &DiskPath) -> bool {
     place.path.ends_with(".seg") && *folder_of(place).path != *METADATA
 }
 
-/// The headers of a commit's entries that other replicas have, too.
+/// The headers of a write group's replicated entries.
 fn replicated(bytes: &[u8], block: usize) -> impl Iterator<Item = EntryHeader> + '_ {
     let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
     entries(inside).map(|(header, _)| header).filter(|header| !header.is_local())
 }
 
-/// Whether a replica notices that this commit has vanished, and can fetch it again. That takes a later commit which
-/// attests it. A segment's first commit has the replica's own checkpoint.
+/// Whether a replica would notice that this write group has vanished, and could fetch it again. That requires a later
+/// write group that attests it. A segment's first write group does not qualify, because it holds the replica's own
+/// checkpoint.
 fn can_be_rebuilt(file: &[u8], position: usize) -> bool {
     let Some(commit) = CommitHeader::decode(&file[position..]) else { return false };
     let mut others = commit_positions(file).filter_map(|at| CommitHeader::decode(&file[at..]));

@@ -1,6 +1,6 @@
-//! Events that many seeds must have met: without them a run without a violation proves little.
+//! Events that a large set of seeds must cover. Without them, a run with no violation proves little.
 //!
-//! The names are of counters: the simulator's own, and those of shards and logs.
+//! Each name is a counter of the simulator, a shard or a log.
 
 /// Counters for a single broker and for a cluster.
 const ALL: &[&str] = &[
@@ -178,7 +178,7 @@ const DECAY: &[&str] = &[
     "stops in good order",
 ];
 
-/// Further counters for runs with consumer groups.
+/// Additional counters for runs with consumer groups.
 pub const GROUPS: &[&str] = &[
     "checked I11 commits",
     "checked group reads by owners",
@@ -198,7 +198,7 @@ pub const GROUPS: &[&str] = &[
     "group_snapshots",
 ];
 
-/// Further counters for runs with work queues.
+/// Additional counters for runs with work queues.
 pub const QUEUES: &[&str] = &[
     "checked I17 deliveries",
     "checked dead letters",
@@ -213,7 +213,7 @@ pub const QUEUES: &[&str] = &[
     "queue_snapshots",
 ];
 
-/// Further counters for runs with Kafka's clients.
+/// Additional counters for runs with Kafka clients.
 pub const KAFKA: &[&str] = &[
     "checked Kafka responses in order",
     "checked Kafka records read",
@@ -231,7 +231,7 @@ pub const KAFKA: &[&str] = &[
     "Kafka members left",
 ];
 
-/// Further counters for runs with both queues and Kafka's clients.
+/// Additional counters for runs with both queues and Kafka clients.
 pub const SHARE_GROUPS: &[&str] = &[
     "checked share deliveries",
     "checked share leases",
@@ -240,7 +240,7 @@ pub const SHARE_GROUPS: &[&str] = &[
     "share sessions closed",
 ];
 
-/// Further counters for runs with a cluster key.
+/// Additional counters for runs with a cluster key.
 pub const SECURITY: &[&str] = &[
     "checked I20 logins",
     "checked I20 writes",
@@ -261,7 +261,7 @@ pub const SECURITY: &[&str] = &[
     "connections_rights_lost",
 ];
 
-/// Counters for runs that grow, with any number of brokers.
+/// Counters for growth runs, with any number of brokers.
 pub const GROWTH: &[&str] = &[
     "disk moves done",
     "erasures done",
@@ -274,7 +274,7 @@ pub const GROWTH: &[&str] = &[
     "power cuts at a moment",
 ];
 
-/// Further counters for such runs with several brokers.
+/// Additional counters for growth runs with several brokers.
 pub const GROWING_CLUSTER: &[&str] = &[
     "lanes that have left one copy",
     "lanes that are back at one copy",
@@ -303,7 +303,7 @@ pub const BUCKET: &[&str] = &[
     "checked I30 restores",
 ];
 
-/// Counters for runs that heal.
+/// Counters for self-healing runs.
 pub const HEALING: &[&str] = &[
     "healing_steps",
     "replicas_freed",
@@ -321,7 +321,7 @@ pub fn minimum(brokers: usize, decays: bool) -> Vec<&'static str> {
     }
 }
 
-/// Further counters for runs with transactions.
+/// Additional counters for runs with transactions.
 pub const TRANSACTIONS: &[&str] = &[
     "checked T2 records",
     "checked T2 records of members",

@@ -1,6 +1,8 @@
-//! All that a workload may do with the world: draw numbers, use clients, feed the checkers, and look at the shards.
+//! Everything that a workload may do with the world: draw random numbers, use clients, feed the checkers, and inspect
+//! the shards.
 //!
-//! No method here steps a shard or calls a workload. A client's immediate results are queued until the workload returns.
+//! No method here steps a shard or calls a workload. A client's immediate results are queued until the workload
+//! returns.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +40,7 @@ impl World {
         self.workloads.as_ref().expect("no workload acts now")
     }
 
-    /// Lets a workload act, then passes on the results that its clients have had meanwhile.
+    /// Runs a workload, then delivers the results that its clients produced in the meantime.
     pub(super) fn with_workloads<R>(
         &mut self,
         act: impl FnOnce(&mut Workloads, &mut Cx) -> R,
@@ -64,7 +66,7 @@ impl Cx<'_> {
         self.world.now
     }
 
-    /// Both clocks of all clients.
+    /// The monotonic and wall clocks that all clients share.
     pub fn client_now(&self) -> Now {
         self.world.client_now()
     }
@@ -156,12 +158,12 @@ impl Cx<'_> {
         self.world.source_address(self.world.host_of_client(client)).into()
     }
 
-    /// The user as which a new honest client logs in. `None` in a run without a cluster key.
+    /// The user that a new well-behaved client logs in as. `None` in a run without a cluster key.
     pub fn honest_user(&self) -> Option<&'static str> {
         self.world.plan.is_secured.then(|| self.world.honest_user())
     }
 
-    /// Calls the client's engine, then carries out its effects.
+    /// Calls the client's engine, then executes its effects.
     pub fn with_client<R>(
         &mut self,
         client: usize,
@@ -182,12 +184,12 @@ impl Cx<'_> {
         })
     }
 
-    /// Plans the client's next work in `delay` ns, unless some is planned already.
+    /// Schedules the client's next work in `delay` ns, unless work is already scheduled.
     pub fn plan_work(&mut self, client: usize, delay: u64) {
         self.world.plan_work(client, delay);
     }
 
-    /// Plans the work of a client that has something to read, at its own speed.
+    /// Schedules work for a client that has something to read, at that client's speed.
     pub fn plan_reading(&mut self, client: usize) {
         self.world.plan_reading(client);
     }
@@ -213,12 +215,12 @@ impl Cx<'_> {
         self.open_stream(client, address(broker), Protocol::Hostile)
     }
 
-    /// Opens a connection whose events go to the workload of Kafka's clients. Bytes can be sent at once.
+    /// Opens a connection whose events go to the Kafka client workload. Bytes can be sent immediately.
     pub fn open_kafka_stream(&mut self, client: usize, broker: usize, port: u16) -> usize {
         self.open_stream(client, self.world.address_of(broker), Protocol::Kafka { port })
     }
 
-    /// Opens a native connection whose events go to the intruder. Bytes can be sent at once.
+    /// Opens a native connection whose events go to the intruder. Bytes can be sent immediately.
     pub fn open_intruder_stream(&mut self, client: usize, broker: usize) -> usize {
         self.open_stream(client, self.world.address_of(broker), Protocol::Intruder)
     }
@@ -265,7 +267,7 @@ impl Cx<'_> {
         process.flat_map(|process| &process.shards).map(|sim| &sim.shard)
     }
 
-    /// The oldest segment file of some data lane on this broker, if it is no longer written.
+    /// The oldest segment file of some data lane on this broker, if it is no longer being written.
     pub fn sealed_segment(&self, broker: usize) -> Option<&[u8]> {
         let files = self.world.machines[broker].disk.files();
         let segments: Vec<_> = files.names().iter().filter(|(place, _)| is_data(place)).collect();
@@ -275,7 +277,7 @@ impl Cx<'_> {
         Some(files.live(*three[0].1))
     }
 
-    /// Counts the starts of a broker. `None` while it is down.
+    /// The number of times that a broker has started. `None` while it is down.
     pub fn life(&self, broker: usize) -> Option<u64> {
         self.world.machines[broker].life()
     }

@@ -1,5 +1,6 @@
-//! A medium that breaks its word, under a single broker: flipped bits, misplaced sectors, writes that are reported and lost or
-//! land elsewhere. In data lanes only, and not in the headers of segments: a single broker cannot replace those.
+//! A faulty storage medium under a single broker: flipped bits, misplaced sectors, and writes that report success but
+//! are lost or land elsewhere. Only data lanes are affected, and never segment headers, because a single broker cannot
+//! replace those.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::trace::Violation;
 const HEADER_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
 impl World {
-    /// Changes one or two places in commits.
+    /// Damages one or two locations in write groups.
     pub(super) fn damage(&mut self, image: &mut Image) {
         let mut places = Vec::new();
         for (place, bytes) in image.files.iter().filter(|(place, _)| is_data(place)) {
@@ -50,7 +51,7 @@ impl World {
         }
     }
 
-    /// Returns how a disk order fails, if a planned fault fits it.
+    /// Returns how a disk request fails, if a planned fault applies to it.
     pub(super) fn draw_fault(
         &mut self,
         broker: usize,
@@ -70,7 +71,8 @@ impl World {
         };
         let at = machine.trouble.faults.iter().position(fits)?;
         let fault = machine.trouble.faults.remove(at);
-        // Four read errors in a row make both copies of a segment header unreadable, and the broker rightly refuses the log.
+        // Four read errors in a row make both copies of a segment header unreadable, and the broker correctly refuses
+        // to open the log.
         let mut reads = 0;
         machine.trouble.faults.retain(|it| {
             reads += usize::from(*it == DiskFault::RefuseRead);
@@ -86,7 +88,7 @@ impl World {
                     format!("BROKEN WORD: the write at {position} is lost, or at {lands}")
                 });
                 if self.random.chance(3, 4) {
-                    // Before a later commit attests that this one was durable.
+                    // Cut the power before a later write group attests that this one was durable.
                     let left = 1 + self.random.below(4) as u32;
                     self.plan_power_cut(broker, DueCut::once(left, CutStyle::Bare, 50_000_000));
                 }
@@ -105,7 +107,7 @@ impl World {
         }
     }
 
-    /// I23: on disks that have kept every byte and answered every read, the index leads to each batch.
+    /// Checks I23: on disks that have kept every byte and served every read, the index locates every batch.
     pub(super) fn check_index_was_exact(&mut self) {
         let walks = self.counts.get("reads_walked");
         let is_excused = self.checks.disks.is_damaged
@@ -119,7 +121,7 @@ impl World {
         }
     }
 
-    /// Ends the promises about entries that no header on the damaged medium attests.
+    /// Cancels the guarantees for entries that no header on the damaged medium attests.
     pub(super) fn void_lost_entries(&mut self, image: &Image) {
         if self.checks.disks.is_damaged {
             for lost in self.checks.on_damage(&promises(image)) {

@@ -1,5 +1,6 @@
-//! The end of a run. The faults stop, a minority of brokers may stay broken, and every partition must take a write. Then all
-//! brokers work, and all records are read back; after a power cut of all brokers, again. Last, the disks are compared.
+//! The final phase of a run. The faults stop, and every partition must accept a write, even if a minority of brokers
+//! stays broken. Then all brokers are brought back and all records are read back, once before and once after a power
+//! cut of all brokers. Finally, the disks are compared.
 
 use std::collections::BTreeMap;
 
@@ -23,32 +24,32 @@ use crate::workload::records::{Sender, compacted_partition};
 use crate::workload::{ADMIN, Role, topic_name};
 
 const TICK: u64 = 20_000_000;
-/// While a request waits for longer, the run does not end: it is answered, or that is found out.
+/// The run does not end while a request has been waiting longer than this, so the request either gets a response or is
+/// detected as unanswered.
 const WAITING: u64 = 1_000_000_000;
-/// I14: with a majority there and nothing in the way, every lane takes writes within this.
+/// I14: with a majority available and no faults, every lane accepts writes within this time.
 const PROGRESS: u64 = 5_000_000_000;
-/// Time limit for the same with stalled disks: brokers notice them after 2 s, the controller needs another second, and
-/// three more if the broker was appointed leader at the last moment.
+/// The corresponding limit with stalled disks. Brokers notice a stall after 2 s, and the controller needs another
+/// second, plus three more if the broker was appointed leader at the last moment.
 const PROGRESS_HUNG: u64 = 10_000_000_000;
-/// Time in which the scrubber finds and repairs corruption that no reader has met. It rests for a minute between two
-/// passes.
+/// Time for the scrubber to find and repair corruption that no reader has hit. It sleeps for a minute between passes.
 const SCRUBBED: u64 = 75_000_000_000;
-/// How often that is looked for.
+/// Interval between checks for remaining corruption.
 const LOOK: u64 = 5_000_000_000;
-/// How long the rest may take in all.
+/// Time limit for the whole final phase.
 const PATIENCE: u64 = 120_000_000_000;
-/// Time in which replicas catch up.
+/// Time limit for replicas to catch up.
 const CATCH_UP: u64 = 20_000_000_000;
-/// Time in which a broker stops in good order.
+/// Time limit for a clean broker shutdown.
 const STOP: u64 = 10_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Phase {
     #[default]
     Running,
-    /// A majority is there: each partition must take a write.
+    /// A majority is available, so each partition must accept a write.
     Progress,
-    /// All are there, until every fate is known.
+    /// All brokers are available. Waits until the outcome of every record is known.
     Settling,
     /// Waits for the bounds of each partition.
     Bounds,
@@ -62,21 +63,22 @@ enum Phase {
 #[derive(Debug, Default)]
 pub struct Ending {
     phase: Phase,
-    /// When the phase began, and the whole end.
+    /// When the current phase began, and when the ending as a whole began.
     since: u64,
     began: u64,
     rounds: u32,
-    /// Partitions that have taken a write.
+    /// Partitions that have accepted a write.
     probed: BTreeMap<PartitionRef, bool>,
     probe: Option<Sender>,
     verifier: Option<Verifier>,
-    /// The partition of each request for bounds, and the least end that the answer may name.
+    /// For each bounds request, its partition and the lowest end offset that the response may contain.
     asked: BTreeMap<RequestId, (PartitionRef, u64)>,
     bounds: BTreeMap<PartitionRef, (u64, u64)>,
     stopped: usize,
-    /// When to look for corruption again.
+    /// When to check for corruption again.
     looks_at: u64,
-    /// By lane, how much was committed when the brokers began to stop: they hand their lanes over, which commits more.
+    /// How much of each lane was committed when the brokers began to shut down. They then hand over their lanes, which
+    /// commits more entries.
     settled: BTreeMap<u32, usize>,
 }
 
@@ -89,12 +91,12 @@ struct Verifier {
 }
 
 impl Ending {
-    /// Whether the administrator's request is one for bounds.
+    /// Whether this administrator request is a bounds request.
     pub fn has_asked(&self, request: RequestId) -> bool {
         self.asked.contains_key(&request)
     }
 
-    /// When the present phase began.
+    /// When the current phase began.
     pub fn since(&self) -> u64 {
         self.since
     }
@@ -175,7 +177,7 @@ impl World {
             if self.machines[broker].trouble.has_failed {
                 self.power_cut(broker, CutStyle::Torn(50), false);
             }
-            // One that is stopping starts when it has stopped.
+            // A broker that is shutting down starts once its shutdown is complete.
             self.start_broker(broker);
         }
         self.heal_network();
@@ -187,14 +189,14 @@ impl World {
     }
 
     fn leave_broken(&mut self) {
-        // A replica with a torn tail cannot tell which entries it has acknowledged: its lane may have to wait for all
-        // replicas.
+        // A replica with a torn tail cannot tell which entries it has acknowledged, so its lane may have to wait for
+        // all replicas.
         if self.machines.iter().any(Machine::may_be_torn) {
             self.counts.one("minorities left whole, for a torn tail");
             return;
         }
-        // Nor can a disk with corruption, so that disk is the one to leave out. If several disks are corrupt, each may have
-        // the only copy of an entry, and all of them must answer.
+        // The same holds for a disk with corruption, so that disk is the one to leave out. If several disks are
+        // corrupt, each may have the only copy of an entry, so all of them must respond.
         let mut corrupt =
             (0..self.plan.brokers).filter(|broker| self.machines[*broker].trouble.has_corruption);
         let (corrupt, another) = (corrupt.next(), corrupt.next());
@@ -258,7 +260,7 @@ impl World {
         let phase = self.ending.phase;
         match phase {
             Phase::Progress => self.watch_progress(waited),
-            // Readers wait for a damaged bucket, so their time begins with its repair.
+            // Readers block on a damaged bucket, so their time limit starts once it is repaired.
             Phase::Settling if self.awaits_bucket_repair(self.ending.began) => {
                 self.ending.since = self.now
             }
@@ -278,8 +280,8 @@ impl World {
     }
 
     fn watch_progress(&mut self, waited: u64) {
-        // A broker that was told to stop waits up to 5 s for its last sends. The majority is healthy again from its next
-        // start on.
+        // A broker that is shutting down waits up to 5 s for its last sends. The majority is only healthy again once
+        // that broker has restarted.
         let is_stopping =
             |machine: &Machine| machine.process.as_ref().is_some_and(|it| it.is_stopping);
         if self.plan.brokers == 1 && is_stopping(&self.machines[0]) {
@@ -306,7 +308,7 @@ impl World {
         }
     }
 
-    /// Describes the state of each broker, for the text of a violation.
+    /// Describes the state of each broker, for a violation message.
     fn describe_brokers(&self) -> String {
         let describe = |broker: usize| {
             let machine = &self.machines[broker];
@@ -342,7 +344,7 @@ impl World {
         }
     }
 
-    /// The outcome is unknown: the probe writes another record.
+    /// The outcome is unknown, so the probe writes another record.
     pub(super) fn on_probe_failed(&mut self, client: usize) {
         if self.clients[client].role == Role::Probe {
             self.plan_work(client, 10_000_000);
@@ -398,7 +400,7 @@ impl World {
     fn read_all(&mut self) {
         self.enter(Phase::Reading);
         let client = self.add_client(Role::Verifier, |_| {});
-        // Whatever is read, from leaders or from followers, is the same.
+        // Reads must return the same data from leaders and from followers.
         let rack = self.random.chance(1, 2).then(|| rack_name(self.random.below(RACKS)));
         let mut config = ConsumerConfig::default().wait_ms_max(10);
         config.rack = rack;
@@ -415,7 +417,7 @@ impl World {
     }
 
     pub(super) fn verifier_work(&mut self, client: usize) {
-        // The verifier of an earlier round has no work left.
+        // The verifier of an earlier read-back has no work left.
         let verifier = self.ending.verifier.as_ref().filter(|verifier| verifier.client == client);
         let Some(&Verifier { consumer, .. }) = verifier else { return };
         while let Some(fetched) =
@@ -438,7 +440,7 @@ impl World {
             }
         }
         let Some(Verifier { reads, .. }) = &mut self.ending.verifier else { return };
-        // If the last records are compacted, no record tells that the end is reached.
+        // If the last records were compacted away, no record shows that the end has been reached.
         let has_waited = self.now - self.ending.since > PROGRESS;
         if has_waited || reads.values().all(|(_, read)| read.is_complete()) {
             let expired = &self.checks.commits.expired;
@@ -516,7 +518,7 @@ impl World {
                     ),
                 ));
             }
-            // Each of these ranges was looked at when it was refused.
+            // Each of these ranges was checked when it was reported as corrupt.
             let is_lost = !read.corrupt.is_empty();
             let wall_ms = self.client_now().wall.0 + self.wall_slack_ms;
             let checked = self.checks.history.check_read_back(*place, read, wall_ms, is_lost);
@@ -537,7 +539,8 @@ impl World {
         }
     }
 
-    /// A last power cut of all, once everything is quiet: nothing may depend on luck.
+    /// Cuts the power of all brokers one last time, once everything is quiet, to show that nothing survived only by
+    /// luck.
     fn last_cut(&mut self) {
         let style = if self.random.chance(1, 2) { CutStyle::Bare } else { CutStyle::Torn(50) };
         self.counts.one("power losses of all");
@@ -554,7 +557,7 @@ impl World {
         }
         let Checks { commits, disks, corrupt, .. } = &self.checks;
         let lacks = |broker: &usize| commits.first_missing(*broker, disks, corrupt).is_some();
-        // Brokers beyond a lane's replicas never have it.
+        // With more brokers than replicas, some brokers never host the lane.
         let is_everywhere = self.plan.replicas == self.plan.brokers && !self.plan.grows;
         let lacking = (0..self.plan.brokers).find(lacks).filter(|_| is_everywhere);
         match lacking {
@@ -596,7 +599,7 @@ impl World {
         }
     }
 
-    /// Whether corruption is left, or a replica lacks committed entries because of it.
+    /// Whether any corruption remains, or a replica lacks committed entries because of corruption.
     fn is_corruption_left(&self) -> bool {
         if !self.machines.iter().any(|machine| machine.trouble.has_corruption) {
             return false;
@@ -607,7 +610,8 @@ impl World {
     }
 
     fn compare_disks(&self, settled: &BTreeMap<u32, usize>) -> Result<u64, Violation> {
-        // As a power cut would leave them: a stop in good order owes nothing to luck.
+        // Use the disks as a power cut would leave them, because a clean shutdown must not rely on unsynced data
+        // surviving.
         let mut images: Vec<_> =
             self.machines.iter().map(|machine| machine.disk.crash(|_| false)).collect();
         let state = self.checks.commits.expired.state();

@@ -1,4 +1,4 @@
-//! Carries out the planned faults.
+//! Injects the planned faults.
 
 use super::machine::DueCut;
 use super::plan::empty_disk::BackupStep;
@@ -98,7 +98,8 @@ impl World {
             }
             FaultKind::WallJump { broker, millis } => {
                 self.machines[broker].wall_offset_ms += millis;
-                // A new leader cannot tell a jump of a few days from downtime. A larger one must expire nothing.
+                // A new leader cannot distinguish a clock jump of a few days from downtime. A larger jump must not
+                // expire anything.
                 if millis.abs() < 8 * 24 * 3_600_000 {
                     self.wall_slack_ms += millis.abs();
                 }
@@ -106,7 +107,7 @@ impl World {
         }
     }
 
-    /// Ends each connection of the broker with this chance in a hundred.
+    /// Resets each of the broker's connections with a probability of `share` percent.
     fn reset_some_streams(&mut self, broker: usize, share: u64) {
         for stream in 0..self.streams.len() {
             let state = &self.streams[stream];
@@ -126,7 +127,7 @@ impl World {
         }
     }
 
-    /// Ends the fault of a full disk, unless another one has begun.
+    /// Ends a full-disk fault, unless another one has begun.
     pub(super) fn free_disk(&mut self, broker: usize) {
         if self.machines[broker].trouble.full_until > self.now {
             return;
@@ -139,7 +140,7 @@ impl World {
     }
 }
 
-/// Counter of produce requests that a full disk has refused.
+/// Name of the counter for produce requests rejected because of a full disk.
 const FULL: &str = "refusals StorageFull";
 
 fn way_name(way: CutWay) -> &'static str {

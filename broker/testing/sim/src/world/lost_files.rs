@@ -1,7 +1,8 @@
-//! Files that are removed, emptied or replaced by an old copy while their broker is down, once in a run.
+//! Once per run, files are removed, emptied or replaced by an old copy while their broker is down.
 //!
-//! No checker makes an exception for this. In a cluster the broker must get everything back from the other brokers. A single
-//! broker may refuse the lane: then the operator puts the files back. If it serves the lane, no record may be missing.
+//! No checker makes an exception for this fault. In a cluster, the broker must get everything back from the other
+//! brokers. A single broker may refuse to open the lane, in which case the operator puts the files back. If it serves
+//! the lane, no record may be missing.
 
 use corelog_base::io::disk::DiskPath;
 use corelog_log::format::manifest::Manifest;
@@ -15,16 +16,16 @@ use crate::disk::image::{folder_of, name_of};
 use crate::disk::loss::{Loss, targets};
 use crate::disk::{Image, SimDisk};
 
-/// How far the loss of a machine's files has come.
+/// The current stage of a machine's file loss.
 #[derive(Default)]
 pub enum FileLoss {
     #[default]
     None,
     /// A backup exists.
     Copied(Image),
-    /// The loss follows when the broker has stopped in good order.
+    /// The files will be lost once the broker has shut down cleanly.
     AfterStop { loss: Loss, backup: Image },
-    /// A single broker has lost this file or folder, and has refused no lane since.
+    /// A single broker has lost this file or folder, and has not refused to open any lane since.
     Unnoticed { target: DiskPath, before: Image },
 }
 
@@ -34,8 +35,8 @@ impl World {
         machine.file_loss = FileLoss::Copied(machine.disk.crash(|_| false));
     }
 
-    /// An old copy is put back only after a stop in good order. After a power cut, one of the last seconds could not be
-    /// recognized.
+    /// An old copy is put back only after a clean shutdown. After a power cut, a copy from the last few seconds would
+    /// be undetectable.
     pub(super) fn plan_file_loss(&mut self, broker: usize, loss: Loss, after_stop: bool) {
         let FileLoss::Copied(backup) = std::mem::take(&mut self.machines[broker].file_loss) else {
             return;
@@ -50,7 +51,7 @@ impl World {
         }
     }
 
-    /// The broker has stopped in good order.
+    /// Called when the broker has shut down cleanly.
     pub(super) fn lose_files_if_planned(&mut self, broker: usize, has_failed: bool) {
         let is_due = matches!(self.machines[broker].file_loss, FileLoss::AfterStop { .. });
         if is_due
@@ -67,7 +68,8 @@ impl World {
     fn lose_files(&mut self, broker: usize, loss: Loss, backup: &Image) {
         let before = self.machines[broker].disk.crash(|_| true);
         let is_single = self.plan.brokers == 1;
-        // A single broker with an incomplete view would show states that never were. Named scenarios cover that.
+        // A single broker with incomplete metadata would expose states that never existed. Named scenarios cover that
+        // case.
         let is_possible = |target: &DiskPath| {
             let is_metadata =
                 &*target.path == "lanes" || target.path.split('/').take(2).eq(["lanes", "0"]);
@@ -93,7 +95,8 @@ impl World {
         }
     }
 
-    /// A single broker has started. If it refuses a lane, the operator stops it and puts the files back.
+    /// Called when a single broker has started. If it refuses to open a lane, the operator stops it and puts the files
+    /// back.
     pub(super) fn restore_files_if_refused(&mut self, broker: usize) {
         let machine = &mut self.machines[broker];
         let Some(process) = machine.process.as_ref().filter(|process| process.is_ready()) else {
@@ -114,8 +117,8 @@ impl World {
     }
 }
 
-/// True for a segment that no manifest lists yet. If it became active just before the power cut, its loss is a rollback of
-/// the last milliseconds.
+/// True for a segment that no manifest lists yet. If it became active just before the power cut, losing it amounts to
+/// rolling back the last few milliseconds.
 fn is_newer_than_manifest(image: &Image, broker: usize, file: &DiskPath) -> bool {
     let Name::Segment(sequence) = name::parse(name_of(file)) else { return false };
     let Ok(lane) = name_of(&folder_of(file)).parse().map(LaneId) else { return false };

@@ -28,7 +28,7 @@ use crate::disk::SimDisk;
 /// Fast enough to find corruption within a run.
 const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Often, and for little, so that lanes move in a run of some seconds.
+/// Balances often and on small differences, so that lanes move within a run of a few seconds.
 const BALANCE: BalanceConfig = BalanceConfig { every: Nanos::from_millis(250), noise: 0 };
 
 pub struct ShardSim {
@@ -37,12 +37,12 @@ pub struct ShardSim {
     pub receive: Slot,
     pub effects: Effects,
     pub wake_at: Option<Monotonic>,
-    /// The stream of each connection, and which end of it, by the connection's index; `None` is free.
+    /// The stream and stream end of each connection, by connection index. `None` marks a free slot.
     pub conns: Vec<Option<(usize, usize)>>,
     pub generations: Vec<u32>,
     pub is_ready: bool,
     pub is_stopped: bool,
-    /// The version of the metadata that was compared last.
+    /// The metadata version that was last compared.
     pub version_seen: u64,
     /// The placement of each lane on this broker, in that version.
     pub placements: Vec<Option<Placement>>,
@@ -51,13 +51,13 @@ pub struct ShardSim {
 pub struct Process {
     pub life: u64,
     pub shards: Vec<ShardSim>,
-    /// When the last message from one shard to another arrives: they stay in order.
+    /// Arrival time of the last message between each pair of shards, which keeps the messages in order.
     pub message_arrives_at: Vec<u64>,
     pub is_stopping: bool,
 }
 
 impl Process {
-    /// Number of the shards that listen on shared ports.
+    /// Number of shards that listen on shared ports.
     pub fn ordinary_shards(&self) -> u64 {
         self.shards[0].shard.config().layout().ordinary_shards().into()
     }
@@ -70,8 +70,8 @@ impl Process {
         self.shards.iter().all(|shard| shard.is_stopped)
     }
 
-    /// Whether the broker accepts connections. It does until the end of its stop: followers acknowledge over new
-    /// connections.
+    /// Whether the broker accepts connections. It does so until its shutdown is complete, because followers acknowledge
+    /// over new connections.
     pub fn is_open(&self) -> bool {
         self.shards.iter().all(|shard| shard.is_ready && !shard.is_stopped)
     }
@@ -83,9 +83,9 @@ pub struct DueCut {
     pub left: u32,
     pub style: CutStyle,
     pub down: u64,
-    /// Another one hits the recovery.
+    /// Whether another power cut hits the recovery.
     pub again: bool,
-    /// The medium changes some of its bytes.
+    /// Whether the medium corrupts some of its bytes.
     pub damage: bool,
 }
 
@@ -103,36 +103,36 @@ pub struct Machine {
     pub process: Option<Process>,
     pub is_on: bool,
     pub paused_until: Option<u64>,
-    /// Actions that wait until the process continues.
+    /// Actions that are held until the process resumes.
     pub held: Vec<Action>,
     pub wall_offset_ms: i64,
     pub trouble: DiskTrouble,
     pub file_loss: FileLoss,
     pub shards_next: u16,
     pub due_cut: Option<DueCut>,
-    /// Left down on purpose.
+    /// Whether the broker is deliberately kept down.
     pub stays_down: bool,
     lives: u64,
 }
 
-/// Current faults of a machine's disk, and the traces of past ones.
+/// The current faults of a machine's disk, and the effects of past ones.
 #[derive(Default)]
 pub struct DiskTrouble {
     pub stalled_until: u64,
-    /// Disk orders take so many times as long, until then.
+    /// The factor by which disk requests are slowed down, and the time until which it applies.
     pub slow: (u64, u64),
     pub full_until: u64,
-    /// Refusals of clients by all brokers when the disk became full.
+    /// Number of client requests that all brokers had rejected when the disk became full.
     pub refusals_before: Option<u64>,
-    /// Faults of the next disk orders that they fit.
+    /// Pending faults, each of which hits the next disk request that it applies to.
     pub faults: Vec<DiskFault>,
-    /// A write or flush was refused: the machine is restarted soon.
+    /// Whether a write or fsync has failed. The machine is then restarted soon.
     pub has_failed: bool,
-    /// The disk completes nothing: its orders wait here.
+    /// Set while the disk is hung, and holds its pending requests.
     pub hung: Option<Vec<(usize, OpId)>>,
-    /// A power cut has kept a part of the bytes that no flush had covered.
+    /// Whether a power cut has kept some of the bytes that were not yet fsynced.
     pub was_torn: bool,
-    /// Bits on its disk have changed.
+    /// Whether bits on the disk have been corrupted.
     pub has_corruption: bool,
 }
 
@@ -157,7 +157,7 @@ impl Machine {
         }
     }
 
-    /// The age of the disk in use. It grows with each start, unless the disk is a copy.
+    /// The age of the disk in use. It increases with each startup, unless the disk is a copy.
     pub fn age(&self) -> u32 {
         self.backup.as_ref().and_then(Backup::age_in_use).unwrap_or(self.lives as u32)
     }
@@ -183,7 +183,7 @@ impl Machine {
     }
 }
 
-/// Where a broker listens at first.
+/// The initial listen address of a broker.
 pub fn address(broker: usize) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, 0, broker as u8 + 1), 7420))
 }
@@ -229,7 +229,7 @@ impl World {
         }
     }
 
-    /// Leaves `room` bytes in each directory, or less if the plan gives less.
+    /// Leaves `room` bytes free in each directory, or less if the plan allows less.
     pub(super) fn limit_disk(&mut self, broker: usize, room: u64) {
         let disk = &mut self.machines[broker].disk;
         for directory in (0..self.plan.directories).map(DirectoryId) {
@@ -267,7 +267,7 @@ impl World {
         if self.plan.seed.is_multiple_of(3) {
             config.transactions.lane_items_max = 24;
         }
-        // In some runs, ordinary batches take the way of costly ones.
+        // In some runs, ordinary batches take the code path for expensive ones.
         if self.plan.seed % 7 == 3 {
             config.batch_work_max = 300;
         }
@@ -322,7 +322,7 @@ impl World {
         Now { monotonic: Monotonic(self.now), wall: Wall(self.wall_ms(broker)) }
     }
 
-    /// Gives an end of a stream a connection's number.
+    /// Assigns a connection number to one end of a stream.
     pub(super) fn new_conn(
         &mut self,
         broker: usize,
@@ -340,7 +340,7 @@ impl World {
         Some(Conn { index: index as u32, generation: sim.generations[index] })
     }
 
-    /// The stream of a connection and which end of it, unless it has ended.
+    /// Returns the stream and stream end of a connection, unless the connection has closed.
     pub(super) fn stream_of(
         &self,
         broker: usize,
@@ -355,7 +355,7 @@ impl World {
         sim.conns[index]
     }
 
-    /// Adds the counters of the life that ends to the counts of the run.
+    /// Adds the counters of the exiting process to the run's totals.
     pub(super) fn count_broker(&mut self, broker: usize) {
         let Some(process) = &self.machines[broker].process else { return };
         for sim in &process.shards {

@@ -1,5 +1,5 @@
-//! One or several brokers with their clients, from one seed: power cuts, killed and paused processes, damaged disks, a network
-//! that is cut. A single broker is a cluster of one.
+//! Simulates one or more brokers and their clients from a single seed, with power cuts, killed and paused processes,
+//! damaged disks, and network partitions. A single broker is a cluster of one.
 //!
 //! ```text
 //! plan ──▶ faults ──▶ machines (a disk, a process of a few shards) ◀── streams ──▶ clients (real engines)
@@ -8,8 +8,8 @@
 //! ```
 //! The applications on top of the clients are in `workload/`, and reach the world through `cx.rs` only.
 //!
-//! Actions happen one at a time, in the order of the queue. The faults of the plan come first. In the end (`ending`) they stop,
-//! every partition must take writes, and then all records and disks are compared.
+//! Actions happen one at a time, in queue order. A run starts with the planned faults. In the final phase (`ending`)
+//! they stop, every partition must accept writes, and then all records and disks are compared.
 
 mod aim;
 mod answers;
@@ -71,17 +71,17 @@ use crate::workload::Workloads;
 /// 2026-11-01, ms since 1970.
 const WALL_START_MS: i64 = 1_793_491_200_000;
 
-/// A planned action.
+/// A scheduled action.
 #[derive(Debug)]
 enum Action {
-    /// Valid for one life of a broker. It waits while the process is paused.
+    /// Valid only for one lifetime of the broker's process. It is held while the process is paused.
     Broker {
         broker: usize,
         life: u64,
         shard: usize,
         what: BrokerAction,
     },
-    /// The operator looks at a single broker that has started after a loss of files.
+    /// The operator checks a single broker that has started after losing files.
     CheckFiles {
         broker: usize,
     },
@@ -89,11 +89,11 @@ enum Action {
     Dial {
         stream: usize,
     },
-    /// The dialer hears that the connection stands.
+    /// The dialer learns that the connection is established.
     Established {
         stream: usize,
     },
-    /// Or that it does not.
+    /// The dialer learns that the connection attempt has failed.
     DialFailed {
         stream: usize,
     },
@@ -101,7 +101,7 @@ enum Action {
         stream: usize,
         way: usize,
     },
-    /// Bytes that have waited for so long never arrive.
+    /// Breaks a connection whose bytes have been stalled for too long.
     Break {
         stream: usize,
         way: usize,
@@ -114,7 +114,7 @@ enum Action {
     ClientWork {
         client: usize,
     },
-    /// A name server answers a client.
+    /// A name server responds to a client.
     Resolved {
         client: usize,
         name: String,
@@ -124,10 +124,10 @@ enum Action {
         client: usize,
         assignment: AssignmentId,
     },
-    /// An order reaches the bucket, also if its broker has ended since.
+    /// A request reaches the bucket, even if its broker has exited since.
     BucketOrder(Box<bucket::Request>),
     Fault(FaultKind),
-    /// The ways that a fault cut pass again.
+    /// Restores the network paths that a fault has cut.
     Heal {
         ways: Vec<(usize, usize)>,
         heals: u32,
@@ -139,7 +139,7 @@ enum Action {
     Start {
         broker: usize,
     },
-    /// The disk has room again.
+    /// The disk has free space again.
     FreeDisk {
         broker: usize,
     },
@@ -147,7 +147,7 @@ enum Action {
     Close {
         stream: usize,
     },
-    /// A power cut that waits for disk orders which do not come.
+    /// Forces a power cut that is waiting for disk requests that never come.
     PowerCut {
         broker: usize,
         life: u64,
@@ -171,7 +171,8 @@ enum BrokerAction {
     RunTask(Task),
 }
 
-/// One simulated run. More than fifteen fields: this is the root of all parts, and one action may touch any of them.
+/// One simulated run. It has more than fifteen fields because it is the root of all components, and one action may
+/// touch any of them.
 pub struct World {
     plan: Plan,
     now: u64,
@@ -183,19 +184,19 @@ pub struct World {
     machines: Vec<Machine>,
     network: Network,
     store: bucket::Store,
-    /// Power cuts that wait for their moment.
+    /// Power cuts that are waiting for their trigger.
     aimed: Vec<Aimed>,
     streams: Vec<Stream>,
     clients: Vec<Client>,
-    /// `None` while a workload acts.
+    /// `None` while a workload is running.
     workloads: Option<Box<Workloads>>,
-    /// Results of clients that wait until that workload has returned.
+    /// Client results that are queued until the running workload has returned.
     notices: VecDeque<Notice>,
     ending: ending::Ending,
     curve: month::Curve,
     violation: Option<Violation>,
 
-    /// Sum of the small jumps of wall clocks, ms: records may seem older by that.
+    /// Sum of the small wall clock jumps, in ms. Records may appear older by this much.
     wall_slack_ms: i64,
 }
 
@@ -208,7 +209,7 @@ pub struct Outcome {
     pub virtual_nanos: u64,
     pub counts: Counts,
     pub lines: Vec<String>,
-    /// Empty unless the plan is a month.
+    /// Empty unless the plan simulates a month.
     pub days: Vec<month::Day>,
 }
 
@@ -269,8 +270,8 @@ impl World {
         }
     }
 
-    /// Runs to the end, or to the first violation. A panic, which is an assertion of a broker or of a client, is a
-    /// violation too.
+    /// Runs to the end, or to the first violation. A panic, meaning a failed assertion in a broker or a client, is also
+    /// a violation.
     pub fn run(mut self) -> Outcome {
         if let Err(text) = caught(|| self.go_on()) {
             self.violated(Violation::new("panic", text));
@@ -346,12 +347,12 @@ impl World {
         }
     }
 
-    /// Plans an action `delay` ns from now.
+    /// Schedules an action `delay` ns from now.
     fn after(&mut self, delay: u64, action: Action) {
         self.queue.at(self.now + delay, action);
     }
 
-    /// Short most of the time, now and then up to `most`.
+    /// Draws a delay that is usually short, and occasionally up to `most`.
     fn draw_delay(&mut self, most: u64) -> u64 {
         let most = most.max(2);
         match self.random.below(16) {
@@ -371,7 +372,7 @@ impl World {
         self.trace.line(self.now, text);
     }
 
-    /// Keeps the first violation: later ones are its consequences.
+    /// Keeps only the first violation, because later ones are its consequences.
     fn violated(&mut self, violation: Violation) {
         self.line(|| format!("VIOLATION {violation}"));
         self.violation.get_or_insert(violation);

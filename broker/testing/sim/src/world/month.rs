@@ -1,5 +1,6 @@
-//! A month of load, scaled down: topics that are kept for hours, for weeks and for ever share their lanes with compacted
-//! ones, under every fault and with clocks that are wrong by up to a century. Measures the space, and checks its bound (I16).
+//! A month of load, scaled down. Topics that are retained for hours, for weeks and forever share their lanes with
+//! compacted topics, under every kind of fault and with clocks that are off by up to a century. Measures disk usage,
+//! and checks its bound (I16).
 
 use corelog_base::io::disk::DiskOrder;
 use corelog_base::io::random::Random;
@@ -14,12 +15,12 @@ use crate::trace::{Checked, Violation};
 pub const DAYS: u64 = 30;
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// Bytes of the data lanes of all replicas at the end of a day.
+/// Size of the data lanes across all replicas at the end of a day, in bytes.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Day {
     pub on_disk: u64,
     pub live: u64,
-    /// Written by appends so far, with their padding, and by the cleaner.
+    /// Bytes written so far by appends (including padding), and by the cleaner.
     pub appended: u64,
     pub rewritten: u64,
 }
@@ -33,7 +34,7 @@ impl Day {
     }
 }
 
-/// The space of a run over time.
+/// The disk usage of a run over time.
 #[derive(Default, Debug)]
 pub struct Curve {
     today: Day,
@@ -41,7 +42,7 @@ pub struct Curve {
 }
 
 impl Plan {
-    /// Draws a month that takes `length` ns.
+    /// Draws a simulated month that takes `length` ns.
     pub fn month(seed: u64, brokers: usize, length: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x0003_0da7);
         let theme =
@@ -126,7 +127,7 @@ impl World {
         self.curve.days.push(Day { on_disk, live, ..self.curve.today });
     }
 
-    /// I16, and that retention by age has caught up: both hold some time after the last write.
+    /// Checks I16, and that time-based retention has caught up. Both must hold some time after the last write.
     pub(super) fn check_space(&self) -> Checked {
         let is_late = |it: &ReplicaBytes| {
             it.on_disk > 2 * it.live + 4 * self.plan.segment_bytes || it.has_aging
@@ -143,7 +144,7 @@ impl World {
         }
     }
 
-    /// `counts_lazy`: batches of topics without a greatest compaction lag count as alive.
+    /// With `counts_lazy`, batches of topics without a maximum compaction lag count as live.
     fn replica_bytes(&self, counts_lazy: bool) -> Vec<ReplicaBytes> {
         let (expired, mut all) = (&self.checks.commits.expired, Vec::new());
         for (lane, log) in self.checks.commits.lanes() {
@@ -185,6 +186,6 @@ struct ReplicaBytes {
     broker: usize,
     on_disk: u64,
     live: u64,
-    /// Some records with a retention by age have not expired.
+    /// Whether some records with time-based retention have not expired yet.
     has_aging: bool,
 }

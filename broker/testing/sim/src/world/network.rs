@@ -1,4 +1,4 @@
-//! Which ways between hosts pass, and which do not.
+//! Tracks which network paths between hosts are up and which are cut.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,14 +10,14 @@ use super::plan::{CutWay, Theme};
 use super::streams::Owner;
 use super::{Action, World};
 
-/// Ways from one host to another. Brokers are the first hosts, clients follow.
+/// The directed paths between hosts. Brokers are numbered first, followed by clients.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// How many faults cut each way.
+    /// Number of faults that currently cut each path.
     cuts: BTreeMap<(usize, usize), u32>,
-    /// How often everything has healed at once.
+    /// Number of times that all paths were healed together.
     heals: u32,
-    /// End of the time in which half of the dials to a broker fail, by broker.
+    /// For each broker, the time until which half of the connection attempts to it fail.
     pub dials_fail_until: BTreeMap<usize, u64>,
     /// Current addresses of the brokers that have moved.
     moved: BTreeMap<usize, SocketAddr>,
@@ -61,11 +61,12 @@ impl World {
         self.plan.brokers + client
     }
 
-    /// The address from which the connections of a host come.
+    /// The source address of a host's connections.
     pub(super) fn source_address(&self, host: usize) -> Ipv4Addr {
         match host < self.plan.brokers {
             true => Ipv4Addr::new(10, 0, 0, host as u8 + 1),
-            // Behind one address, honest clients share an account with the crowd. Only then are they refused, and not just paced.
+            // When they share one address, well-behaved clients share an account with the flood. Only then are they
+            // rejected rather than just throttled.
             false if self.plan.theme == Theme::Flood && self.plan.seed % 2 == 1 => {
                 Ipv4Addr::new(10, 0, 1, 1)
             }
@@ -73,7 +74,7 @@ impl World {
         }
     }
 
-    /// A machine without power is cut off, too.
+    /// Whether traffic passes between two hosts. A machine without power is also cut off.
     pub(super) fn passes(&self, from: usize, to: usize) -> bool {
         let is_on = |host: usize| self.machines.get(host).is_none_or(|machine| machine.is_on);
         !self.network.cuts.contains_key(&(from, to)) && is_on(from) && is_on(to)
@@ -88,7 +89,7 @@ impl World {
 
     pub(super) fn heal_ways(&mut self, ways: &[(usize, usize)], heals: u32) {
         if heals != self.network.heals {
-            // Healed before, with everything else.
+            // These paths were already healed along with all others.
             return;
         }
         for way in ways {
@@ -108,7 +109,7 @@ impl World {
         self.pump_everything();
     }
 
-    /// Returns the ways between a host and some other hosts.
+    /// Returns the paths between a host and some other hosts.
     pub(super) fn ways_between(
         host: usize,
         others: impl Iterator<Item = usize>,

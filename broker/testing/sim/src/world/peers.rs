@@ -1,4 +1,4 @@
-//! Listens to the connections between brokers.
+//! Observes the connections between brokers.
 
 use corelog_controller::raft::PeerMessage;
 use corelog_protocol::frame::FrameKind;
@@ -18,7 +18,7 @@ impl World {
     ) {
         match kind {
             FrameKind::PeerMetadata => {
-                // Whichever part carries it.
+                // The message is in either the control part or the payload.
                 let bytes = if control.is_empty() { payload } else { control };
                 match PeerMessage::decode(bytes) {
                     Ok(message) => {

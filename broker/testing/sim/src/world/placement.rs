@@ -1,5 +1,5 @@
-//! The placement of replicas, in runs that change it: reports of free space, the moments for power cuts, and the checks
-//! that space is freed and deleted topics are erased.
+//! Replica placement, in runs that change it: free space reports, triggers for power cuts, and the checks that space is
+//! freed and deleted topics are erased.
 
 use corelog_base::io::disk::{DirectoryId, DiskOrder, DiskPath};
 use corelog_controller::State;
@@ -31,7 +31,8 @@ impl World {
         self.plan_measure(broker, shard);
     }
 
-    /// Whether the file belongs to a copy that its broker is writing. Such a file is written in pieces, not in commits.
+    /// Whether the file belongs to a replica that its broker is copying. Such a file is written in chunks, not in write
+    /// groups.
     pub(super) fn is_copy(&self, broker: usize, file: &DiskPath) -> bool {
         let mut shards = self.machines[broker].process.iter().flat_map(|process| &process.shards);
         lane_of(file)
@@ -50,7 +51,7 @@ impl World {
         }
     }
 
-    /// A shard has a new view of the metadata.
+    /// Called when a shard has a new view of the metadata.
     pub(super) fn watch_placement(&mut self, broker: usize, shard: usize) {
         let Some(sim) = self.machines[broker].shard(shard) else { return };
         let state = sim.shard.view().state().clone();
@@ -72,7 +73,7 @@ impl World {
         }
     }
 
-    /// When the faults end: a broker that has died for good is replaced.
+    /// Checks, when the faults end, that a permanently dead broker has been replaced.
     pub(super) fn check_healed(&mut self) {
         match self.plan.healing.map(|healing| healing.trial) {
             Some(Trial::Loss(dead)) => {
@@ -84,7 +85,8 @@ impl World {
         }
     }
 
-    /// At the end: every move and erasure is over, and no broker has files of a replica that has left.
+    /// Checks, at the end of the run, that every move and erasure has finished, and that no broker still has files of a
+    /// removed replica.
     pub(super) fn check_placement(&self) -> Checked {
         let state: &State = self.checks.commits.expired.state();
         let mut busy = state.lanes().iter().filter(|lane| {

@@ -1,5 +1,5 @@
-//! Draws the sizes, the workload and the faults of a seed, for a single broker or a cluster. Small sizes, so that limits
-//! are reached soon.
+//! Draws the sizes, the workload and the faults for a seed, for a single broker or a cluster. The sizes are small so
+//! that limits are reached quickly.
 
 mod bucket;
 mod clocks;
@@ -30,29 +30,30 @@ const MILLIS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLIS;
 const LOGIN_DEADLINE: u64 = limits::LOGIN_TICKS_MAX as u64 * limits::TICK_MS * MILLIS;
 
-/// How a power cut treats bytes, names and sizes that no flush has covered.
+/// How a power cut treats bytes, names and sizes that have not been fsynced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutStyle {
     /// All of it is lost.
     Bare,
-    /// Each sector, name and size survives with this chance in a hundred.
+    /// Each sector, name and size survives with this probability, in percent.
     Torn(u64),
 }
 
-/// The main subject of a seed. A single broker draws from the first group and `Mixed`, a cluster from the second.
+/// The main focus of a seed. A single broker draws from the first group and `Mixed`, and a cluster from the second
+/// group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Theme {
     /// Every kind of fault.
     Mixed,
     /// Power cuts in quick succession, also during recovery.
     Power,
-    /// Only connections that go silent and addresses that change, so that the pauses of producers can be checked.
+    /// Only silent connections and address changes, so that the length of producer stalls can be checked.
     Silence,
-    /// Small segments that expire soon, so that their files are reused, full of old bytes.
+    /// Small segments that expire quickly, so that their files are reused while still full of old bytes.
     Recycling,
-    /// More requests than the memory of a shard may hold.
+    /// More requests than fit in a shard's memory.
     Flood,
-    /// A disk that reports writes and loses them, or writes them elsewhere, or flips bits.
+    /// A disk that acknowledges writes but loses or misdirects them, or that flips bits.
     Medium,
 
     /// No faults.
@@ -65,16 +66,17 @@ pub enum Theme {
     Aimed,
     /// Every kind of fault, and corruption on one of the disks.
     Corruption,
-    /// All brokers lose power in the same instant. Only on request.
+    /// All brokers lose power at the same instant. Only runs when requested explicitly.
     Blackout,
-    /// Corruption on several disks, and of every copy of some batches. Only on request.
+    /// Corruption on several disks, including every copy of some batches. Only runs when requested explicitly.
     Decay,
 }
 
-/// A message after which the promise in it must be durable, or a step after which a broker must find its files again.
+/// The trigger of a targeted power cut: a message whose promise must already be durable, or a step after which a broker
+/// must be able to find its files again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// A replica answers a fence: it has promised an epoch.
+    /// A replica responds to a fence, and so has promised an epoch.
     Answered,
     /// A leader announces itself.
     Led,
@@ -86,11 +88,11 @@ pub enum Moment {
     Voted,
     /// A member of the metadata group acknowledges records.
     Recorded,
-    /// No message: a broker learns that one of its replicas changes its place or its number of copies.
+    /// Not a message: a broker learns that the location or the replication factor of one of its replicas is changing.
     Placed,
-    /// No message: a broker gives a disk order for the copy of a replica on another disk.
+    /// Not a message: a broker submits a disk request to copy a replica to another disk.
     Copying,
-    /// No message: a broker removes a file of a lane.
+    /// Not a message: a broker removes one of a lane's files.
     Freeing,
 }
 
@@ -107,7 +109,7 @@ pub enum Victim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Aimed {
     pub moment: Moment,
-    /// Messages of this kind that pass before.
+    /// Number of matching messages to skip first.
     pub skips: u32,
     pub victim: Victim,
     pub style: CutStyle,
@@ -120,26 +122,26 @@ pub struct Aimed {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutWay {
     Both,
-    /// Only the way from the first host to the second.
+    /// Only the direction from the first host to the second.
     OneWay,
 }
 
-/// A fault of a single disk order.
+/// A fault in a single disk request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskFault {
     RefuseWrite,
     RefuseFlush,
     RefuseRead,
-    /// The write reports success and reaches nothing.
+    /// The write reports success, but nothing is stored.
     Lose,
     /// The write reports success and lands elsewhere in its file.
     Misdirect,
 }
 
-/// A fault and its target. Lengths are ns.
+/// A fault and its target. Durations are in ns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FaultKind {
-    /// The process ends without a stop; its machine goes on.
+    /// The process dies without a shutdown, while its machine keeps running.
     Kill {
         broker: usize,
         down: u64,
@@ -154,12 +156,12 @@ pub enum FaultKind {
         shards: u16,
         /// Another power cut hits the recovery.
         again: bool,
-        /// The disk flips bits, or has moved sectors, when the power returns.
+        /// When power returns, the disk has flipped bits or moved sectors.
         damage: bool,
     },
     /// Power cuts right after a message.
     AimedCut(Aimed),
-    /// Bytes of data lanes on the broker's disk change.
+    /// Corrupts bytes of the data lanes on the broker's disk.
     Corrupt {
         broker: usize,
         places: u32,
@@ -174,7 +176,7 @@ pub enum FaultKind {
         loss: Loss,
         after_stop: bool,
     },
-    /// The machine loses power, and starts with its other disk. The first time that one is empty.
+    /// The machine loses power, and starts with its other disk. The first time, that disk is empty.
     SwapDisk {
         broker: usize,
     },
@@ -192,22 +194,22 @@ pub enum FaultKind {
         style: CutStyle,
         down: u64,
     },
-    /// The process stands still, then continues.
+    /// The process is suspended, and later resumes.
     Pause {
         broker: usize,
         length: u64,
     },
-    /// A stop in good order, then a start.
+    /// A clean shutdown, followed by a startup.
     Restart {
         broker: usize,
         shards: u16,
     },
-    /// No disk order completes before the end of this time.
+    /// No disk request completes for this duration.
     StallDisk {
         broker: usize,
         length: u64,
     },
-    /// Every disk order takes `times` as long.
+    /// Every disk request takes `times` times as long.
     SlowDisk {
         broker: usize,
         times: u64,
@@ -219,40 +221,40 @@ pub enum FaultKind {
         room: u64,
         length: u64,
     },
-    /// The next disk order of this kind fails.
+    /// The next disk request of this kind fails.
     Disk {
         broker: usize,
         fault: DiskFault,
     },
-    /// Between two brokers.
+    /// Cuts the network between two brokers.
     Cut {
         from: usize,
         to: usize,
         way: CutWay,
         length: u64,
     },
-    /// Between one broker and all other brokers.
+    /// Cuts the network between one broker and all other brokers.
     Isolate {
         broker: usize,
         way: CutWay,
-        /// The direction of a one-way cut: towards the broker, not away from it.
+        /// Whether a one-way cut blocks traffic toward the broker, rather than away from it.
         is_inward: bool,
         with_clients: bool,
         length: u64,
     },
-    /// Between one broker and the clients.
+    /// Cuts the network between one broker and the clients.
     CutClients {
         broker: usize,
         length: u64,
     },
-    /// Each connection of the broker ends with this chance in a hundred.
+    /// Resets each of the broker's connections with this probability, in percent.
     Reset {
         broker: usize,
         share: u64,
     },
-    /// Half of the client connections pass no bytes any more, to the broker, from it, or both. Neither end is told.
+    /// Half of the client connections stop passing bytes to the broker, from it, or both. Neither end is notified.
     HalfOpen([bool; 2]),
-    /// The name of the broker leads to another address, and nothing answers at the old one.
+    /// The broker's name resolves to a new address, and nothing responds at the old one.
     NewAddress {
         broker: usize,
     },
@@ -263,7 +265,7 @@ pub enum FaultKind {
         broker: usize,
         length: u64,
     },
-    /// Sets a broker's clock so many ms ahead of the true time. That excuses no early expiry.
+    /// Sets a broker's clock this many ms ahead of the true time. Records must still not expire early.
     WrongClock {
         broker: usize,
         ahead_ms: i64,
@@ -330,7 +332,7 @@ impl FaultKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicPlan {
     pub partitions: u32,
-    /// Partitions at the topic's creation; the rest is added later.
+    /// Number of partitions when the topic is created. The rest are added later.
     pub begins: u32,
     pub kept: Kept,
 }
@@ -338,7 +340,7 @@ pub struct TopicPlan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerPlan {
     pub records: u32,
-    /// Maximum number of records handed over at once.
+    /// Maximum number of records in one burst.
     pub burst: u64,
     /// Maximum time between bursts, ns.
     pub pause: u64,
@@ -349,7 +351,8 @@ pub struct ProducerPlan {
     pub batch_bytes: usize,
     /// Connects to one shard only, which forwards requests.
     pub insists_on_shard: bool,
-    /// In a hundred, the level of a record: none, leader_memory, leader_durable, quorum_memory; the rest quorum_durable.
+    /// Percentage of records at each durability level: none, leader_memory, leader_durable, quorum_memory. The rest use
+    /// quorum_durable.
     pub levels: [u64; 4],
 }
 
@@ -365,7 +368,7 @@ pub struct ConsumerPlan {
     pub rack: Option<u64>,
     /// Maximum bytes of a partition in one fetch. `None`: the client's default.
     pub partition_bytes: Option<u32>,
-    /// Seeks or pauses a partition after one in so many batches. `None`: never.
+    /// Seeks or pauses a partition after one in this many batches. `None` means never.
     pub seeks_one_in: Option<u64>,
 }
 
@@ -377,20 +380,20 @@ pub enum Left {
     /// Cut off from all hosts.
     CutOff(usize),
     Paused(usize),
-    /// The disks complete nothing.
+    /// Their disks never complete a request.
     Hung(usize),
 }
 
-/// What a seed has decided: a plain list, hence the many fields.
+/// Everything that a seed has decided. It is a plain list, hence the many fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub seed: u64,
     pub theme: Theme,
-    /// Brokers of the start, and brokers that join later.
+    /// Number of brokers, including those that join later.
     pub brokers: usize,
-    /// Start times of the brokers that join, which are the last ones.
+    /// Start times of the joining brokers, which have the highest indexes.
     pub joins: Vec<u64>,
-    /// Number of shards of each broker at its first start.
+    /// Each broker's number of shards at its first startup.
     pub shards: Vec<u16>,
     /// The rack of each broker, if it has one.
     pub racks: Vec<Option<u64>>,
@@ -400,9 +403,9 @@ pub struct Plan {
     pub segment_bytes: u64,
     /// Interval of retention and the cleaner, ns.
     pub retention_every: u64,
-    /// An operator changes the number of replicas, moves replicas between disks, and erases deleted topics.
+    /// An operator changes the replication factor, moves replicas between disks, and erases deleted topics.
     pub grows: bool,
-    /// The cluster moves replicas by itself, in place of that operator.
+    /// The cluster moves replicas on its own, instead of that operator.
     pub healing: Option<Healing>,
     /// The run measures its disk space: see [`super::month`].
     pub is_month: bool,
@@ -410,9 +413,9 @@ pub struct Plan {
     pub memory_bytes: usize,
     pub frame_bytes: usize,
     pub topics: Vec<TopicPlan>,
-    /// One more client creates, fills and deletes topics.
+    /// An additional client creates, fills and deletes topics.
     pub churns: bool,
-    /// Connections of a client that breaks the protocol.
+    /// Number of connections made by a client that violates the protocol.
     pub hostile: u32,
     /// Capacity of each disk until the faults end.
     pub disk_bytes: u64,
@@ -420,32 +423,32 @@ pub struct Plan {
     pub consumers: Vec<ConsumerPlan>,
     /// Number of consumer groups, up to 3.
     pub groups: usize,
-    /// Number of work queues, besides the one for their dead letters.
+    /// Number of work queues, excluding the dead-letter queue.
     pub queues: usize,
-    /// How the brokers appear to Kafka's clients. `None`: the run has no such clients.
+    /// How the brokers appear to Kafka clients. `None` if the run has no Kafka clients.
     pub kafka: Option<NodeLayout>,
     /// The brokers have a cluster key, so every client logs in.
     pub is_secured: bool,
-    /// Half of the producers' records have a deadline of their own.
+    /// Half of the producers' records have their own deadline.
     pub has_deadlines: bool,
-    /// One more producer hides the log's own structure in its records.
+    /// An additional producer hides forged log structures in its records.
     pub has_forger: bool,
-    /// Each start of a broker draws pools of reserved cores.
+    /// Each broker startup draws pools of reserved cores.
     pub has_pools: bool,
-    /// Transactional producers of all kinds run beside the other clients.
+    /// Transactional producers of all kinds run alongside the other clients.
     pub has_transactions: bool,
     pub bucket: Option<BucketPlan>,
-    /// Slowest ordinary disk order, and network hop, ns.
+    /// Maximum latency of an ordinary disk request, and of a network hop, in ns.
     pub disk_latency: u64,
     pub net_latency: u64,
-    /// Largest piece of a stream that arrives at once.
+    /// Largest chunk of a stream that arrives in one piece.
     pub chunk_bytes: usize,
     pub socket_bytes: usize,
     pub faults: Vec<(u64, FaultKind)>,
     pub left: Left,
-    /// The controller transfers leaders because of their load.
+    /// The controller transfers leadership to balance load.
     pub balances: bool,
-    /// End of the faults.
+    /// The time at which the faults end.
     pub end: u64,
 }
 
@@ -458,29 +461,29 @@ pub fn rack_name(rack: u64) -> String {
     format!("rack-{rack}")
 }
 
-/// Time in which a cluster forms, without faults.
+/// Fault-free time at the start of a run, in which the cluster forms.
 pub(super) const QUIET_START: u64 = 1_500 * MILLIS;
 
-/// Connections that each hold most of a large frame: together more than a shard may hold.
+/// Number of connections that each hold most of a large frame. Together they exceed a shard's memory.
 const CROWD: u32 = 200;
 
 fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }
 
-/// The default length of a seed's workload, virtual ns; the start and the end come on top.
+/// The default length of a seed's workload, in virtual ns. Startup and the final phase are not included.
 pub fn length_default(brokers: usize) -> u64 {
     if brokers == 1 { 2 * SECOND } else { 6 * SECOND }
 }
 
 impl Plan {
-    /// Whether a broker may forget a producer: its batches get damaged, or a lane with tiny segments has more producers
-    /// than fit into a checkpoint.
+    /// Whether a broker may forget a producer, either because its batches get damaged or because a lane with tiny
+    /// segments has more producers than fit in a checkpoint.
     pub fn may_forget_producers(&self) -> bool {
         self.spare_sequences().is_none()
     }
 
-    /// Further pairs of producer and partition that a lane can remember. None: it may forget some anyway.
+    /// Number of additional producer entries that a lane can remember. `None` if it may forget some anyway.
     pub fn spare_sequences(&self) -> Option<usize> {
         let partitions: usize = self.topics.iter().map(|topic| topic.partitions as usize).sum();
         // The probe writes too, and so does the client that creates and deletes topics.
@@ -567,7 +570,7 @@ impl Plan {
         Self::draw_cluster(seed, brokers, length, Theme::Decay, &mut random)
     }
 
-    /// Lets the disks of some runs fill up to their reserves, so that groups and queues have to live on those.
+    /// Lets the disks fill up to the disk reserve in some runs, so that groups and queues have to run on the reserve.
     pub(crate) fn with_full_disks(mut self) -> Self {
         let is_chosen = self.seed % 5 == 3 && !matches!(self.theme, Theme::Calm | Theme::Silence);
         let is_full = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::FullDisk { .. });
@@ -605,13 +608,14 @@ impl Plan {
             producers.extend([ProducerPlan::flood(frame_bytes, length); 3]);
         }
         let consumers = (0..1 + random.below(3)).map(|_| ConsumerPlan::draw(random)).collect();
-        // Long enough for the broker's own deadlines, now and then.
+        // Occasionally make the run long enough for the broker's own timeouts to fire.
         let end = if random.chance(1, 12) { 4 * length } else { length };
         let count = match theme {
             Theme::Power | Theme::Medium => 4 + random.below(6),
             Theme::Recycling => 2 + random.below(5),
-            // In floods with an odd seed, the broker refuses honest clients too: see `source_address`. Half of these
-            // have no fault, since a fault closes the connections before a missing refusal is noticed.
+            // In floods with an odd seed, the broker also rejects well-behaved clients (see `source_address`). Half of
+            // these runs have no faults, since a fault would close the connections before a missing rejection is
+            // noticed.
             Theme::Flood if seed % 4 == 3 => 0,
             _ => 1 + random.below(6),
         };
@@ -690,7 +694,8 @@ impl Plan {
         let brokers = first + joins.len();
         let replicas = if first >= 5 && random.chance(1, 2) { 5 } else { 3 };
         let shards: Vec<u16> = (0..brokers).map(|_| 1 + random.below(2) as u16).collect();
-        // Corruption is searched for in every committed entry, and in a calm run no record may fail for lack of its topic.
+        // The corruption checks cover every committed entry, and in a calm run no record may fail because its topic is
+        // missing.
         let may_expire = !matches!(theme, Theme::Calm | Theme::Corruption | Theme::Decay);
         let bytes = (may_expire && random.chance(1, 4)).then(|| (8 << 10) << random.below(6));
         let topics = (0..1 + random.below(2))

@@ -1,4 +1,4 @@
-//! Runs in which every start of a broker draws its pools anew, so that the brokers rarely agree.
+//! Runs in which a broker draws new pools at every startup, so that the brokers rarely agree.
 
 use corelog_base::io::random::Random;
 use corelog_protocol::ids::LaneId;
@@ -12,9 +12,9 @@ use crate::check::pools::{check_open_lanes, check_partitions};
 pub const TOPIC_POOL: &str = "fast";
 
 impl Plan {
-    /// Adds pools, and two restarts where the run's checks allow further faults.
+    /// Adds pools, plus two restarts if the run's checks allow additional faults.
     pub fn with_pools(mut self) -> Self {
-        // Beside a flapping broker no replica may move, and a change of the pools calls for moves.
+        // No replica may move while a broker is flapping, but changing the pools requires moves.
         self.has_pools = self.healing.is_none_or(|healing| healing.trial != Trial::Flapping);
         if !self.grows && !matches!(self.theme, Theme::Calm | Theme::Silence) {
             let mut random = Random::new(self.seed ^ 0x9001);
@@ -31,14 +31,14 @@ impl Plan {
 }
 
 impl World {
-    /// The pools of a broker's next process. Their shards come on top of those in the plan.
+    /// Draws the pools of a broker's next process. Their shards are in addition to those in the plan.
     pub(super) fn draw_pools(&mut self) -> Vec<Pool> {
         let mut pools = Vec::new();
         if !self.plan.has_pools {
             return pools;
         }
 
-        // Some of these lanes do not exist, or were made for a pool.
+        // Some of these lanes do not exist, or were created for a pool.
         let mut lanes = (1 + self.random.below(4) as u32..).map(LaneId);
         for (name, quarters) in [("other", 1), (TOPIC_POOL, 3)] {
             if self.random.below(4) >= quarters {
@@ -66,7 +66,7 @@ impl World {
         pools
     }
 
-    /// A shard has a new view of the metadata.
+    /// Called when a shard has a new view of the metadata.
     pub(super) fn watch_pools(&mut self, broker: usize, shard: usize) {
         let Some(process) = &self.machines[broker].process else { return };
         let state = process.shards[shard].shard.view().state();

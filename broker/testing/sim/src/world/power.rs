@@ -1,4 +1,4 @@
-//! How brokers end and come back: killed, stopped, without power, or standing still for a while.
+//! How brokers go down and come back: kills, shutdowns, power cuts and pauses.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use super::{Action, World};
 use crate::disk::{Loose, SimDisk};
 
 impl World {
-    /// Ends the process without a stop. Its machine goes on: each disk order in flight is either done or not, and unflushed
-    /// bytes can still be lost later.
+    /// Kills the process. Its machine keeps running, so each disk request in flight either completes or does not, and
+    /// unsynced bytes can still be lost later.
     pub(super) fn kill(&mut self, broker: usize) {
         if self.machines[broker].process.is_none() {
             return;
@@ -22,7 +22,7 @@ impl World {
         self.end_process(broker);
     }
 
-    /// All shards have stopped.
+    /// Called when all shards have stopped.
     pub(super) fn process_stopped(&mut self, broker: usize) {
         self.line(|| format!("broker {broker} has stopped"));
         let has_failed = self.machines[broker].trouble.has_failed;
@@ -37,7 +37,7 @@ impl World {
 
     fn end_process(&mut self, broker: usize) {
         if self.machines[broker].trouble.has_failed {
-            // The data of a refused flush is lost, though the process could still read it.
+            // The data of a failed fsync is lost, even though the process could still read it.
             return self.power_cut(broker, CutStyle::Torn(50), false);
         }
         self.count_broker(broker);
@@ -76,14 +76,14 @@ impl World {
                 if state.host == broker && !state.is_over {
                     self.owner_died(stream, end, keeps_socket);
                 } else if state.host == broker {
-                    // A paused process may not have heard of the end yet.
+                    // A paused process may not have learned of the close yet.
                     self.checks.answers.on_closed(stream as u64);
                 }
             }
         }
     }
 
-    /// The machine has no power: everything that is not flushed is lost, but for what the style keeps.
+    /// Cuts the machine's power. Everything that has not been fsynced is lost, except what `style` keeps.
     pub(super) fn power_cut(&mut self, broker: usize, style: CutStyle, is_damaging: bool) {
         if !self.machines[broker].is_on {
             return;
@@ -132,7 +132,7 @@ impl World {
     pub(super) fn plan_power_cut(&mut self, broker: usize, due: DueCut) {
         let Some(life) = self.machines[broker].life() else { return };
         self.machines[broker].due_cut = Some(due);
-        // An idle disk completes nothing: the cut comes anyway.
+        // An idle disk completes nothing, so force the power cut after a delay.
         self.after(30_000_000, Action::PowerCut { broker, life });
     }
 
@@ -159,7 +159,7 @@ impl World {
         self.after(due.down, Action::Start { broker });
     }
 
-    /// A broker does not use a disk again that has refused a write: its machine is restarted.
+    /// Restarts the machine, because a broker never reuses a disk that has failed a write.
     pub(super) fn give_up_disk(&mut self, broker: usize) {
         let machine = &mut self.machines[broker];
         if !std::mem::replace(&mut machine.trouble.has_failed, true)

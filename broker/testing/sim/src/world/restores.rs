@@ -1,4 +1,5 @@
-//! Restores the points of a run, each from the objects of its moment, and compares it with the committed batches (I30).
+//! Restores each restore point of a run from the objects that existed at its time, and compares the result with the
+//! committed batches (I30).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,9 +23,10 @@ use crate::cluster::Cluster;
 use crate::restore::{request, restore};
 use crate::trace::{Checked, Violation};
 
-/// Restores of a run: so many of the points that were taken under faults, besides all points that are kept at its end.
+/// How many of the restore points taken during faults are restored in a run, in addition to all those still kept at its
+/// end.
 const SAMPLES_MAX: usize = 4;
-/// Time in which a restored broker ends all transactions.
+/// Time for a restored broker to end all transactions.
 const SETTLING: Nanos = Nanos::from_secs(2);
 
 const EMPTY: PartitionBounds =
@@ -35,10 +37,10 @@ type Ends = BTreeMap<u32, u64>;
 
 #[derive(Debug, Default)]
 pub(super) struct Points {
-    /// For each broker: its count of attempts, and the ends at the beginning of the last one.
+    /// For each broker, its number of attempts and the high watermarks at the start of the last one.
     attempts: BTreeMap<usize, (u64, Ends)>,
     samples: Vec<Sample>,
-    /// The points whose order had failed when they arrived, or that lasting damage may have hit.
+    /// The restore points whose request had already failed when they arrived, or that permanent damage may have hit.
     /// Their objects may be gone.
     excused: BTreeSet<Box<str>>,
     stored_at: u64,
@@ -49,16 +51,16 @@ struct Sample {
     objects: SimBucket,
     choice: PointChoice,
     time: Wall,
-    /// The point has at least these records.
+    /// The restore point contains at least these records.
     ends: Ends,
 }
 
-/// The answers of a restored broker for one partition.
+/// A restored broker's responses for one partition.
 #[derive(Default)]
 struct RestoredPartition {
     log_start: Offset,
     batches: BTreeMap<Offset, EntryHeader>,
-    /// The records that a reader of committed ones gets, and the tags of the transactional ones.
+    /// The records that a read-committed consumer gets, and the tags of the transactional ones.
     offsets: BTreeSet<u64>,
     tags: Vec<Tag>,
     /// The first offset of a transaction that the restored broker had to end, if there is one.
@@ -76,7 +78,7 @@ impl Points {
 }
 
 impl World {
-    /// Notes when a broker begins a cut.
+    /// Records when a broker begins taking a restore point.
     pub(super) fn watch_cuts(&mut self, broker: usize) {
         let Some(sim) = self.machines[broker].shard(0) else { return };
         let count = sim.shard.counters().restore_point_attempts;
@@ -87,7 +89,7 @@ impl World {
         }
     }
 
-    /// `broker` is `None` if it has given up the order.
+    /// `broker` is `None` if the broker has abandoned the request.
     pub(super) fn on_point_stored(&mut self, name: &str, broker: Option<usize>) {
         let (time, points) = (self.bucket_time(), &mut self.store.points);
         let Some(broker) = broker.filter(|_| !self.store.damage.is_unverified()) else {
@@ -108,7 +110,7 @@ impl World {
         self.plan.bucket.is_some() && self.store.points.stored_at < time
     }
 
-    /// I28: all objects of the points in the bucket exist.
+    /// Checks I28: all objects of the restore points in the bucket exist.
     pub(super) fn check_kept_points(&mut self) -> Checked {
         let excused = &self.store.points.excused;
         let defects = self.store.objects.run(self.bucket_time(), async |bucket| {
@@ -157,7 +159,7 @@ impl World {
             listed.iter().filter(|point| !self.store.points.excused.contains(&*point.id.name()));
         let mut choices: Vec<_> = kept.map(|point| PointChoice::Exactly(point.id)).collect();
         if choices.is_empty() {
-            // The restore then reports that the bucket has no point.
+            // The restore then reports that the bucket has no restore point.
             choices.push(PointChoice::Newest);
         }
         for choice in choices {
@@ -212,7 +214,7 @@ impl World {
         ends: &Ends,
     ) -> Result<(), String> {
         let (commits, end) = (&self.checks.commits, bounds.next_offset);
-        // The point's metadata may be newer than its cut, but not older.
+        // The restore point's metadata may be newer than its cut, but not older.
         if commits.expired.state().is_deleted(partition) && found.batches.is_empty() {
             return Ok(());
         }
@@ -230,7 +232,8 @@ impl World {
         for header in
             commits.bucket.batches_of(partition).take_while(|header| header.base_offset < end)
         {
-            // Compacted partitions are compared by key, below. In the others only aborted records and finished jobs may go.
+            // Compacted partitions are compared by key, below. In the others, only aborted records and finished jobs
+            // may be missing.
             let mut offsets = header.base_offset.max(found.log_start).0..header.next_offset().0;
             let is_needed = !policy.compacts()
                 && !offsets.all(|offset| commits.expired.may_be_compacted(partition, offset));
@@ -256,7 +259,8 @@ impl World {
     }
 }
 
-/// `may_be_thinned`: a cleaner may have removed records from the batch. Under the policy `delete` it only empties aborted ones.
+/// `may_be_thinned` is set if a cleaner may have removed records from the batch. Under the `delete` policy, it only
+/// empties aborted batches.
 fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, may_be_thinned: bool) -> bool {
     let EntryHeader { body_len, body_crc, .. } = *original;
     let is_thinned = may_be_thinned && restored.body_len < body_len;
@@ -264,7 +268,7 @@ fn is_copy_of(restored: &EntryHeader, original: &EntryHeader, may_be_thinned: bo
         || is_thinned && EntryHeader { body_len, body_crc, ..*restored } == *original
 }
 
-/// Reads a whole partition, as a reader of committed records.
+/// Reads a whole partition as a read-committed consumer.
 fn read(
     cluster: &mut Cluster,
     partition: PartitionId,

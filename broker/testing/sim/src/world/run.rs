@@ -1,4 +1,4 @@
-//! One seed, and many.
+//! Runs one seed or many.
 
 use corelog_base::planted::{self, Bug};
 
@@ -6,7 +6,7 @@ use super::plan::{Plan, Theme, length_default};
 use super::{Outcome, World};
 use crate::trace::Violation;
 
-/// Planted bugs that a cluster of three brokers shows within a few seeds.
+/// Planted bugs that a three-broker cluster exposes within a few seeds.
 pub const CLUSTER_BUGS: &[Bug] = &[
     Bug::MinorityCommits,
     Bug::LeaderResumes,
@@ -17,7 +17,7 @@ pub const CLUSTER_BUGS: &[Bug] = &[
     Bug::DuplicateAppended,
 ];
 
-/// Planted bugs that Kafka's clients show within a few seeds.
+/// Planted bugs that the Kafka clients expose within a few seeds.
 pub const KAFKA_BUGS: &[Bug] =
     &[Bug::KafkaAnswersOutOfOrder, Bug::LowerKafkaCommitIgnored, Bug::LookupByAppendTime];
 
@@ -31,7 +31,7 @@ pub fn run_seed(seed: u64, brokers: usize, bug: Bug, keep_lines: bool) -> Outcom
     run_plan(Plan::draw(seed, brokers, length_default(brokers)), bug, keep_lines)
 }
 
-/// The theme in which a single broker has the occasion for a bug, if other themes hardly have it.
+/// Returns the theme in which a single broker can trigger a bug, if other themes rarely do.
 fn theme_for(bug: Bug) -> Option<Theme> {
     match bug {
         Bug::BudgetIgnored | Bug::AccountsShareOneBound | Bug::RefusalDropped => Some(Theme::Flood),
@@ -41,9 +41,9 @@ fn theme_for(bug: Bug) -> Option<Theme> {
     }
 }
 
-/// How many seeds from `first` on it takes until a planted bug is caught, at most `bound`.
+/// Returns how many seeds, starting at `first`, it takes to catch a planted bug. Tries at most `bound` seeds.
 ///
-/// If the bug needs one theme, the seeds of other themes neither run nor count.
+/// If the bug needs a particular theme, seeds of other themes are skipped and not counted.
 pub fn seeds_until_caught(
     bug: Bug,
     brokers: usize,
@@ -72,7 +72,7 @@ pub fn seeds_until_caught(
         let plan = if is_shared { plan.with_queues().with_kafka() } else { plan };
         let plan = if Bug::ACCESS.contains(&bug) { plan.with_security() } else { plan };
         let outcome = run_plan(plan.clone(), bug, false);
-        // A violation that the seed finds without the bug is no sign of it.
+        // A violation that also occurs without the bug is not evidence of the bug.
         let sign = outcome.violation?;
         let sound = run_plan(plan, Bug::None, false);
         sound.violation.is_none().then_some((count, sign))

@@ -1,7 +1,7 @@
-//! Sectors that cannot be read until they are written again: the one under the head when the power failed, a vote, a header of a
-//! segment. Every broker must still start without the help of another one.
+//! Sectors that are unreadable until they are rewritten: the one under the disk head when the power failed, a vote, or
+//! a segment header. Every broker must still start without help from another broker.
 //!
-//! The metadata lane is spared, since its broker would take no further part.
+//! The metadata lane is spared, since its broker would stop participating.
 
 use corelog_base::io::disk::DiskPath;
 use corelog_base::io::random::Random;
@@ -17,8 +17,8 @@ impl World {
         Random::new(self.plan.seed ^ self.now ^ (broker as u64) << 56)
     }
 
-    /// The power has failed, and of these sectors that were being written nothing was kept: half of the time one of them
-    /// cannot be read any more. True if so.
+    /// Called after a power failure with sectors that were being written and of which nothing was kept. Half of the
+    /// time, makes one of them unreadable and returns true.
     pub(super) fn corrupt_under_head(
         &mut self,
         broker: usize,

@@ -1,4 +1,5 @@
-//! The driver's part of a run with a cluster key. There is no TLS here: the world states what a handshake would prove.
+//! The driver's part in a run with a cluster key. There is no real TLS here: the world specifies the outcome of each
+//! handshake.
 
 use corelog::engine::Credentials;
 use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, Transport};
@@ -33,7 +34,7 @@ impl World {
         match self.streams[stream].protocol {
             _ if !self.plan.is_secured => Transport::Plain,
             _ if host < self.plan.brokers => Transport::ClusterKey(KeyHolder::Broker(number(host))),
-            // The hostile client can log in, but has no rules of its own.
+            // The hostile client can log in, but has no ACL rules of its own.
             Protocol::Hostile => Transport::ClientCertificate {
                 names: CertificateNames::for_test("CN=hostile"),
                 expires_at: Wall(i64::MAX),
@@ -55,8 +56,9 @@ impl World {
         }
     }
 
-    /// A broker that was cut off before the users were created refuses their logins for good. While there is one, new
-    /// clients log in as the first admin. A broker that is down catches up before it takes a login.
+    /// Returns the user for new clients. A broker that was cut off before the users were created rejects their logins
+    /// with a permanent error, so while such a broker exists, new clients log in as the first admin. A broker that is
+    /// down catches up before it accepts a login.
     pub(super) fn honest_user(&self) -> &'static str {
         let processes = self.machines.iter().flat_map(|machine| &machine.process);
         let views =
@@ -68,7 +70,7 @@ impl World {
         }
     }
 
-    /// Carries out `Effect::Verify`. The user may change before the result arrives.
+    /// Executes `Effect::Verify`. The user may change before the result arrives.
     pub(super) fn verify_later(
         &mut self,
         broker: usize,
@@ -83,12 +85,12 @@ impl World {
         self.for_broker(at, broker, shard, BrokerAction::Verified { conn, verdict });
     }
 
-    /// Shows the checker the rules of a shard that has just made a step.
+    /// Passes the ACL rules of a shard that has just stepped to the checker.
     pub(super) fn check_access(&mut self, broker: usize, shard: usize) {
         let Some(process) = &self.machines[broker].process else { return };
         let access = &mut self.checks.access;
         access.on_step((broker, shard), self.now, process.shards[shard].shard.view().access());
-        // A shard that has stopped closes nothing: its connections end with the process.
+        // A stopped shard closes nothing, because its connections close when the process exits.
         if !process.is_stopping {
             let checked = access.check_revocations(broker, self.now, &mut self.counts);
             self.check(checked);

@@ -1,4 +1,4 @@
-//! Steps of the shards, and the effects that they order.
+//! Steps the shards, and executes their effects.
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::{DiskOrder, OpId};
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// One event into a shard, and its effects into the world.
+    /// Feeds one event to a shard, and applies its effects to the world.
     pub(super) fn step(&mut self, broker: usize, shard: usize, event: Event) {
         let now = self.broker_now(broker);
         let budget = self.plan.memory_bytes;
@@ -76,7 +76,7 @@ impl World {
         self.checks.neighbours.observe(self.now, &sim.shard, &sim.memory);
         let checked = self.checks.memory.on_step(&sim.memory, budget);
         let checked = checked.and_then(|()| self.checks.work.on_step(work));
-        // The cleaner acts on this knowledge, whether or not any message tells of it.
+        // The cleaner acts on these commit indexes, whether or not any message reveals them.
         let Checks { commits, disks, .. } = &mut self.checks;
         let checked = checked.and_then(|()| {
             sim.shard
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A shard has a new view of the metadata.
+    /// Called when a shard has a new view of the metadata.
     fn on_view(&mut self, broker: usize, shard: usize) {
         let Some(sim) = self.machines[broker].shard(shard) else { return };
         let state = sim.shard.view().state();
@@ -193,7 +193,7 @@ impl World {
     fn on_stopped(&mut self, broker: usize, shard: usize) {
         let Some(sim) = self.machines[broker].shard(shard) else { return };
         sim.is_stopped = true;
-        // A peer that reads nothing is not waited for; its connection ends with the shard.
+        // Do not wait for a peer that is not reading. Its connection closes when the shard stops.
         let has_conns = sim.conns.iter().any(Option::is_some);
         let checked = if has_conns { Ok(()) } else { self.checks.memory.on_stopped(&sim.memory) };
         self.check(checked);
@@ -255,7 +255,7 @@ impl World {
         self.step(broker, shard, Event::Disk { op, done });
     }
 
-    /// Records the entries that a flush makes durable, if this order is one.
+    /// If this request is an fsync, records the entries that it makes durable.
     pub(super) fn note_flushed(&mut self, broker: usize, shard: u16, op: OpId) {
         let mut checked = Ok(());
         let disk = &self.machines[broker].disk;
@@ -266,7 +266,7 @@ impl World {
             {
                 continue;
             }
-            // A misdirected write may lie there.
+            // A misdirected write may have landed there.
             let before =
                 if self.checks.disks.is_damaged { &[] } else { disk.files().durable(inode) };
             let before = before.get(position as usize..).unwrap_or_default();
@@ -275,7 +275,7 @@ impl World {
         self.check(checked);
     }
 
-    /// A write that the disk reports and does not keep counts as durable: the broker cannot know better.
+    /// A write that the disk acknowledges but loses counts as durable, because the broker cannot know otherwise.
     fn note_lost(&mut self, broker: usize, shard: usize, op: OpId) {
         let machine = &self.machines[broker];
         let Some(process) = &machine.process else { return };
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// Hands bytes to a shard: into the shared buffer, or into the target that it named.
+    /// Delivers bytes to a shard, either into the shared buffer or into the target that the shard specified.
     pub(super) fn deliver(
         &mut self,
         broker: usize,
@@ -303,7 +303,7 @@ impl World {
         self.step(broker, shard, Event::Received { conn, piece });
         let Some(sim) = self.machines[broker].shard(shard) else { return };
         if target.is_none() {
-            // Kept pieces of the shared buffer must read as garbage.
+            // If the shard holds on to pieces of the shared buffer, they must read as garbage.
             sim.memory.bytes_mut(sim.receive)[..bytes.len()].fill(0xdb);
         }
     }

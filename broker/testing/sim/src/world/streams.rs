@@ -1,11 +1,12 @@
-//! Connections between clients and brokers: ordered bytes, delayed, cut at any place, through bounded sockets.
+//! Connections between clients and brokers: ordered byte streams that are delayed, split at arbitrary positions, and
+//! pass through bounded sockets.
 //!
 //! ```text
 //! end 0 (dialed) ─ sends ─▶ socket ─▶ end 1          way 0
 //! end 0 ◀─ socket ◀─ sends ─ end 1 (accepted)        way 1
 //! ```
-//! Bytes are lost only with their connection. Where the network is cut, they wait in the socket. After some time the sender
-//! hears that the connection is broken, while the receiver hears nothing until the way is free again.
+//! Bytes are lost only with their connection. While the network is cut, they wait in the socket. After some time the
+//! sender learns that the connection is broken, while the receiver notices nothing until the path is restored.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -24,13 +25,14 @@ use super::{Action, BrokerAction, World};
 use crate::kafka::KAFKA_PORT;
 use crate::wiretap::Wiretap;
 
-/// More than this waiting moves as fast as the sockets allow.
+/// A backlog larger than this moves as fast as the sockets allow.
 const BACKLOG_BYTES: usize = 32 << 10;
-/// How long a connection attempt waits for an answer.
+/// How long a connection attempt waits for a response.
 const DIAL_NANOS: u64 = 1_000_000_000;
-/// A single broker answers every request within this: a long poll takes half a second at most, and so does a stalled disk.
+/// A single broker responds to every request within this time. A long poll takes at most half a second, and so does a
+/// disk stall.
 pub const ANSWER: u64 = 4_000_000_000;
-/// Bytes that do not pass break the connection after this, at least and at most.
+/// Minimum and maximum time after which stalled bytes break the connection.
 const BREAK_NANOS: (u64, u64) = (300_000_000, 4_000_000_000);
 
 /// Where a shard wants the next bytes of a connection.
@@ -48,7 +50,7 @@ pub enum Owner {
         client: usize,
         id: LinkId,
     },
-    /// A shard that has not been told that the connection stands.
+    /// A shard that has not yet learned that the connection is established.
     Dialer {
         broker: usize,
         life: u64,
@@ -61,7 +63,7 @@ pub enum Owner {
         shard: usize,
         conn: Conn,
     },
-    /// The kernel of a broker: the preamble has not come.
+    /// A broker's kernel, which owns the connection until the preamble arrives.
     Kernel {
         broker: usize,
         life: u64,
@@ -73,18 +75,18 @@ pub enum Owner {
 pub struct End {
     pub host: usize,
     pub owner: Owner,
-    /// This end has closed, or was told that the connection is over.
+    /// Whether this end has closed, or has learned that the connection is closed.
     pub is_over: bool,
     reading: Reading,
     /// The end closes after its last send.
     is_closing: bool,
 }
 
-/// One ordered send.
+/// One submitted send.
 #[derive(Debug)]
 struct Send {
     pieces: Vec<Piece>,
-    /// Bytes of it that the socket has taken.
+    /// Number of bytes that the socket has accepted.
     taken: usize,
     bytes: Vec<u8>,
 }
@@ -95,7 +97,7 @@ pub struct Way {
     sends: VecDeque<Send>,
     socket: Bytes,
     is_pumping: bool,
-    /// Grows with each time that bytes begin to wait for the network, and when they go on.
+    /// Incremented each time that bytes stall on the network, and each time that they resume.
     stall: u64,
     is_stalled: bool,
     /// Reads the sender's frames at the moment of sending.
@@ -105,7 +107,7 @@ pub struct Way {
 }
 
 impl Way {
-    /// Bytes that have not arrived.
+    /// Number of bytes that have not arrived yet.
     fn backlog(&self) -> usize {
         let sends = self.sends.iter().map(|send| send.bytes.len() - send.taken);
         self.socket.len() + sends.sum::<usize>()
@@ -125,13 +127,14 @@ pub struct Stream {
     pub faults: StreamFaults,
 }
 
-/// The protocol of a connection. The checkers listen to native ones only; Kafka's clients feed them by themselves.
+/// The protocol of a connection. The checkers only observe native connections. The Kafka clients feed the checkers
+/// directly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
     Native,
-    /// The client breaks the native protocol on purpose.
+    /// The client deliberately violates the native protocol.
     Hostile,
-    /// The native protocol without an engine. Only the checker of access listens.
+    /// The native protocol without an engine. Only the access checker observes it.
     Intruder,
     Kafka {
         port: u16,
@@ -143,7 +146,7 @@ pub enum Protocol {
 pub struct StreamFaults {
     /// The client reads nothing.
     pub is_deaf: bool,
-    /// No byte passes on this way, and neither end is told.
+    /// No bytes pass in this direction, and neither end is notified.
     pub is_silent: [bool; 2],
     /// One bit of the client's next bytes flips.
     pub corrupts: bool,
@@ -160,7 +163,7 @@ impl Stream {
         self.ends[0].is_over && self.ends[1].is_over
     }
 
-    /// The pieces of all sends that will never be complete.
+    /// Takes the pieces of all sends that will never complete.
     fn take_sends(&mut self, way: usize) -> Vec<Piece> {
         self.ways[way].sends.drain(..).flat_map(|send| send.pieces).collect()
     }
@@ -281,7 +284,7 @@ impl World {
         }
     }
 
-    /// An end that did not close itself hears that the connection is over.
+    /// Notifies an end that did not initiate the close that the connection is closed.
     fn tell_over(&mut self, stream: usize, end: usize) {
         if std::mem::replace(&mut self.streams[stream].ends[end].is_over, true) {
             return;
@@ -298,7 +301,7 @@ impl World {
         self.pump_soon(stream, end);
     }
 
-    /// The shard hears of a connection's end, and its number is free.
+    /// Notifies the shard that a connection has closed, and frees the connection's number.
     pub(super) fn conn_closed(&mut self, broker: usize, shard: usize, conn: Conn) {
         let Some((stream, end)) = self.stream_of(broker, shard, conn) else { return };
         let pieces = self.streams[stream].take_sends(end);
@@ -316,7 +319,7 @@ impl World {
         self.step(broker, shard, Event::Closed { conn });
     }
 
-    /// Ends a connection: bytes in flight are lost, and both ends hear of it as soon as the network lets them.
+    /// Resets a connection. Bytes in flight are lost, and both ends are notified as soon as the network allows.
     pub(super) fn reset_stream(&mut self, stream: usize) {
         for end in 0..2 {
             self.streams[stream].ways[end].socket.clear();
@@ -326,7 +329,7 @@ impl World {
         }
     }
 
-    /// The process at an end is gone.
+    /// Called when the process at one end has died.
     pub(super) fn owner_died(&mut self, stream: usize, end: usize, keeps_socket: bool) {
         let state = &mut self.streams[stream];
         state.ends[end].is_over = true;
@@ -345,7 +348,7 @@ impl World {
         }
     }
 
-    /// Moves bytes again after a fault has ended.
+    /// Resumes all streams after a fault has ended.
     pub(super) fn pump_everything(&mut self) {
         for stream in 0..self.streams.len() {
             if !self.streams[stream].is_over() {
@@ -355,7 +358,7 @@ impl World {
         }
     }
 
-    /// How much of `have` moves at once, if `behind` waits in all.
+    /// Draws how many of the `have` bytes move in one chunk, given a total backlog of `behind`.
     fn draw_chunk(&mut self, have: usize, behind: usize) -> usize {
         if behind > BACKLOG_BYTES {
             return have;
@@ -376,7 +379,7 @@ impl World {
         }
     }
 
-    /// The socket takes bytes of what its end ordered.
+    /// Moves bytes from the end's submitted sends into the socket.
     fn fill_socket(&mut self, stream: usize, way: usize) -> bool {
         let socket_bytes = self.plan.socket_bytes;
         let state = &mut self.streams[stream];
@@ -430,7 +433,7 @@ impl World {
         true
     }
 
-    /// The network takes bytes from the socket to the other end.
+    /// Moves bytes from the socket across the network to the other end.
     fn carry(&mut self, stream: usize, way: usize) -> bool {
         let state = &self.streams[stream];
         if state.faults.is_silent[way] {
@@ -438,7 +441,8 @@ impl World {
         }
         let [from, to] = [state.ends[way].host, state.ends[1 - way].host];
         if !self.passes(from, to) || !self.passes(to, from) && state.ways[way].socket.len() > 4096 {
-            // The second: nothing tells the sender that bytes have arrived.
+            // If only the reverse path is cut, the sender stalls too, because it never learns that its bytes have
+            // arrived.
             self.stall(stream, way);
             return false;
         }
@@ -451,7 +455,7 @@ impl World {
             return false;
         }
         if state.ends[1 - way].is_over {
-            // The receiver is gone, and the sender hears so.
+            // The receiver is gone, and the sender is notified.
             state.ways[way].socket.clear();
             self.pump_soon(stream, 1 - way);
             return false;
@@ -498,7 +502,7 @@ impl World {
         }
         let take = self.draw_chunk(have, behind);
         let mut bytes = self.streams[stream].ways[way].socket.take(take);
-        // Kafka's requests have no checksum, and rely on that of TCP.
+        // Kafka requests have no checksum, and rely on TCP's.
         let state = &mut self.streams[stream];
         let has_checksums = !matches!(state.protocol, Protocol::Kafka { .. });
         if way == 0 && has_checksums && std::mem::take(&mut state.faults.corrupts) {
@@ -511,7 +515,7 @@ impl World {
         true
     }
 
-    /// The driver's part: 16 bytes say which shard shall have the socket.
+    /// Does the driver's part: reads the 16 bytes that say which shard gets the socket.
     fn read_preamble(&mut self, stream: usize, broker: usize, life: u64) -> bool {
         let machine = &self.machines[broker];
         if machine.paused_until.is_some() {
@@ -540,7 +544,7 @@ impl World {
         self.accept(stream, (broker, life, shard))
     }
 
-    /// The driver's part for Kafka's clients: the port names the shard, or any shard gets the socket.
+    /// Does the driver's part for Kafka clients: either the port determines the shard, or any shard gets the socket.
     fn accept_kafka(&mut self, stream: usize, broker: usize, life: u64, port: u16) -> bool {
         let machine = &self.machines[broker];
         let process = machine.process.as_ref().filter(|process| process.life == life);
@@ -553,7 +557,7 @@ impl World {
             _ => self.random.below(process.ordinary_shards()) as usize,
         };
         if shard >= count {
-            // The broker had more shards in an earlier life.
+            // The broker had more shards before a restart.
             self.reset_stream(stream);
             return false;
         }
@@ -619,7 +623,7 @@ impl World {
         let found = self.stream_of(broker, shard, conn);
         let Some(sim) = self.machines[broker].shard(shard) else { return };
         let Some((stream, end)) = found else {
-            // The connection ended in the meantime: nothing leaves, and the references come back.
+            // The connection has closed in the meantime, so send nothing and release the references.
             pieces.iter().for_each(|piece| sim.memory.release(piece.slot));
             return;
         };
@@ -660,7 +664,7 @@ impl World {
         self.pump_soon(stream, 0);
     }
 
-    /// Closes the client's end at once. Its unsent bytes are lost; bytes in flight may arrive.
+    /// Closes the client's end immediately. Its unsent bytes are lost, but bytes in flight may still arrive.
     pub(super) fn client_closes(&mut self, stream: usize) {
         let state = &mut self.streams[stream];
         state.ends[0].is_over = true;
@@ -670,7 +674,7 @@ impl World {
         }
         self.checks.order.on_given_up(stream as u64, self.now);
         if self.plan.brokers == 1 && !self.streams[stream].faults.is_silent[1] {
-            // A request that the shard dropped without an answer ends here.
+            // This catches a request that the shard dropped without responding.
             let checked = self.checks.answers.on_given_up(stream as u64, self.now, ANSWER);
             self.check(checked);
         }

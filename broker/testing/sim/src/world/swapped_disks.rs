@@ -1,7 +1,7 @@
-//! A machine that starts with an empty disk, as after a lost volume, and whose former disk may return.
+//! A machine that starts with an empty disk, as after a lost volume, and whose former disk may come back.
 //!
-//! No checker makes an exception for this. The operator acts only at the end of the run, and only where the cluster must
-//! wait for one: to take a retired disk out, or to bring back one that a quorum may need.
+//! No checker makes an exception for this fault. The operator acts only at the end of the run, and only where the
+//! cluster requires an operator: to remove a retired disk, or to bring back a disk that a quorum may need.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use super::{Action, World};
 use crate::disk::SimDisk;
 use crate::trace::{Checked, Violation};
 
-/// The disk that a machine does not use now.
+/// The disk that a machine is not currently using.
 pub struct OtherDisk {
     disk: SimDisk,
     incarnation: Incarnation,
     /// The incarnation of the disk that was empty.
     successor: Incarnation,
-    /// The committed end of each lane on this broker, when its disk was first taken out.
+    /// The commit index of each lane on this broker when its disk was first removed.
     committed: BTreeMap<LaneId, Lsn>,
-    /// The successor has got the metadata.
+    /// Whether the successor has received the metadata.
     has_joined: bool,
 }
 
@@ -62,7 +62,8 @@ impl World {
         other.is_some_and(|other| state.admitted_at(number(broker), other.incarnation).is_some())
     }
 
-    /// The broker has a view. If that is the first one of its empty disk, another broker may fail before anything is copied.
+    /// Called when the broker has a metadata view. If it is the first view on its empty disk, another broker may be
+    /// killed before anything is copied.
     pub(super) fn upset_first_copy(&mut self, broker: usize) {
         let machine = &mut self.machines[broker];
         let Some(other) =
@@ -83,7 +84,7 @@ impl World {
         }
     }
 
-    /// I18: the disk that was empty does not deny entries that the former one may have acknowledged.
+    /// Checks I18: the replacement disk does not deny entries that the former disk may have acknowledged.
     pub(super) fn check_report_of_successor(&self, broker: usize, report: &LaneReport) -> Checked {
         let machine = &self.machines[broker];
         let other =
@@ -105,8 +106,8 @@ impl World {
         }
     }
 
-    /// The faults end. A replica with a torn tail may need the answers of all others, so an empty disk that is not
-    /// admitted yet might wait for ever.
+    /// Called when the faults end. A replica with a torn tail may need responses from all other replicas, so an empty
+    /// disk that has not been admitted yet might wait forever.
     pub(super) fn return_needed_disks(&mut self) {
         if !self.machines.iter().any(|machine| machine.trouble.was_torn) {
             return;

@@ -1,4 +1,5 @@
-//! Applications that a test can kill and freeze. Each is a process of this program, and runs one ignored test as its main.
+//! Applications that a test can kill and freeze. Each is a separate process of this test binary, and runs one ignored
+//! test as its main function.
 
 use std::env;
 use std::fs::{self, File};
@@ -18,9 +19,9 @@ use serde::de::DeserializeOwned;
 const ADDRESSES: &str = "APPLICATION_ADDRESSES";
 const LOG: &str = "APPLICATION_LOG";
 
-/// Starts the ignored test with the path `main`. Waiting for the process closes its input, which tells it to end.
+/// Starts the ignored test with the path `main`. Waiting for the process closes its stdin, which tells it to exit.
 pub fn start(main: &str, brokers: &Brokers, log: &Path) -> Result<TestProcess> {
-    // The log must exist even if the process is killed at once.
+    // The log must exist even if the process is killed immediately.
     File::create(log)?;
     let addresses: Vec<_> = brokers.addresses().iter().map(ToString::to_string).collect();
 
@@ -32,14 +33,14 @@ pub fn start(main: &str, brokers: &Brokers, log: &Path) -> Result<TestProcess> {
     Ok(TestProcess::start(&mut command))
 }
 
-/// Reads the log of an application, without a last line that a kill has cut.
+/// Reads an application's log, dropping the last line if a kill has truncated it.
 pub fn events<T: DeserializeOwned>(log: &Path) -> Result<Vec<T>> {
     let text = fs::read_to_string(log)?;
     let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
     lines.map(|line| Ok(serde_json::from_str(line)?)).collect()
 }
 
-/// The application's own side.
+/// The state inside an application process.
 pub struct Application {
     pub client: Client,
     log: File,
@@ -47,7 +48,7 @@ pub struct Application {
 }
 
 impl Application {
-    /// Returns `None` unless this process comes from [`start`].
+    /// Returns `None` unless this process was launched by [`start`].
     pub fn open() -> Result<Option<Self>> {
         let Ok(addresses) = env::var(ADDRESSES) else { return Ok(None) };
         Ok(Some(Self {

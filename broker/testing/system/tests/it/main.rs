@@ -1,6 +1,6 @@
-//! Tests of real brokers under load and faults, on the kit in `bench/rig`. Each module is a part of `.ci/long`.
+//! Tests of real brokers under load and faults, built on the harness in `bench/rig`. Each module is part of `.ci/long`.
 //!
-//! The tests judge safety, and only print rates and times. `../../README.md` says how to run them.
+//! The tests assert safety, and only print rates and times. `../../README.md` explains how to run them.
 
 mod application;
 mod backends;

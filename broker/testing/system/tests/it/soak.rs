@@ -1,6 +1,6 @@
 //! A light mixed load on three secured brokers with a bucket, and one fault in each round. Needs kcat and MinIO.
 //!
-//! Nothing acknowledged may be lost, and a broker's memory and open files must stay level.
+//! No acknowledged record may be lost, and a broker's memory usage and open file count must stay flat.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ enum Disturbance {
     KillWorkers,
 }
 
-/// The first broker is never restarted, so that a leak can add up.
+/// The first broker is never restarted, so that a leak can accumulate.
 const CYCLE: [Disturbance; 10] = [
     Disturbance::Broker(Fault::Kill, 1),
     Disturbance::Broker(Fault::Pause, 0),
@@ -46,7 +46,8 @@ const CYCLE: [Disturbance; 10] = [
     Disturbance::Broker(Fault::Pause, 2),
 ];
 
-/// Only complete segments leave the disks. The budget is small, since a cache that is still filling looks like a leak.
+/// Only complete segments are evicted from the disks. The budget is small, since a cache that is still filling looks
+/// like a leak.
 const SETTINGS: [(&str, &str); 4] = [
     ("CORELOG_ADMIN_LISTEN", "off"),
     ("CORELOG_SHARDS", "1"),
@@ -60,7 +61,7 @@ const ARCHIVE_READERS: [&str; 2] = [
     "kcat -F reader.properties -b $KAFKA -C -t archive -o beginning -e -q",
 ];
 
-/// The resources of one broker, at the end of each round.
+/// One broker's resource usage at the end of each round.
 #[derive(Default)]
 struct Samples {
     megabytes: Vec<f64>,
@@ -168,13 +169,13 @@ fn write_archive(shell: &Shell) -> Result<String> {
     Ok(archive)
 }
 
-/// Runs clients that live through all faults, and reads all their records again at the end.
+/// Runs clients that stay alive through all faults, and reads back all their records at the end.
 fn beside_lasting_clients(
     brokers: &mut Brokers,
     round_time: Duration,
     faults: impl FnOnce(&mut Brokers) -> Result<()>,
 ) -> Result<()> {
-    // About 5 MB in each round seal a segment in each lane.
+    // About 5 MB per round, which seals a segment in each lane.
     let per_second = 1_200.0 / round_time.as_secs_f64();
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     scenario.records.bytes = 4 << 10;
@@ -234,7 +235,7 @@ impl Samples {
 
     /// Compares the last cycle of faults with the second one. The first one warms the broker up.
     fn verify_level(&self) -> Result<()> {
-        // The connections of the short-lived clients come and go, so the files get more room.
+        // The connections of short-lived clients come and go, so the open file count gets a wider margin.
         for (name, values, ratio_max) in
             [("memory", &self.megabytes, 1.1), ("open files", &self.open_files, 1.2)]
         {

@@ -1,4 +1,4 @@
-//! Three brokers of the last release are upgraded under load, taken back, and upgraded for good. Needs kcat.
+//! Three brokers of the last release are upgraded under load, rolled back, and then upgraded permanently. Needs kcat.
 //!
 //! `CORELOG_TEST_OLD_PROGRAMS` names the folder with that release's `corelogd` and `corelog`.
 
@@ -49,7 +49,8 @@ fn upgrade(folder: &Path, old_programs: &Path) -> Result<()> {
     let last_stage = stages.len() - 1;
     for (stage, (name, program, order)) in stages.into_iter().enumerate() {
         println!("{name}");
-        // This switches to the newest cluster version. It is not tested yet that the old program is refused afterwards.
+        // This switches to the newest cluster version. The test does not yet check that the old binary is rejected
+        // afterward.
         if stage == last_stage {
             new_client.run("corelog cluster upgrade")?;
         }
@@ -80,7 +81,7 @@ fn upgrade(folder: &Path, old_programs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each start seals a segment of the metadata, and deletes it a moment later. This kills the broker in between.
+/// Each startup seals a metadata segment, and deletes it a moment later. This kills the broker in between.
 fn leave_sealed_metadata_segment(brokers: &mut Brokers, at: usize) -> Result<()> {
     let lane = brokers.config(at).data[0].join("lanes/0");
     eventually(|| {
@@ -113,7 +114,8 @@ fn has_footer(lane: &Path) -> bool {
     files.any(|file| is_sealed(file.path()).unwrap_or(false))
 }
 
-/// Adds more than a segment to a loud and a quiet topic in one lane, so each stage seals one. Also commits a transaction.
+/// Adds more than a segment to a busy and a quiet topic in one lane, so each stage seals a segment. Also commits a
+/// transaction.
 fn extend_archive(client: &Shell, stage: usize) -> Result<()> {
     for round in 5 * stage..5 * stage + 5 {
         let numbers = format!("$(seq {} {})", 100 * round, 100 * round + 99);

@@ -1,4 +1,4 @@
-//! Runs the program that the book teaches async Rust with.
+//! Runs the book's async Rust example program.
 
 pub mod service;
 

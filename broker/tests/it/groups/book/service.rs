@@ -1,4 +1,4 @@
-//! The program of the book's page "An async service in Rust". That page prints it in parts.
+//! The program from the book's page "An async service in Rust", which shows it in parts.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ async fn bill(producer: &AsyncProducer, record: GroupRecord) -> Result<()> {
         let invoice = serde_json::to_vec(&invoice)?;
         producer.send_and_wait(&Record::to("invoices").value(&invoice)).await?;
     } else {
-        // No retry could help, and an error would stop the service at this record forever.
+        // A retry cannot help, and returning an error would block the service on this record forever.
         producer.send_and_wait(&Record::to("bad-orders").value(json)).await?;
     }
     record.done();

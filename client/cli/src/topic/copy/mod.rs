@@ -1,8 +1,9 @@
-//! `corelog topic copy`: brings a topic from another cluster, usually a read-only restore, into this one.
+//! `corelog topic copy`: copies a topic from another cluster, usually a read-only restore, into this one.
 //!
-//! The *source* is read in order, and its n-th copied record of a partition gets the offset n in the *target*. So the
-//! command keeps no state: a second run finds its place from the target's end, and proves it by comparing the last record.
-//! `records.rs` does that. This file creates the topic, and carries the progress of groups and queues over.
+//! The source is read in order, and the n-th record copied from a partition gets offset n in the target. The command
+//! therefore keeps no state: a second run derives its position from the target's end offset, and verifies it by
+//! comparing the last record. That part is in `records.rs`. This file creates the topic, and carries over the progress
+//! of groups and queues.
 
 mod records;
 
@@ -30,15 +31,16 @@ use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::Runner;
 use crate::output::Progress;
 
-/// Longest wait for the source's open transactions. A restore finishes them within moments of its start.
+/// Maximum wait for the source's open transactions. A restored cluster finishes them moments after startup.
 const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(60);
 const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Copy a topic from another cluster into this one, for example from `corelogd restore --read-only`.
 ///
-/// Committed records keep their partitions, keys, headers and timestamps. Offsets are new, and those of groups are
-/// translated. Queues are copied without their finished jobs. After an interruption, the same command continues.
-/// Stop the producers, consumers and workers of the new topic first: a group keeps an offset that it has there already.
+/// Committed records keep their partitions, keys, headers and timestamps. Records get new offsets, and group offsets
+/// are translated. Queues are copied without their finished jobs. If interrupted, run the same command again to
+/// continue. Stop the producers, consumers and workers of the new topic first, because a group keeps any offset that it
+/// already has there.
 #[derive(Args, Debug)]
 pub struct CopyTopic {
     /// Name of the topic in the other cluster.
@@ -52,7 +54,7 @@ pub struct CopyTopic {
     /// Name of the copy. Default: the same name. The topic must be missing, empty, or an unfinished copy.
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
-    /// Leave out the records that the other cluster cannot read, instead of stopping at the first one.
+    /// Skip the records that the other cluster cannot read, instead of stopping at the first one.
     #[arg(long)]
     skip_lost: bool,
 }
@@ -65,9 +67,9 @@ struct Copied {
     /// Records that an earlier run has stored.
     records_found: u64,
     finished_jobs_left_out: u64,
-    /// Offsets of the source that `--skip-lost` has passed over.
+    /// Number of source offsets that `--skip-lost` has skipped.
     lost_offsets: u64,
-    /// Groups that have all their offsets of the source now.
+    /// Groups for which all source offsets are now in the target.
     groups: Vec<String>,
     group_offsets_skipped: Vec<SkippedOffset>,
     queues: Vec<String>,
@@ -75,7 +77,7 @@ struct Copied {
     settings: Topic,
 }
 
-/// An offset of a group that is not copied, because the group has another one in the target.
+/// A group offset that is not copied, because the group already has a different one in the target.
 #[derive(Serialize)]
 struct SkippedOffset {
     group: String,
@@ -207,8 +209,8 @@ impl Readers {
     }
 }
 
-/// Whether a config is set only after the records. It would change or refuse their timestamps, or keep an operator from
-/// deleting a copy that has failed.
+/// Whether a config is applied only after the records are copied, because it would change or reject their timestamps,
+/// or keep an operator from deleting a failed copy.
 fn is_late(config: &TopicConfig) -> bool {
     config.name.starts_with("message.timestamp.") || config.name == PROTECTED_CONFIG
 }
@@ -295,7 +297,7 @@ impl Side<'_> {
         bounds.map_err(of_topic(&self.info.name))
     }
 
-    /// Returns the bounds once the transactions that are open now have ended. They hide all later records.
+    /// Returns the bounds once the currently open transactions have ended, because they hide all later records.
     fn stable_bounds(&self, mut progress: Progress) -> Result<Vec<PartitionOffsets>> {
         let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
         let mut bounds = self.bounds()?;
@@ -330,7 +332,8 @@ fn copy_queues(
 ) -> Result<()> {
     let (admin, topic) = (&target.session.admin, target.info.name.as_str());
 
-    // All queues must exist first: the policy `queue` removes a record that the existing ones have finished.
+    // All queues must exist first, because the `queue` policy removes a record once the existing queues have finished
+    // it.
     for queue in queues {
         let config = QueueConfig::named(topic, &queue.name).settings(queue.settings.clone());
         admin.create_queue(&config, QueueStart::Beginning)?;
@@ -352,8 +355,8 @@ fn copy_queues(
     Ok(())
 }
 
-/// Sets the offsets that the groups lack in the target. One that exists is from an earlier run, or from later work.
-/// Returns those that exist and differ from the source's.
+/// Sets the group offsets that are missing in the target. An existing offset comes from an earlier run or from later
+/// consumption. Returns the existing offsets that differ from the source's.
 fn copy_groups(
     target: &Side<'_>,
     readers: &Readers,

@@ -1,4 +1,4 @@
-//! Reads the source's records, passes over those that an earlier run has copied, and sends the rest.
+//! Reads the source's records, skips those that an earlier run has copied, and sends the rest.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -16,24 +16,25 @@ use crate::consume::poll_while_receiving;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::Progress;
 
-/// Records that are sent and not checked yet.
+/// Maximum number of records that have been sent but not yet confirmed.
 const IN_FLIGHT_MAX: usize = 10_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A read from a bucket may take several attempts.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// The state of the copy of one partition.
+/// Progress of copying one partition.
 pub struct PartitionCopy {
-    /// The source's offsets that are not passed yet.
+    /// The source offsets that have not been processed yet.
     rest: Range<Offset>,
-    /// The source's offsets to copy, as ranges in the order of their starts. They may overlap. `None`: all.
+    /// The source offsets to copy, as possibly overlapping ranges sorted by start. `None` means all.
     wanted: Option<VecDeque<Range<Offset>>>,
-    /// Number of wanted records that are passed, and so the target's offset for the next one.
+    /// Number of records to copy that have been processed, which is also the target offset of the next one.
     count: u64,
     left_out: u64,
-    /// Number of offsets that were passed because the source cannot read them.
+    /// Number of offsets that were skipped because the source cannot read them.
     lost: u64,
-    /// The source's offsets that have to be translated, ascending, and the translations of those that are passed.
+    /// The source offsets that have to be translated, in ascending order, and the translations of those already
+    /// processed.
     marks: Vec<Offset>,
     translations: Vec<Offset>,
 }
@@ -58,7 +59,7 @@ impl PartitionCopy {
         }
     }
 
-    /// Passes the source's next record. Returns its offset in the target, or `None` if it is left out.
+    /// Advances over the source's next record. Returns its offset in the target, or `None` if it is not copied.
     fn pass(&mut self, offset: Offset) -> Option<Offset> {
         self.rest.start = offset.next();
         if let Some(wanted) = &mut self.wanted {
@@ -77,14 +78,14 @@ impl PartitionCopy {
         Some(target)
     }
 
-    /// Passes the unreadable offsets below `end`, and at least one.
+    /// Skips the unreadable offsets below `end`, and at least one.
     fn pass_lost(&mut self, end: Offset) {
         let end = end.max(self.rest.start.next()).min(self.rest.end);
         self.lost += end.0.saturating_sub(self.rest.start.0);
         self.rest.start = end;
     }
 
-    /// The target's offset of the first copied record from a mark on, or the end of the copy.
+    /// The target offset of the first copied record at or after `mark`, or the end of the copy if there is none.
     pub fn translate(&self, mark: Offset) -> Offset {
         let position = self.marks.partition_point(|known| *known < mark);
         self.translations.get(position).copied().unwrap_or(Offset(self.count))
@@ -99,7 +100,7 @@ impl PartitionCopy {
     }
 }
 
-/// A record of the source, with its place in the target.
+/// A source record, with its position in the target.
 struct Placed<'a> {
     batch: &'a FetchedBatch,
     record: FetchedRecord<'a>,
@@ -123,10 +124,10 @@ impl<'a> Transfer<'a> {
         Self { source, target, skips_lost, progress }
     }
 
-    /// Passes as many records as the target has, and returns their number. Writes nothing.
+    /// Skips as many records as the target already has, and returns their number. Writes nothing.
     ///
     /// # Errors
-    /// The last record of a partition in the target is not the one that a copy would have there.
+    /// If the last record of a target partition is not the one that a copy would have there.
     pub fn pass_earlier_copy(&mut self, partitions: &mut [PartitionCopy]) -> Result<u64> {
         let target = self.target;
         let ends: Vec<Offset> =
@@ -175,7 +176,7 @@ impl<'a> Transfer<'a> {
 
         let copied = read.and_then(|_| in_flight.into_iter().try_for_each(confirm));
         if copied.is_err() {
-            // The first error ends the command, and stands for those of the records behind it.
+            // The first error aborts the command, and stands in for the errors of the records after it.
             _ = self.target.session.client.clone().close();
         }
         copied.map(|()| sent)
@@ -234,7 +235,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Returns the offset at which the copy goes on after a failed read, if it may.
+    /// Returns the offset at which copying resumes after a failed read, if it is allowed to continue.
     fn end_of_lost(&mut self, failure: ConsumeError) -> Result<Offset> {
         let (Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. }) = failure.error else {
             return Err(failure.into());
@@ -279,7 +280,7 @@ fn progress_text(activity: &str, partitions: &[PartitionCopy]) -> String {
     )
 }
 
-/// Whether the target has this record in its place.
+/// Whether the target has this record at its expected position.
 fn is_stored(target: &Side<'_>, placed: &Placed<'_>) -> Result<bool> {
     let mut consumer = target.session.client.consumer();
     consumer.assign(&target.info.name, placed.batch.partition, Position::Offset(placed.target));
@@ -302,7 +303,7 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
     let Placed { batch, record, .. } = placed;
     let mut headers: Vec<Header<'_>> = record.headers.collect();
 
-    // A job's delay counts from its append, so it would begin again.
+    // A job's delay is measured from its append time, so copying would restart it.
     let delay = headers.iter_mut().find(|header| header.name == DELAY_MS);
     let due_ms;
     if let Some(header) = delay
@@ -319,7 +320,7 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
     producer.send(&copy)
 }
 
-/// Waits for a record, and checks that it has got its offset. All translations rely on that.
+/// Waits for a record, and checks that it got the expected offset. All offset translations rely on that.
 fn confirm((delivery, expected): (Delivery, Offset)) -> Result<()> {
     let report = delivery.wait().map_err(not_stored)?;
     if report.offset == Some(expected) {

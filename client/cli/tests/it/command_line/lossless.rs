@@ -1,4 +1,4 @@
-//! Odd data, sizes and times through the command line.
+//! Unusual data, sizes and times through the command line.
 
 use corelog::{Client, Header, Position, Record};
 
@@ -139,7 +139,7 @@ fn time_has_its_offset_or_is_local_and_a_future_one_is_the_end() {
 #[test]
 fn consume_ends_although_more_records_arrive() {
     let Some(host) = host_with(&["t"]) else { return };
-    // More than a pipe holds, so the command waits in the middle.
+    // More than a pipe holds, so the command blocks partway through.
     let lines = "record\n".repeat(50_000);
     host.ok(&["produce", "t"], &lines);
     let mut child = host.command(&["consume", "t"]).spawn().unwrap();

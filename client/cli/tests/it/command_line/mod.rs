@@ -25,7 +25,7 @@ struct Host {
 }
 
 impl Host {
-    /// Starts the broker. None, with a message, if the file system has no direct I/O.
+    /// Starts the broker. Prints a message and returns `None` if the file system has no direct I/O.
     fn start() -> Option<Self> {
         Self::with_segments(2 << 20)
     }
@@ -164,7 +164,7 @@ fn compressed_records_are_consumed_like_uncompressed_ones() {
         all += &lines(codec);
     }
     assert_eq!(host.ok(&["consume", "t"], ""), all);
-    // A missed latency goal is reported, and the records are stored all the same.
+    // A missed latency objective is reported, but the records are still stored.
     let many = lines("x").repeat(40);
     let ran = host.feed(&["produce", "t", "--objective", "1ns"], many.as_bytes());
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
@@ -618,7 +618,7 @@ fn line_without_a_key_fails_alone_and_is_named() {
         "{}",
         refused.stderr
     );
-    // Line 3 is not sent if the refusal comes before it is read.
+    // Line 3 is not sent if the rejection arrives before the line is read.
     let stored = if refused.stderr.contains("after line 3") { "1\n3\n" } else { "1\n" };
     assert_eq!(host.ok(&words("consume t"), ""), stored);
 }

@@ -1,4 +1,4 @@
-//! Forwarded ports, forgotten connections, wrong advertised addresses and a lost quorum.
+//! Forwarded ports, silently dropped connections, wrong advertised addresses and a lost quorum.
 
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use corelog_broker::config::Config;
 
 use super::*;
 
-/// Forwards a port. When the returned number grows, open connections drop their bytes, as behind a NAT gateway.
+/// Forwards a port. When the returned counter is incremented, open connections silently drop their bytes, as they would
+/// behind a NAT gateway.
 fn forward(target: String) -> (String, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, era) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicU32::new(0)));

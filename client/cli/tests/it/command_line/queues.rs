@@ -125,7 +125,7 @@ fn queue_work_kills_the_program_of_a_canceled_job() {
     assert!(ran.code == Some(0) && ran.stderr.contains("was canceled"), "{}", ran.stderr);
 }
 
-/// `run` reads the worker's output to its end, so it returns only when no descendant has that pipe any more.
+/// `run` reads the worker's output to EOF, so it returns only when no descendant holds that pipe open.
 #[test]
 fn no_descendant_of_a_job_outlives_its_worker_its_lease_or_its_failure() {
     let Some(host) = Host::start() else { return };
@@ -135,7 +135,7 @@ fn no_descendant_of_a_job_outlives_its_worker_its_lease_or_its_failure() {
     {
         host.ok(&["queue", "create", topic, "--backoff", "1m"], "");
         host.ok(&["queue", "send", topic], "job\n");
-        // One descendant drops its environment, and the other leaves the process group. Both lose their parents.
+        // One descendant drops its environment, and the other leaves the process group. Both are orphaned.
         let script = format!(
             "cat; for escape in 'env -i' setsid; do $escape sh -c '(sleep 100; echo survived) &'; done; {end}; sleep 100"
         );
@@ -198,7 +198,7 @@ fn refused_queue_leaves_no_topic_behind_or_says_so() {
     let Some(host) = Host::start() else { return };
     assert_eq!(host.run(&["queue", "create", "q9", "--dead-letter-topic", "q9"]).code, Some(2));
     assert!(host.ok(&["topic", "list"], "").starts_with("no topics yet"));
-    // Only the broker knows that this topic is unfit.
+    // Only the broker knows that this topic is unsuitable.
     host.ok(&["topic", "create", "table", "--policy", "compact"], "");
     let ran = host.run(&["queue", "create", "q9", "--dead-letter-topic", "table"]);
     assert!(ran.stderr.contains("topic q9 was created and stays"), "{}", ran.stderr);

@@ -1,5 +1,5 @@
-//! The error budget of an objective: one record in 100 may be late. Rare stalls can spend it, although most intervals
-//! are within the goal.
+//! An objective's error budget: one record in 100 may be late. Rare stalls can exhaust it even if most intervals meet
+//! the goal.
 
 /// Intervals per period. With a goal of 2 ms a period lasts 2 s.
 const INTERVALS: u32 = 50;

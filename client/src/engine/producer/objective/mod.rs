@@ -1,13 +1,14 @@
-//! Latency objective of a producer: the user sets a goal for the 99th percentile of the delivery latency, and learns
-//! whether it is met. The objective only measures, and changes no setting. Pure: times are passed in, no clock is read.
+//! A producer's latency objective: the user sets a goal for the 99th percentile of the delivery latency, and learns
+//! whether it is met. The objective only measures, and changes no setting. The code is pure: times are passed in, and
+//! no clock is read.
 //!
 //! The latency of a batch is that of its oldest record, from `produce` to delivery, so the measurement errs on the slow
-//! side. After each *interval* the 99th percentile (by records) is compared with the goal. An interval lasts 20 times
+//! side. After each interval, the 99th percentile (by records) is compared with the goal. An interval lasts 20 times
 //! the goal, between 20 ms and 1 s. It is extended up to tenfold while fewer than 10 batches were delivered and nothing
 //! is late. An undelivered record that is older than the goal counts as late too.
 //!
-//! The goal is **missed** after eight intervals in a row above it, and while the error budget is spent: see `budget.rs`.
-//! It is **met** again after three intervals in a row within it. The user is notified of both changes.
+//! The goal is **missed** after eight intervals in a row above it, and while the error budget is spent: see
+//! `budget.rs`. It is **met** again after three intervals in a row within it. The user is notified of both changes.
 
 mod budget;
 #[cfg(test)]
@@ -25,10 +26,10 @@ use crate::engine::{ObjectiveReport, ObjectiveState};
 const BATCHES_MIN: u64 = 10;
 const LENGTH_MAX: u64 = 10;
 
-/// Consecutive intervals above the goal until it counts as missed.
+/// Number of consecutive intervals above the goal after which it counts as missed.
 const MISSES_MAX: u32 = 8;
 
-/// Consecutive intervals within the goal until it counts as met again.
+/// Number of consecutive intervals within the goal after which it counts as met again.
 const HITS_MIN: u32 = 3;
 
 #[derive(Debug)]
@@ -48,9 +49,9 @@ pub(crate) struct Objective {
 /// Measurements since the last evaluation.
 #[derive(Debug)]
 struct Interval {
-    /// None: no record is in flight.
+    /// None if no record is in flight.
     began: Option<Monotonic>,
-    /// Length in multiples of the usual one.
+    /// Length as a multiple of the usual interval.
     length: u64,
     ages: Latencies,
     batches: u64,
@@ -97,7 +98,7 @@ impl Objective {
         self.interval.began.get_or_insert(now);
     }
 
-    /// Counts a delivered batch. `age`: latency of its oldest record.
+    /// Counts a delivered batch. `age` is the latency of its oldest record.
     pub(crate) fn on_delivered(&mut self, records: u64, age: u64) {
         self.interval.ages.add(age, records);
         self.interval.batches += 1;
@@ -110,8 +111,8 @@ impl Objective {
         self.interval.began.map(|began| began.after(usual * self.interval.length))
     }
 
-    /// Evaluates the interval if it has ended. `oldest`: age of the oldest record in flight. Returns whether the user
-    /// must be notified, because the goal is now missed, or met again.
+    /// Evaluates the interval if it has ended. `oldest` is the age of the oldest record in flight. Returns whether the
+    /// user must be notified, because the goal is now missed, or met again.
     pub(crate) fn evaluate(&mut self, now: Monotonic, oldest: Option<u64>) -> bool {
         let is_over = self.due().is_some_and(|due| due <= now);
         let Some(began) = self.interval.began.filter(|_| is_over) else { return false };
@@ -156,7 +157,7 @@ impl Objective {
         if self.budget.is_spent() {
             self.state = ObjectiveState::Missed;
         } else if self.is_missed() {
-            // The user knows of these late records. They must not count again after the load has fallen.
+            // The user already knows about these late records, so they must not count again after the load has dropped.
             self.budget = ErrorBudget::default();
         }
     }

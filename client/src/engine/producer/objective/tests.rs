@@ -1,5 +1,5 @@
-//! The objective against a simulated broker on a virtual clock: an engine, arrivals at a steady rate, and a broker
-//! that processes one batch after the other.
+//! Tests the latency objective on a virtual clock, with an engine, records that arrive at a steady rate, and a
+//! simulated broker that processes batches one at a time.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ struct Curve {
     /// Processing time per batch. Batches are processed one after the other.
     per_batch: u64,
     per_byte: u64,
-    /// Network delay there and back, the same for all batches.
+    /// Network round-trip time, the same for all batches.
     delay: u64,
 }
 
@@ -29,7 +29,7 @@ struct World {
     next_arrival: u64,
     token: u64,
     broker_free_at: u64,
-    /// Answers in flight, by time.
+    /// Responses in flight, ordered by time.
     answers: VecDeque<(u64, ClientRequest)>,
     /// Time at which each record was accepted, and the latencies of records delivered in the current run.
     sent_at: Vec<u64>,
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Returns the 99th percentile of the records that were delivered in this time.
+    /// Runs for `nanos`, and returns the p99 latency of the records delivered during that time.
     fn run(&mut self, nanos: u64) -> u64 {
         self.took.clear();
         let end = self.scene.now.monotonic.0 + nanos;
@@ -163,7 +163,7 @@ fn goal_below_broker_latency_is_missed_until_the_broker_is_faster() {
 #[test]
 fn load_above_broker_capacity_misses_the_goal() {
     let curve = Curve { per_batch: 100 * MICROS, per_byte: 1000, delay: 100 * MICROS };
-    // 108 bytes of 1 µs each: 9,000 records a second at most.
+    // 108 bytes at 1 µs each allow at most 9,000 records per second.
     let mut world = World::new(5 * MILLIS, 2, 20_000, curve);
     world.run(3 * SECOND);
     assert_eq!(
@@ -180,7 +180,7 @@ fn unanswered_record_misses_the_goal() {
     let mut world = World::new(goal, 1, 1_000, curve);
     world.gap = u64::MAX / 2;
     let end = world.scene.now.monotonic.0 + 10 * SECOND;
-    // One record, and no answer at all.
+    // One record, and no response at all.
     world.scene.produce("v", 0);
     while let Some(wake) = world.scene.engine.next_wake().filter(|wake| wake.0 <= end) {
         world.scene.now.monotonic = wake;

@@ -1,16 +1,17 @@
 //! Kafka's `ssl.principal.mapping.rules`: a list of `RULE:pattern/replacement/` and `DEFAULT`, separated by commas.
 //!
-//! The first rule whose pattern matches the whole subject gives the name. `DEFAULT` matches every subject, and keeps it.
-//! An `L` or a `U` behind a rule turns the name into lower or upper case.
+//! The first rule whose pattern matches the whole subject gives the name. `DEFAULT` matches every subject, and keeps
+//! it. An `L` or a `U` after a rule converts the name to lower or upper case.
 
 use std::sync::Arc;
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
-/// A shard maps a subject within a step, in time proportional to both lengths.
+/// Bounded because a shard maps a subject within one step, in time proportional to the lengths of both the rules and
+/// the subject.
 const TEXT_BYTES_MAX: usize = 4096;
 const SUBJECT_BYTES_MAX: usize = 1024;
-/// Bounds a compiled pattern, which counted repetitions can make far larger than its text.
+/// Limits the size of a compiled pattern, which counted repetitions can make far larger than its text.
 const COMPILED_BYTES_MAX: usize = 64 << 10;
 
 const SYNTAX: &str =
@@ -19,7 +20,8 @@ const SYNTAX: &str =
 /// The attributes that a subject names by a keyword. Any other attribute appears as `number=#hexadecimal`.
 const KEYWORDS: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
 
-/// Matches a part of a subject that begins with a value: an unescaped `=` comes only behind a separator.
+/// Matches a part of a subject that starts with an attribute value. In such a part, an unescaped `=` occurs only after
+/// a separator.
 const FROM_VALUE: &str = r"(?:[^=]|\\=)*(?:[,+].*)?";
 
 /// A list of mapping rules. A clone shares them.
@@ -42,9 +44,10 @@ struct Replacement {
     whole: Regex,
     template: Vec<Piece>,
     case: Case,
-    /// Matches every name that the template can yield, whatever the pattern is. It guards a Deny against a new naming.
+    /// Matches every name that the template can produce, regardless of the pattern. Used to keep a new naming from
+    /// bypassing a Deny rule.
     possible_results: Regex,
-    /// Narrower, by a look at the text of the pattern. It serves to recognize rules that can never match.
+    /// A narrower match, derived from the pattern's text. Used to recognize ACL rules that can never match.
     expected_results: Regex,
 }
 
@@ -62,7 +65,7 @@ enum Case {
 }
 
 impl Mapping {
-    /// Kafka skips a rule that it cannot read. Here that is an error.
+    /// Kafka skips a rule that it cannot parse, whereas this returns an error.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("the rules may have at most {TEXT_BYTES_MAX} bytes"));
@@ -86,7 +89,7 @@ impl Mapping {
         &self.text
     }
 
-    /// `None` if no rule matches the subject.
+    /// Returns `None` if no rule matches the subject.
     pub(super) fn name_of(&self, subject: &str) -> Option<String> {
         if subject.len() > SUBJECT_BYTES_MAX {
             return None;
@@ -109,21 +112,22 @@ impl Mapping {
         self.keeps_subject(name) && self.last_replacement_for(name).is_none()
     }
 
-    /// Whether each subject that gets this name certainly gets it from `next` too.
+    /// Whether every subject that maps to this name is guaranteed to map to it under `next` too.
     pub(super) fn is_kept_by(&self, next: &Self, name: &str) -> bool {
         if self.keeps_subject(name) && !next.keeps_subject(name) {
             return false;
         }
-        // A Deny for a whole subject that only the next rules yield has been added for them, and must not hold them up.
+        // A Deny for a whole subject that only the new mapping rules produce was added in preparation for them, and
+        // must not block them.
         if next.keeps_subject(name) && !self.may_yield(name) {
             return true;
         }
-        // Any subject may reach a replacement. So that rule must stay, and so must all rules before it.
+        // Any subject may reach a replacement rule, so that rule and all rules before it must be unchanged.
         self.last_replacement_for(name)
             .is_none_or(|last| self.rules.get(..=last) == next.rules.get(..=last))
     }
 
-    /// Whether the name is a subject that the rules leave as it is.
+    /// Whether the name is a subject that the rules leave unchanged.
     fn keeps_subject(&self, name: &str) -> bool {
         is_subject(name) && self.name_of(name).as_deref() == Some(name)
     }
@@ -210,7 +214,7 @@ impl Replacement {
         };
         let possible_results = compile(&results_with(".*"))?;
 
-        // If `$1` could stand for any whole subject, no rule for a subject would be recognized as dead.
+        // If `$1` could match any whole subject, no ACL rule for a subject would ever be recognized as dead.
         let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
         // A pattern that stops early leaves the rest of the subject in the name.
         let reaches_end = pattern_text.ends_with('$') || pattern_text.ends_with(".*");
@@ -256,13 +260,14 @@ impl Case {
     }
 }
 
-/// Whether each group of a pattern stands right behind a `=`, and is not repeated.
+/// Whether every group in a pattern directly follows a `=`, and is not repeated.
 fn groups_begin_values(pattern: &str, group_count: usize) -> bool {
     let is_plain = !["=(?", ")*", ")+", "){"].iter().any(|text| pattern.contains(text));
     is_plain && pattern.matches("=(").count() == group_count
 }
 
-/// Reads a replacement as Java does: `\` escapes a character, and `$` takes as many digits as still name a group.
+/// Parses a replacement as Java does: `\` escapes a character, and `$` consumes as many digits as still form a valid
+/// group number.
 fn parse_template(text: &str, group_count: usize) -> Result<Vec<Piece>, String> {
     let digit_of = |character: &char| character.to_digit(10).map(|digit| digit as usize);
     let mut pieces = Vec::new();
@@ -291,7 +296,7 @@ fn parse_template(text: &str, group_count: usize) -> Result<Vec<Piece>, String> 
     Ok(pieces)
 }
 
-/// Splits a text at the first separator that no `\` escapes.
+/// Splits a string at the first separator that is not escaped by `\`.
 fn split_unescaped(text: &str, separator: char) -> Option<(&str, &str)> {
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
@@ -305,7 +310,8 @@ fn split_unescaped(text: &str, separator: char) -> Option<(&str, &str)> {
     None
 }
 
-/// Whether a broker can print a subject like this. Other tools print blanks, slashes, and keywords such as `EMAILADDRESS`.
+/// Whether a broker could print a subject in this form. Other tools print spaces, slashes, and keywords such as
+/// `EMAILADDRESS`.
 fn is_subject(text: &str) -> bool {
     for separator in [',', '+'] {
         if let Some((first, rest)) = split_unescaped(text, separator) {

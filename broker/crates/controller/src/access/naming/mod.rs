@@ -1,8 +1,8 @@
-//! How a client's certificate becomes a principal: the *naming* of a cluster.
+//! Certificate naming: how a client's certificate is mapped to a principal.
 //!
-//! Each broker has its `tls.principal`, but all brokers use the one naming in the metadata. Otherwise a client could evade
-//! a rule by choosing its broker. `state/naming.rs` decides when the setting comes into force, and `mapping.rs` has
-//! Kafka's mapping rules.
+//! Each broker has its own `tls.principal` setting, but all brokers use the single naming stored in the metadata.
+//! Otherwise a client could evade an ACL rule by choosing its broker. `state/naming.rs` decides when the setting takes
+//! effect, and `mapping.rs` implements Kafka's mapping rules.
 
 mod mapping;
 #[cfg(test)]
@@ -16,7 +16,7 @@ use corelog_base::io::connection::CertificateNames;
 use corelog_protocol::access::Principal;
 pub use mapping::Mapping;
 
-/// The source of a certificate's principal. Its text is the value of `tls.principal`.
+/// How a certificate's principal is derived. The string form is the value of `tls.principal`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum CertificateNaming {
     /// `User:CN=shop`.
@@ -29,7 +29,7 @@ pub enum CertificateNaming {
 }
 
 impl CertificateNaming {
-    /// Returns the principal of a certificate. The caller must check that no user with a password has it.
+    /// Returns the principal of a certificate. The caller must check that it does not belong to a user with a password.
     ///
     /// # Errors
     /// The reason, for the broker's log.
@@ -58,7 +58,8 @@ impl CertificateNaming {
             .map_err(|error| format!("`tls.principal` names a certificate {name:?}, but {error}"))
     }
 
-    /// Whether a certificate may get this principal. Mapping rules cannot be reversed, so the answer is true in doubt.
+    /// Whether some certificate may map to this principal. Mapping rules cannot be inverted, so this returns true when
+    /// in doubt.
     pub fn may_yield(&self, principal: &Principal) -> bool {
         let Some(name) = name_of(principal) else { return false };
         match self {
@@ -68,8 +69,8 @@ impl CertificateNaming {
         }
     }
 
-    /// Returns the attribute `CN=...` if the principal must be a whole subject, and ends with it. Few subjects do, but
-    /// openssl prints the usual ones in that order.
+    /// Returns the `CN=...` attribute if the principal must be a whole subject and ends with that attribute. Few real
+    /// subjects do, but openssl prints typical subjects in that order.
     pub fn trailing_common_name<'a>(&self, principal: &'a Principal) -> Option<&'a str> {
         let Self::Subject(mapping) = self else { return None };
         let name =
@@ -77,7 +78,7 @@ impl CertificateNaming {
         name.rsplit(',').next().filter(|last| last.starts_with("CN="))
     }
 
-    /// Whether each certificate that has this principal certainly has it under `next` too.
+    /// Whether every certificate that maps to this principal is guaranteed to map to it under `next` too.
     pub fn is_kept_by(&self, next: &Self, principal: &Principal) -> bool {
         match (self, next, name_of(principal)) {
             (Self::Subject(old), Self::Subject(new), Some(name)) => old.is_kept_by(new, name),
@@ -90,7 +91,7 @@ fn name_of(principal: &Principal) -> Option<&str> {
     principal.certificate_name().or_else(|| principal.user_name())
 }
 
-/// Whether a supposed common name goes on with another attribute, as `shop,OU=test` and `shop/OU=test` do.
+/// Whether a supposed common name is followed by another attribute, as in `shop,OU=test` and `shop/OU=test`.
 fn has_attribute(text: &str) -> bool {
     let mut parts = text.split([',', '+', '/', ';']).skip(1);
     parts.any(|part| part.split_once('=').is_some_and(|(key, _)| is_attribute_type(key.trim())))
@@ -101,7 +102,7 @@ fn is_attribute_type(key: &str) -> bool {
 }
 
 impl FromStr for CertificateNaming {
-    /// The end of a sentence for the operator.
+    /// A sentence fragment that completes an error message for the operator.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

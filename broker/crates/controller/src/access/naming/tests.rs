@@ -1,7 +1,7 @@
 use super::*;
 
 const SHORT: &str = "RULE:^CN=(.*?),OU=prod,.*$/$1/L";
-/// Its group takes all attributes between the first and the last one.
+/// The capture group matches all attributes between the first and the last.
 const WITHOUT_ORGANIZATION: &str = "RULE:^CN=(.*),O=acme$/CN=$1/";
 
 fn naming(text: &str) -> CertificateNaming {

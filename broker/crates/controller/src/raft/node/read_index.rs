@@ -1,11 +1,11 @@
-//! Finds out whether this member has applied everything that the group has committed. It needs no write.
+//! Determines, without writing to the log, whether this member has applied everything that the group has committed.
 //!
-//! The member asks all voters for their term, in a numbered *round*. The leader adds its commit index. If a quorum is in
-//! the term of that leader, no later leader had committed anything when the round began. So the state is current as
-//! soon as it has reached that index.
+//! The member asks all voters for their term in a numbered round, and the leader also returns its commit index. If a
+//! quorum is in that leader's term, then no later leader had committed anything when the round began, so the state is
+//! current once it reaches that index.
 //!
-//! This is Raft's ReadIndex (Ongaro 2014, section 6.4), with the quorum counted by the member that asks. That takes one
-//! round trip instead of two, and the leader keeps no state for it.
+//! This is Raft's ReadIndex (Ongaro 2014, section 6.4), except that the requesting member counts the quorum. That takes
+//! one round trip instead of two, and the leader keeps no state for it.
 
 use raft::StateRole;
 
@@ -14,38 +14,38 @@ use crate::raft::members::ReplicaId;
 use crate::raft::message::{PeerBody, PeerMessage};
 use crate::raft::output::Output;
 
-/// The answers to the latest round. They count only within one term.
+/// The replies in the latest round. They are valid only within one term.
 #[derive(Default)]
 pub(super) struct ReadRound {
     number: u64,
     term: u64,
-    /// Other members that have answered in `term`.
+    /// Other members that have replied in `term`.
     answered_by: Vec<ReplicaId>,
-    /// From the leader of `term`.
+    /// The read index reported by the leader of `term`.
     index: Option<u64>,
 }
 
-/// How far a round has come.
+/// The progress of a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadProgress {
-    /// The leader or a quorum has not answered.
+    /// Still waiting for a reply from the leader or from a quorum.
     NoQuorum,
-    /// Committed entries are not applied here yet.
+    /// Some committed entries have not been applied here yet.
     Behind,
     /// All entries that were committed when the round began are applied.
     Current,
 }
 
 impl RaftNode {
-    /// Begins a round, or repeats it for the voters that have not answered. `number` must differ from that of all earlier
-    /// rounds, also those of earlier processes.
+    /// Starts a round, or retries it for the voters that have not replied. `number` must differ from that of every
+    /// earlier round, including rounds started by earlier processes.
     pub fn ask_read_index(&mut self, number: u64) {
         let (me, term) = (self.config.id, self.raw.raft.term);
         if (self.read.number, self.read.term) != (number, term) {
             self.read = ReadRound { number, term, ..ReadRound::default() };
         }
         self.read.index = self.read.index.or(self.leader_read_index());
-        // A candidate that has answered may lead by now.
+        // A candidate that already replied may have become the leader since.
         let is_wanted =
             |voter: &ReplicaId| self.read.index.is_none() || !self.read.answered_by.contains(voter);
         for to in self.members.all() {
@@ -78,12 +78,13 @@ impl RaftNode {
         }
     }
 
-    /// Whether this member leads, and has not yet applied everything that it or an earlier leader has committed.
+    /// Whether this member is the leader but has not yet applied everything that it or an earlier leader has committed.
     pub fn is_leading_behind(&self) -> bool {
         self.leader_read_index().is_some_and(|index| self.applied() < index)
     }
 
-    /// An index at or above every entry that was committed up to this term. `None` unless this member leads.
+    /// An index at or above that of every entry committed up to this term. Returns `None` unless this member is the
+    /// leader.
     fn leader_read_index(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         // Until its first commit, a new leader knows only that all committed entries are in its log.
@@ -92,7 +93,8 @@ impl RaftNode {
         (raft.state == StateRole::Leader).then_some(index)
     }
 
-    /// Answers at once, also while the disk hangs: the term in memory is at least that of every vote given.
+    /// Replies immediately, even if the disk hangs. That is safe because the in-memory term is at least as high as the
+    /// term of any vote cast.
     pub(super) fn on_read_index(&mut self, from: ReplicaId, round: u64) {
         let term = self.raw.raft.term;
         if term > 0 {

@@ -1,4 +1,4 @@
-//! Processes the `Ready` values of the crate `raft`: writes records first, then releases the messages that wait for
+//! Processes the `raft` crate's `Ready` values: writes the records first, then releases the messages that depend on
 //! them.
 
 use corelog_base::planted::{Bug, is_planted};
@@ -32,9 +32,9 @@ impl RaftNode {
         self.update_status();
     }
 
-    /// Keeps only the latest heartbeat reply per leader while a record is in flight. A disk may hang for days, with
-    /// ten heartbeats per second. The crate remembers every `Ready` until it is durable, so it is not asked for one
-    /// per reply.
+    /// Keeps only the latest heartbeat reply per leader while a record is in flight. A disk may hang for days while ten
+    /// heartbeats arrive per second, and the crate remembers every `Ready` until it is durable, so we avoid taking a
+    /// `Ready` for each reply.
     fn hold_heartbeat_replies(&mut self) {
         let Some(last) = self.disk.in_flight.back_mut() else { return };
         let is_reply =
@@ -65,8 +65,8 @@ impl RaftNode {
             self.disk.vote_record = self.record(&Record::HardState(hard));
         }
 
-        // Messages wait until the term is durable. The only voter leads before that, and after a crash it could lead
-        // in the same term again.
+        // Hold messages until the term is durable. A sole voter becomes leader before then, and after a crash it could
+        // lead the same term again.
         let mut held = ready.take_messages();
         if self.disk.vote_record <= self.disk.durable {
             self.send(&std::mem::take(&mut held));
@@ -81,7 +81,7 @@ impl RaftNode {
             snapshot = Some(new);
         }
 
-        // The entries follow the snapshot, in the order in which a replay needs them.
+        // Write the entries after the snapshot, which is the order that replay needs.
         let entries = ready.take_entries();
         self.raw.mut_store().append(&entries);
         for entry in &entries {
@@ -90,8 +90,8 @@ impl RaftNode {
         }
 
         let committed = ready.take_committed_entries();
-        // The next entry would record the commit index, but may never come. Without it, a restarted member would ask
-        // voters that have left.
+        // Persist the commit index now. The next entry would record it but may never come, and without it a restarted
+        // member would ask for votes from voters that have left.
         let is_new_change = |entry: &Entry| {
             entry.index > self.disk.recovered_commit
                 && matches!(convert::entry_from_crate(entry).payload, Payload::Members(_))
@@ -103,8 +103,8 @@ impl RaftNode {
         let messages: Vec<PeerMessage> = held.iter().map(convert::message_from_crate).collect();
         let number = ready.number();
         self.raw.advance_append_async(ready);
-        // Messages without a record of their own wait for all earlier records too: the ack of a repeated entry is
-        // true only once that entry is durable.
+        // Messages without a record of their own also wait for all earlier records, because the ack for a retransmitted
+        // entry is true only once that entry is durable.
         let last = self.disk.next_record - 1;
         let mut waiting = InFlight { number: last, ready: number, messages, snapshot };
         if is_planted(Bug::VoteBeforeDurable) {
@@ -137,7 +137,7 @@ impl RaftNode {
         while self.proposals.front().is_some_and(|proposal| proposal.index <= snapshot.index) {
             let Some(proposal) = self.proposals.pop_front() else { break };
             let context = proposal.context;
-            // The image may or may not contain this command.
+            // The snapshot may or may not contain this command.
             self.outputs.push_back(Output::Dropped { context, is_lost: false });
         }
         self.members = snapshot.members.clone();
@@ -149,7 +149,7 @@ impl RaftNode {
         self.outputs.extend(messages);
     }
 
-    /// Reports committed entries and applies changes of members.
+    /// Reports committed entries and applies membership changes.
     fn apply(&mut self, entries: &[Entry]) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         for entry in entries {
@@ -167,7 +167,7 @@ impl RaftNode {
                     self.outputs.push_back(Output::Members { index, context, members });
                 }
                 Payload::Noop => {
-                    // The crate replaces a refused change of members by an empty entry.
+                    // The crate replaces a rejected membership change with an empty entry.
                     self.outputs
                         .extend(context.map(|context| Output::Dropped { context, is_lost: true }));
                 }
@@ -177,22 +177,22 @@ impl RaftNode {
     }
 
     fn apply_members(&mut self, changes: &[MemberChange]) {
-        // All members decide the same, even that a change is invalid.
+        // Every member reaches the same result, even when the change is invalid.
         let Ok(state) = self.raw.apply_conf_change(&convert::changes_to_crate(changes)) else {
             return;
         };
         self.members = convert::members_from_crate(&state);
-        // An offered snapshot has the old members. A member that was just added would refuse it.
+        // A snapshot that is already on offer has the old membership, so a newly added member would reject it.
         self.raw.mut_store().offer(None);
         if self.raw.raft.state == StateRole::Leader && !self.members.is_voter(self.config.id) {
-            // An earlier leader proposed this change. A member without a vote cannot lead.
+            // An earlier leader proposed this change. A non-voter cannot remain leader.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    /// Context of the committed entry, if this process proposed it. Proposals of earlier terms at this index are
-    /// lost.
+    /// Returns the committed entry's context if this process proposed it. Proposals from earlier terms at this index
+    /// are lost.
     fn take_context(&mut self, index: u64, term: u64) -> Option<u64> {
         while self.proposals.front().is_some_and(|proposal| proposal.index <= index) {
             let Some(proposal) = self.proposals.pop_front() else { break };
@@ -205,8 +205,8 @@ impl RaftNode {
         None
     }
 
-    /// Reports proposals of earlier terms as lost if the log has other entries in their place. A new leader has all
-    /// committed entries.
+    /// Reports proposals from earlier terms as lost if other entries have replaced them in the log. This relies on a
+    /// new leader having all committed entries.
     fn drop_overwritten(&mut self) {
         for proposal in std::mem::take(&mut self.proposals) {
             if self.term_at(proposal.index) == Some(proposal.term) {

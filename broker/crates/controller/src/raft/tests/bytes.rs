@@ -1,4 +1,4 @@
-//! Encoding of records and messages: stable, and strict when decoding.
+//! Tests that the encoding of records and messages is stable, and that decoding is strict.
 
 use bytes::Bytes;
 use corelog_base::codec::{DecodeError, Writer};

@@ -1,5 +1,5 @@
-//! Random tests from many seeds, with crashes, broken connections, slow disks, checkpoints and changes of members. In
-//! the end all faults are healed, and the members must agree.
+//! Randomized tests over many seeds, with crashes, broken connections, slow disks, checkpoints and membership changes.
+//! At the end all faults are healed, and the members must agree.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -34,7 +34,7 @@ fn act(rig: &mut Rig) {
         8..=9 => (1..=rig.nodes.len() as u64).for_each(|node| rig.crash(node)),
         10..=49 if !runs => rig.start(node),
         50..=54 => {
-            // Splits the nodes into two sides, sometimes in one direction only.
+            // Partitions the nodes into two sides, sometimes in one direction only.
             let is_one_way = rig.random.chance(1, 3);
             let sides = rig.random.next_u64();
             for from in 1..=rig.nodes.len() as u64 {

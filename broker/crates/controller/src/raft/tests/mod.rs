@@ -1,5 +1,5 @@
 //! Tests of a whole group in memory. Disks lose everything that is not durable yet. The network drops, delays,
-//! duplicates, reorders and cuts. Invariants are checked after every step.
+//! duplicates and reorders messages, and cuts connections. Invariants are checked after every step.
 
 mod bytes;
 mod chaos;

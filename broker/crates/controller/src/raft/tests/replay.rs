@@ -20,7 +20,7 @@ fn hard(term: u64, vote: u64, commit: u64) -> Record {
     Record::HardState(HardState { term, vote, commit })
 }
 
-/// (index of the snapshot, (index, term) of each entry behind it, hard state).
+/// (snapshot index, (index, term) of each entry after the snapshot, hard state).
 type Folded = (u64, Vec<(u64, u64)>, HardState);
 
 fn fold(records: &[Record]) -> Result<Folded, ReplayError> {
@@ -49,7 +49,7 @@ fn later_entry_with_another_term_replaces_the_tail() {
 
 #[test]
 fn repeated_entry_does_not_truncate_the_log() {
-    // A checkpoint at 2, interrupted by a crash before it repeated entry 4.
+    // A checkpoint at 2, interrupted by a crash before it rewrote entry 4.
     let records = after_entry_4(&[snapshot(2, 1), hard(1, 1, 2), entry(3, 1)]);
     assert_eq!(fold(&records), Ok((2, vec![(3, 1), (4, 1)], state(1, 1, 2))));
 }

@@ -47,7 +47,7 @@ pub struct Node {
     pub disk: Vec<Vec<u8>>,
     /// Records in flight to the disk, with their numbers, in order.
     pub written: VecDeque<(RecordNumber, Vec<u8>)>,
-    /// Position on disk of the oldest record that this process has written and not deleted, and its number.
+    /// Disk position and record number of the oldest record that this process has written and not deleted.
     life_begins: (usize, RecordNumber),
     checkpoint: Option<(RecordNumber, RecordNumber)>,
     pub chain: Chain,
@@ -91,7 +91,7 @@ pub struct Rig {
     pub is_disk_instant: bool,
     pub seen: Seen,
     next_command: u64,
-    /// Node and restart count that wait for a proposal, by context.
+    /// The node and restart count waiting for each proposal, keyed by context.
     waiting: BTreeMap<u64, (u64, u32)>,
     /// Hash of all events.
     pub trace: u64,
@@ -212,7 +212,7 @@ impl Rig {
         self.settle(node);
     }
 
-    /// Makes up to `count` records in flight durable.
+    /// Makes up to `count` in-flight records durable.
     pub fn make_durable(&mut self, number: u64, count: usize) {
         let random = self.random.next_u64();
         let node = self.nodes.get_mut(&number).unwrap();
@@ -245,7 +245,7 @@ impl Rig {
         self.settle(node);
     }
 
-    /// Runs so many steps: in each, due messages arrive and every node ticks.
+    /// Runs `steps` steps. Each step delivers the messages that are due and ticks every node.
     pub fn run(&mut self, steps: u64) {
         for _ in 0..steps {
             self.now += 1;
@@ -333,7 +333,7 @@ impl Rig {
                 }
             }
             Output::SnapshotWanted => {
-                // The image contains every command reported so far, because outputs are processed one by one.
+                // The snapshot contains every command reported so far, because outputs are processed one by one.
                 let image = node.chain.image();
                 let group = node.group.as_mut().unwrap();
                 let mut rest = Vec::new();
@@ -416,7 +416,7 @@ impl Rig {
             let group = self.nodes[*node].group.as_ref();
             group.is_some_and(|group| group.status().role == Role::Leader)
         };
-        // The leader of the highest term: a former one may not know yet that it was replaced.
+        // Picks the leader with the highest term, because a former leader may not know yet that it was replaced.
         let term = |node: &&u64| self.nodes[*node].group.as_ref().map(|group| group.status().term);
         self.nodes.keys().filter(leads).max_by_key(term).copied()
     }
@@ -449,7 +449,7 @@ impl Rig {
         assert_eq!(recovered.hard.term, group.status().term, "node {number}");
     }
 
-    /// Index of the last command, if all these nodes have applied it and are equal.
+    /// Returns the index of the last command if all `members` have applied it and have equal state.
     pub fn agreement(&self, members: &[ReplicaId]) -> Option<u64> {
         let chains: Option<Vec<Chain>> =
             members.iter().map(|member| self.nodes.get(&member.0).map(|node| node.chain)).collect();

@@ -1,4 +1,4 @@
-//! Small scenarios: one event, and its consequences.
+//! Small scenarios that each test one event and its consequences.
 
 use super::rig::{Rig, id};
 use crate::raft::*;
@@ -25,7 +25,7 @@ fn isolate(rig: &mut Rig, node: u64) {
     rig.cut.extend(rig.nodes.keys().flat_map(|&other| [(node, other), (other, node)]));
 }
 
-/// `last`: index and term of the candidate's last entry.
+/// `last` is the index and term of the candidate's last entry.
 fn vote_request(from: u64, to: u64, term: u64, last: u64) -> PeerMessage {
     let body = PeerBody::VoteRequest {
         ballot: VoteKind::Vote,
@@ -46,7 +46,7 @@ fn only_member_elects_itself_and_commits_once_durable() {
     let command = rig.propose(1).expect("elected without a word from anyone");
     rig.run(3);
     assert!(!rig.is_acknowledged(command), "nothing is durable yet");
-    // Snapshot, hard state, hard state of the election, first entry of the leader, and the command.
+    // The snapshot, the hard state, the election's hard state, the leader's first entry, and the command.
     rig.make_durable(1, 6);
     assert_eq!(rig.nodes[&1].disk.len(), 5);
     assert!(rig.is_acknowledged(command));
@@ -99,7 +99,7 @@ fn follower_with_stalled_disk_keeps_only_the_latest_heartbeat_reply() {
     };
     let outputs = std::iter::from_fn(|| group.poll());
     let replies = outputs.filter(is_reply).count();
-    // One for the record, and one for each advance of the commit index.
+    // One reply for the record, and one for each advance of the commit index.
     assert!((1..5).contains(&replies), "{replies} of some 50");
 }
 
@@ -274,7 +274,7 @@ fn first_remaining_voter_leads_at_once_when_the_leader_exits() {
         let (mut rig, leader) = led(Rig::new(seed, 3, 3));
         let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
         rig.crash(leader);
-        // The second voter keeps waiting, and so do both when a follower exits.
+        // The second voter keeps waiting when the leader exits, and both keep waiting when a follower exits.
         for (node, gone) in [(others[1], leader), (others[0], others[1]), (others[0], leader)] {
             assert!(others.iter().all(|other| rig.group(*other).status().role != Role::Leader));
             rig.group(node).on_peer_exited(id(gone));
@@ -354,7 +354,7 @@ fn cut_off_leader(seed: u64) -> (Rig, u64, u64) {
 fn isolated_leader_removed_from_the_group_can_neither_commit_nor_win() {
     let (mut rig, old) = led(Rig::new(13, 4, 3));
     isolate(&mut rig, old);
-    // The isolated leader still accepts proposals, also to change the members.
+    // The isolated leader still accepts proposals, including membership changes.
     let lost = rig.propose(old).expect("it leads, as far as it knows");
     rig.change(old, &[MemberChange::AddVoter(id(4))]).expect("it leads, as far as it knows");
     rig.run(60);
@@ -367,8 +367,8 @@ fn isolated_leader_removed_from_the_group_can_neither_commit_nor_win() {
     let members = rig.group(new).members().clone();
     assert!(!members.is_joint() && members.voters.len() == 3 && !members.is_voter(id(old)));
     let command = committed(&mut rig, new);
-    // Connected again, the old leader still counts itself as a voter of the old members, and two of those are in the
-    // new set as well.
+    // After reconnecting, the old leader still considers itself a voter in the old configuration, two of whose members
+    // are also in the new one.
     rig.cut.clear();
     let term = rig.group(new).status().term;
     rig.run(300);
@@ -424,7 +424,7 @@ fn each_joining_member_gets_a_snapshot_that_includes_it() {
     let mut rig = Rig::new(15, 3, 1);
     rig.group(1).campaign();
     committed(&mut rig, 1);
-    // The snapshot for the first node is still offered when the second one joins.
+    // The snapshot for the first node is still being offered when the second node joins.
     rig.cut.insert((1, 2));
     rig.change(1, &[MemberChange::AddLearner(id(2))]).unwrap();
     rig.run(3);
@@ -451,7 +451,7 @@ fn only_voter_sends_nothing_before_its_term_is_durable() {
         rig.run(1);
         rig.make_durable(2, usize::MAX);
     }
-    // Nothing of that term is on its disk, so it leads in the same term again.
+    // Nothing from that term is on its disk, so it becomes leader of the same term again.
     let term = rig.group(1).status().term;
     rig.crash(1);
     rig.is_disk_instant = true;

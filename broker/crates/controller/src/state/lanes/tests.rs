@@ -48,7 +48,7 @@ fn replicas(epoch: u64, brokers: &[u32]) -> Command {
     Command::LaneForceReplicas { lane: LANE, epoch: Epoch(epoch), replicas: set(brokers) }
 }
 
-/// The command is refused and changes only the version.
+/// Asserts that the command is refused and changes only the version.
 fn assert_refused(state: &mut State, command: &Command) {
     assert_comes_to(state, command, Outcome::Invalid);
 }
@@ -192,14 +192,14 @@ fn successful_transfer_makes_its_target_the_preferred_leader() {
     ] {
         assert_comes_to(&mut state, &command, Outcome::PreconditionFailed(obstacle));
     }
-    // A broker that leads already becomes the preferred leader at once.
+    // A broker that is already the leader becomes the preferred leader immediately.
     assert_eq!(state.apply(&transfer(1, 1, 3)), Outcome::Applied);
     assert_eq!((lane(&state), order(&state)), ((1, Some(3)), vec![3, 1, 2]));
     assert_eq!(state.apply(&transfer(1, 1, 2)), Outcome::Applied);
     let moving = Outcome::PreconditionFailed(FailedPrecondition::MoveInProgress { lane: LANE });
     assert_comes_to(&mut state, &transfer(1, 1, 1), moving);
     assert_eq!(State::from_image(&state.image()).as_ref(), Ok(&state));
-    // A cancelled transfer does not change the preferred leader.
+    // A canceled transfer does not change the preferred leader.
     let mut other = state.clone();
     other.apply(&Command::LaneSetTransfer { lane: LANE, epoch: Epoch(1), to: None });
     assert_eq!((preferred(&other), other.lane(LANE).unwrap().transfer), (3, None));
@@ -247,7 +247,7 @@ fn reassignment_is_a_transfer_of_the_leader_to_itself() {
     let needed =
         Outcome::PreconditionFailed(FailedPrecondition::HasReplicas { lane: LANE, broker: id });
     assert_comes_to(&mut state, &Command::BrokerRemove { id }, needed);
-    // A cancelled reassignment, or one interrupted by a new epoch, leaves no trace.
+    // A canceled reassignment, or one interrupted by a new epoch, leaves no trace.
     for command in [Command::LaneSetTransfer { lane: LANE, epoch: Epoch(1), to: None }, enter(2)] {
         let mut other = state.clone();
         assert_eq!(other.apply(&command), Outcome::Applied);

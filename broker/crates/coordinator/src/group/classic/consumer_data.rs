@@ -1,6 +1,7 @@
-//! Reads the opaque data of groups with the protocol type `consumer`. No rebalance depends on it.
+//! Decodes the opaque member data of groups with the `consumer` protocol type. No rebalance depends on it.
 //!
-//! All versions begin alike, and later fields are skipped. Numbers are big-endian, and a text follows its length as i16.
+//! All versions share the same prefix, and later fields are skipped. Numbers are big-endian, and strings have an i16
+//! length prefix.
 //!
 //! ```text
 //! subscription: version i16 | count i32 | count x topic | ...
@@ -10,7 +11,8 @@
 /// The protocol type of Kafka's consumers and of Kafka Streams.
 pub const CONSUMER: &str = "consumer";
 
-/// Data with more topics or partitions is not read, since its decoded form would be several times as large.
+/// Data with more topics or partitions than this is not decoded, because its decoded form would be several times as
+/// large.
 const ITEMS_MAX: usize = corelog_protocol::message::MEMBER_PARTITIONS_MAX;
 
 /// A partition in an assignment.
@@ -20,14 +22,14 @@ pub struct Assigned<'a> {
     pub index: u32,
 }
 
-/// `None` if the bytes are no subscription.
+/// Returns `None` if the bytes are not a valid subscription.
 pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<&str>> {
     take::<2>(&mut bytes)?;
     let count = number(&mut bytes).filter(|count| *count as usize <= ITEMS_MAX)?;
     (0..count).map(|_| text(&mut bytes)).collect()
 }
 
-/// `None` if the bytes are no assignment.
+/// Returns `None` if the bytes are not a valid assignment.
 pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Vec<Assigned<'_>>> {
     take::<2>(&mut bytes)?;
     let mut partitions = Vec::new();

@@ -1,4 +1,5 @@
-//! Describes a classic group: in Kafka's terms for its tools, and in ours for the command line, the health and the console.
+//! Describes a classic group, both in Kafka's terms for Kafka tools and in our own for the command line, health checks
+//! and console.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::{Classic, Member, Phase};
 use crate::group::state::Group;
 use crate::group::{Context, topics};
 
-/// The decoded assignments of a classic group. Without them, each page of its offsets would decode all of them again.
+/// A cache of a classic group's decoded assignments. Without it, every page of offsets would decode all of them again.
 #[derive(Debug)]
 pub(super) struct Owners {
     metadata_version: u64,
@@ -26,7 +27,7 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// Estimate of the heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         self.members.len() * size_of::<(PartitionId, Arc<str>)>()
     }
@@ -72,7 +73,7 @@ impl Classic {
         (self.phase == Phase::Stable).then_some(self.generation)
     }
 
-    /// Kafka's name of the group's state.
+    /// Kafka's name for the group's state.
     pub fn kafka_state(&self) -> &'static str {
         match self.phase {
             Phase::Empty => "Empty",
@@ -107,7 +108,7 @@ impl Classic {
             let lacking = topics::missing(cx.metadata, &subscription);
             missing.extend(lacking.take(MISSING_TOPICS_MAX).cloned());
             let assigned = self.assigned_partitions(member).len() as u32;
-            // This shows an operator for which members a rebalance is waiting.
+            // This shows an operator which members a rebalance is waiting for.
             let is_awaited = self.phase.awaits_joins() && !member.has_joined();
             members.push(GroupMember {
                 id: id.to_string(),
@@ -135,7 +136,8 @@ impl Classic {
         }
     }
 
-    /// Whether the sender may see the data of consumers, which is opaque and names their topics: all of it, or none.
+    /// Whether the sender may see the consumers' data. The data is opaque and contains topic names, so access is all or
+    /// nothing.
     fn is_data_visible(&self, cx: &Context<'_>) -> bool {
         if self.protocol_type != CONSUMER
             || cx.rights().on_every(Operation::Describe, ResourceKind::Topic)
@@ -148,7 +150,8 @@ impl Classic {
         topics.into_iter().all(|name| cx.may_see_topic(name))
     }
 
-    /// The topics that the members read. `None` if they are no consumers, or a subscription cannot be decoded.
+    /// The topics that the members read. Returns `None` if the members are not consumers or a subscription cannot be
+    /// decoded.
     pub fn subscribed_topics(&self) -> Option<BTreeSet<&str>> {
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
@@ -157,12 +160,12 @@ impl Classic {
         Some(topics)
     }
 
-    /// The existing topics that the members name.
+    /// The existing topics that the members subscribe to.
     pub fn existing_topics(&self, metadata: &State) -> BTreeSet<TopicId> {
         let mut ids = BTreeSet::new();
         let mut previous = Vec::new();
         for names in self.members.values().filter_map(|member| self.topics_of(member)) {
-            // Most members have the same names, and comparing them is far cheaper than looking them up.
+            // Most members list the same topic names, and comparing the names is far cheaper than looking them up.
             if names != previous {
                 let existing = names
                     .iter()
@@ -213,7 +216,7 @@ impl Classic {
         consumer_data::subscribed_topics(&protocol.metadata)
     }
 
-    /// Returns a member's topics, cut to the size that a native description allows.
+    /// Returns a member's topics, truncated to the size that a native description allows.
     fn subscription_to_show(&self, member: &Member) -> Subscription {
         let mut subscription = Subscription::default();
         let mut bytes = 0;

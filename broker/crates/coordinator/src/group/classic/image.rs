@@ -1,8 +1,8 @@
-//! The durable state of a classic group. Its *image* is written when a generation begins, when it gets its assignments,
-//! when a static member is replaced, and in a snapshot.
+//! The durable state of a classic group. Its serialized state (`image` below) is written when a generation begins, when
+//! it gets its assignments, when a static member is replaced, and as part of a coordinator snapshot.
 //!
-//! An image may be far larger than a record, so it is cut into consecutive parts. It takes effect with its last part.
-//! A crash may keep only the first parts, and the previous image then stays in force.
+//! The serialized state may be far larger than a record, so it is split into consecutive parts and takes effect only
+//! with the last one. If only the first parts survive a crash, the previous state remains in effect.
 //!
 //! ```text
 //! image:  crc32c u32 | format u8 = 1 | phase u8 | 0 u16 | protocol type, generation u32, protocol, leader,
@@ -21,15 +21,15 @@ use super::{Classic, ClassicHandler, Member, Phase};
 use crate::group::record::Record;
 
 const FORMAT: u8 = 1;
-/// Leaves room for the record's other fields below the limit of a journal.
+/// Leaves space for the record's other fields within the journal's record size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
 
-/// One change of a classic group.
+/// One change to a classic group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClassicRecord {
-    /// The bytes from `position` of an image that has `image_bytes` in all.
+    /// The bytes starting at `position` of a serialized state whose total size is `image_bytes`.
     ImagePart { position: u32, image_bytes: u32, bytes: Box<[u8]> },
-    /// The remaining members must join again.
+    /// The remaining members must rejoin.
     MemberRemoved(Arc<str>),
 }
 
@@ -42,7 +42,7 @@ impl ClassicHandler<'_> {
 }
 
 impl Classic {
-    /// The records that rebuild the classic part of a group. None if it has never had a generation.
+    /// The records that rebuild the classic part of a group. Empty if the group has never had a generation.
     pub fn image(&self) -> Vec<Record> {
         if self.generation == 0 {
             return Vec::new();
@@ -66,7 +66,7 @@ impl Classic {
                 if *position == 0 {
                     self.partial_image.clear();
                 }
-                // Parts are missing only behind lost records. The group then loses its members anyway.
+                // Parts can be missing only after lost records, and in that case the group loses its members anyway.
                 if *position as usize != self.partial_image.len() {
                     return;
                 }
@@ -104,7 +104,7 @@ impl Classic {
         out.u32(self.generation.cast_unsigned());
         out.text(&self.protocol);
         out.text(&self.leader);
-        // A new member may not know its id. The next coordinator would wait for it in vain.
+        // Skip new members: they may not know their ids yet, so the next coordinator would wait for them in vain.
         let members = self.members.iter().filter(|(_, member)| !member.is_new);
         out.u32(members.clone().count() as u32);
         for (id, Member { profile, assignment, .. }) in members {

@@ -1,4 +1,5 @@
-//! A client joins a classic group: for the first time, again for a rebalance, or in place of its instance's last member.
+//! Handles a client joining a classic group, whether for the first time, to rejoin in a rebalance, or to replace the
+//! previous member with its instance id.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use corelog_protocol::message::GROUP_MEMBERS_MAX;
 
 use super::{Classic, ClassicHandler, MEMBER_BYTES, Member, Phase, Step};
 
-/// `Ok(None)`: the request is parked.
+/// `Ok(None)` means that the request is parked.
 type JoinResult = Result<Option<ClassicReply>, ClassicError>;
 
 impl ClassicHandler<'_> {
@@ -35,7 +36,7 @@ impl ClassicHandler<'_> {
             return self.rejoin(caller, &id, join.profile);
         }
         if classic.members.contains_key(&*join.member) {
-            // The same id was drawn twice. The client will ask for another one.
+            // The random id collided with an existing one. The client will ask for another.
             return Err(ClassicError::UnknownMember);
         }
         match instance.and_then(|instance| classic.member_of_instance(instance)) {
@@ -45,7 +46,7 @@ impl ClassicHandler<'_> {
         }
     }
 
-    /// The id is not durable: after a failover, the client is told that it is unknown, and asks for another one.
+    /// The reserved id is not durable. After a failover the client gets an unknown-member error and asks for a new id.
     fn reserve(&mut self, join: Join) -> JoinResult {
         self.check_room(None, &join.profile)?;
         if self.group.classic.reserved_ids.len() >= GROUP_MEMBERS_MAX {
@@ -81,7 +82,7 @@ impl ClassicHandler<'_> {
         let is_unchanged = classic.member(id).profile.protocols == profile.protocols;
         let has_missed_answer = match classic.phase {
             Phase::Completing => is_unchanged,
-            // The leader joins again when it wants to assign anew, for example because a topic has grown.
+            // The leader rejoins when it wants to reassign, for example because a topic has gained partitions.
             Phase::Stable => is_unchanged && *classic.leader != *id,
             _ => false,
         };
@@ -91,13 +92,13 @@ impl ClassicHandler<'_> {
         }
         self.check_room(Some(id), &profile)?;
         let member = self.group.classic.member(id);
-        // An old version of the request has no instance id.
+        // Old versions of the request have no instance id.
         profile.instance = member.profile.instance.take();
         member.profile = profile;
         self.park_join(caller, id, "a member has joined again")
     }
 
-    /// A static member has restarted. It keeps its assignment, and its previous id is fenced.
+    /// Handles the restart of a static member, which keeps its assignment while its previous id is fenced.
     fn replace(&mut self, caller: Caller, previous: &str, join: Join) -> JoinResult {
         self.check_room(Some(previous), &join.profile)?;
         let id: Arc<str> = join.member.into();
@@ -133,7 +134,7 @@ impl ClassicHandler<'_> {
         let generation = classic.generation;
         let parked = self.park_join(caller, &id, "a static member has restarted");
         if self.group.classic.generation == generation {
-            // The previous id is told that it is fenced, which must stay true after a failover.
+            // The previous id gets a fencing error, and it must stay fenced after a failover.
             self.write_image();
         }
         parked
@@ -146,7 +147,7 @@ impl ClassicHandler<'_> {
         Ok(None)
     }
 
-    /// Checks the limits for a new profile. `replaced`: the member that has had another one so far.
+    /// Checks a new member profile against the limits. `replaced` is the member whose profile it replaces.
     fn check_room(
         &mut self,
         replaced: Option<&str>,
@@ -171,7 +172,8 @@ impl ClassicHandler<'_> {
 }
 
 impl Classic {
-    /// Whether the client offers a protocol that all members offer. So the members always have one in common.
+    /// Whether the client offers a protocol that all members offer. This check ensures that the members always have one
+    /// in common.
     fn is_compatible(&self, join: &Join) -> bool {
         let has_same_type = !self.has_members() || join.protocol_type == self.protocol_type;
         let mut offered = join.profile.protocols.iter();
@@ -203,7 +205,7 @@ impl Classic {
         winner.map(|(name, _)| name.to_owned()).unwrap_or_default()
     }
 
-    /// Tells a member about the current generation.
+    /// Builds the join response that describes the current generation to a member.
     pub(super) fn joined(&self, id: &str) -> Joined {
         let mut members = Vec::new();
         if *self.leader == *id {

@@ -1,5 +1,6 @@
-//! Groups with Kafka's classic protocol. One member, the *leader*, assigns the work. The coordinator only gathers the
-//! members and passes their opaque data on, so the same rules serve consumers, Connect and any other protocol type.
+//! Groups that use Kafka's classic protocol, in which one member, the group leader, assigns the work. The coordinator
+//! only collects the members and relays their opaque data, so the same rules serve consumers, Connect and any other
+//! protocol type.
 //!
 //! ```text
 //!          first join           delay over              leader's assignments
@@ -10,12 +11,7 @@
 //!   └─────────────── no member is left ───── Preparing ◀────────────────────────┘
 //! ```
 //!
-//! | Word | Meaning |
-//! | --- | --- |
-//! | generation | A numbered set of members with one leader and one protocol. |
-//! | parked | A join or sync request whose answer waits for other members. |
-//! | reserved id | A member id that a client has been told, and has not joined with yet. |
-//! | image | The durable state of a classic group, written as a whole. |
+//! A join or sync request is parked while its response waits for other members.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -25,7 +21,7 @@
 //! | what survives a failover | `image` |
 //! | descriptions, and the data of the protocol type `consumer` | `describe`, `consumer_data` |
 //!
-//! A closed connection changes nothing here: Kafka's clients reconnect at will.
+//! A closed connection changes nothing here, because Kafka clients reconnect at will.
 
 mod consumer_data;
 mod describe;
@@ -51,14 +47,14 @@ use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Journal};
 
-/// Estimates of heap bytes, with the nodes of maps. The first is without the member's profile and assignment.
+/// Heap usage estimates in bytes, including map nodes. The first excludes the member's profile and assignment.
 const MEMBER_BYTES: usize = 768;
 const RESERVED_ID_BYTES: usize = 320;
 
 /// The classic part of a group. It has no members while the coordinator assigns the group's partitions.
 #[derive(Debug, Default)]
 pub struct Classic {
-    /// Stays when the last member has gone. Empty: the group is not classic.
+    /// Kept after the last member leaves. Empty if the group is not classic.
     protocol_type: String,
     /// The latest generation that has begun, with its protocol and its leader.
     generation: i32,
@@ -66,21 +62,22 @@ pub struct Classic {
     leader: Arc<str>,
     phase: Phase,
     members: BTreeMap<Arc<str>, Member>,
-    /// Each with the time at which it expires.
+    /// Member ids that clients have been given but have not joined with yet, each with its expiry time.
     reserved_ids: BTreeMap<Arc<str>, Monotonic>,
     /// When the group was last stable or empty. `None` while it is stable or empty.
     unstable_since: Option<Monotonic>,
-    /// Lower bound of all deadlines. `None`: the group has no deadline.
+    /// A lower bound on all deadlines, or `None` if the group has none.
     deadline_min: Option<Monotonic>,
-    /// Answers to parked requests, until the coordinator collects them.
+    /// Responses to parked requests, held until the coordinator collects them.
     answers: Vec<Answer>,
-    /// The parts of an image that the replay has read so far.
+    /// The parts of the serialized state that replay has read so far.
     partial_image: Vec<u8>,
-    /// Estimate of the heap bytes of `members`, without their assignments.
+    /// Estimated heap usage of `members` in bytes, excluding their assignments.
     members_bytes: usize,
-    /// Size of the latest assignments. A rebalance drops them, and keeps their room for the next ones.
+    /// The size of the latest assignments. A rebalance drops the assignments but keeps this space reserved for the next
+    /// ones.
     assignments_bytes: usize,
-    /// Set while a tool reads the pages of the group's offsets.
+    /// Set while a tool is paging through the group's offsets.
     owners: Option<Owners>,
 }
 
@@ -88,19 +85,19 @@ pub struct Classic {
 enum Phase {
     #[default]
     Empty,
-    /// The first rebalance waits for more members. Each new one moves `until`, up to `limit`.
+    /// The first rebalance is waiting for more members. Each new member extends `until`, up to `limit`.
     Gathering {
         until: Monotonic,
         limit: Monotonic,
     },
-    /// Waits until all members have joined again.
+    /// Waiting for all members to rejoin.
     Preparing {
         deadline: Monotonic,
     },
-    /// No member has joined in time, and only static ones are left. Their sessions are no longer renewed.
-    /// During the replay, this stands for every phase that waits for joins, since none has a deadline yet.
+    /// No member joined in time and only static members are left. Their sessions are no longer renewed. During replay
+    /// this also represents every phase that waits for joins, because no deadlines exist yet.
     Overdue,
-    /// A generation has begun, and waits for its leader's assignments.
+    /// A generation has begun and is waiting for its leader's assignments.
     Completing,
     Stable,
 }
@@ -108,19 +105,19 @@ enum Phase {
 #[derive(Debug)]
 struct Member {
     profile: MemberProfile,
-    /// Empty from the beginning of a generation until its leader has assigned.
+    /// Empty from the start of a generation until its leader sends the assignments.
     assignment: Opaque,
     step: Step,
-    /// Does not apply while a request of the member is parked, since its connection can carry no heartbeat then.
+    /// Does not apply while the member has a parked request, because its connection cannot carry heartbeats then.
     session_deadline: Monotonic,
-    /// The member is in no generation yet, and so in no image.
+    /// The member is not in any generation yet, and therefore not in the serialized state.
     is_new: bool,
 }
 
 /// Where a member is in a rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// The member works, or has yet to join again.
+    /// The member is working, or has yet to rejoin.
     Working,
     /// Parked until the phase ends, which has a deadline.
     Joining(Caller),
@@ -130,14 +127,14 @@ enum Step {
     Syncing(Caller),
 }
 
-/// The result of a parked request. It may be sent only once the journal is committed.
+/// The result of a parked request. It must not be sent until the journal is committed.
 #[derive(Debug)]
 pub struct Answer {
     pub caller: Caller,
     pub reply: ClassicReply,
 }
 
-/// Borrows what a request about one classic group may change.
+/// Borrows everything that a request for one classic group may change.
 pub struct ClassicHandler<'a> {
     group: &'a mut Group,
     journal: &'a mut Journal,
@@ -158,7 +155,7 @@ impl Classic {
         self.members.len()
     }
 
-    /// Estimate of the heap bytes.
+    /// Estimated heap usage in bytes.
     pub fn bytes(&self) -> usize {
         let reserved_bytes = self.reserved_ids.len() * RESERVED_ID_BYTES;
         let owners_bytes = self.owners.as_ref().map_or(0, Owners::bytes);
@@ -171,7 +168,8 @@ impl Classic {
         self.deadline_min
     }
 
-    /// The empty group has got a member whose partitions the coordinator assigns. The generation stays, so none repeats.
+    /// Called when the empty group gains a member that uses server-side assignment. The generation number is kept so
+    /// that it never repeats.
     pub fn on_kind_changed(&mut self) {
         self.protocol_type = String::new();
     }
@@ -185,7 +183,7 @@ impl Classic {
         self.members.values().filter_map(|member| member.step.caller())
     }
 
-    /// Finds a member. With an instance id, the member must be that instance's latest.
+    /// Finds a member. If an instance id is given, the member must be that instance's latest.
     fn find(&self, name: &MemberName) -> Result<Arc<str>, ClassicError> {
         if let Some((id, member)) = self.members.get_key_value(&*name.id)
             && (name.instance.is_none() || name.instance == member.profile.instance)
@@ -209,7 +207,7 @@ impl Classic {
         self.members.get_mut(id).expect("the request has found or added the member")
     }
 
-    /// Moves a member to its next step. A request that it has parked fails with `error`.
+    /// Moves a member to its next step. Any request that it has parked fails with `error`.
     fn set_step(&mut self, id: &str, step: Step, error: ClassicError) {
         let previous = std::mem::replace(&mut self.member(id).step, step);
         self.fail_parked(previous, error);
@@ -221,7 +219,8 @@ impl Classic {
         }
     }
 
-    /// Walks all members. Must follow each change other than the renewal of a session.
+    /// Recomputes the derived values by scanning all members. Must be called after every change except a session
+    /// renewal.
     fn recount(&mut self) {
         self.forget_owners();
         let members = self.members.values();
@@ -271,7 +270,7 @@ impl Member {
         self.session_deadline = now + self.session_timeout();
     }
 
-    /// When the member is removed, unless it acts.
+    /// When the member will be removed unless it acts first.
     fn deadline(&self) -> Option<Monotonic> {
         match self.step {
             Step::Working => Some(self.session_deadline),
@@ -309,7 +308,8 @@ impl GroupHandler<'_> {
 }
 
 impl ClassicHandler<'_> {
-    /// Returns `None` if the request is parked. Its caller then gets exactly one [`Answer`], perhaps from this call.
+    /// Returns `None` if the request is parked. Its caller then gets exactly one [`Answer`], possibly produced by this
+    /// call.
     pub fn handle(&mut self, caller: Caller, request: ClassicRequest) -> Option<ClassicReply> {
         let result = match request {
             ClassicRequest::Heartbeat(membership) => {
@@ -332,7 +332,7 @@ impl ClassicHandler<'_> {
         result.unwrap_or_else(|error| Some(ClassicReply::Failed(error)))
     }
 
-    /// The handler for what all kinds of groups share.
+    /// The handler for the logic that all kinds of groups share.
     fn shared(&mut self) -> GroupHandler<'_> {
         GroupHandler { group: self.group, journal: self.journal, cx: self.cx }
     }

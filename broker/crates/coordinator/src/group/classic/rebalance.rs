@@ -3,11 +3,11 @@
 //! | A member that | is removed |
 //! | --- | --- |
 //! | has a reserved id | after its session timeout |
-//! | sends no heartbeat | after its session timeout, unless a request of it is parked |
-//! | does not join again | after the rebalance timeout; a static member stays in the next generation |
+//! | sends no heartbeat | after its session timeout, unless it has a parked request |
+//! | does not rejoin | after the rebalance timeout; a static member stays in the next generation |
 //! | does not ask for its assignment | after the rebalance timeout |
 //!
-//! The rebalance timeout of a group is the longest one of its members.
+//! A group's rebalance timeout is the longest of its members' timeouts.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::group::record::Record;
 use crate::group::setbacks::Removal;
 
 impl Classic {
-    /// Ends the replay. `start`: when the members should have found their new coordinator.
+    /// Finishes replay. `start` is the time by which the members should have found their new coordinator.
     pub fn start(&mut self, now: Monotonic, start: Monotonic) {
         let deadline = start + self.rebalance_timeout();
         for member in self.members.values_mut() {
@@ -70,7 +70,8 @@ impl ClassicHandler<'_> {
         self.group.classic.recount();
     }
 
-    /// An operator removes the member with this id or instance id. Returns false if there is none.
+    /// Removes the member with this id or instance id on behalf of an operator. Returns false if there is no such
+    /// member.
     pub fn remove_by_name(&mut self, name: &str) -> bool {
         let classic = &self.group.classic;
         let by_id = classic.members.get_key_value(name).map(|(id, _)| Arc::clone(id));
@@ -81,7 +82,8 @@ impl ClassicHandler<'_> {
         true
     }
 
-    /// The replay has skipped lost records, so the image may be outdated. All members must join again, with new ids.
+    /// Called when replay has skipped lost records, so the restored state may be stale. All members must rejoin with
+    /// new ids.
     pub fn recover_from_loss(&mut self) {
         for id in self.group.classic.ids_where(|_| true) {
             self.remove(id, Removal::StateLost);
@@ -90,13 +92,14 @@ impl ClassicHandler<'_> {
         self.group.classic.recount();
     }
 
-    /// Removes a member, and begins a rebalance. [`Self::continue_rebalance`] must follow.
+    /// Removes a member and begins a rebalance. The caller must then call [`Self::continue_rebalance`].
     pub(super) fn remove(&mut self, id: Arc<str>, removal: Removal) {
         let Some(member) = self.group.classic.members.remove(&id) else { return };
         let reason = removal.reason();
         tracing::info!(group = &*self.group.name, member = &*id, reason, "removed a member");
         self.group.classic.fail_parked(member.step, ClassicError::UnknownMember);
-        // The header comes first, so that no prefix of the records leaves an empty group whose offsets are overdue.
+        // Write the header first, so that no prefix of the records leaves an empty group whose offsets are already due
+        // to expire.
         self.shared().mark_used();
         if !member.is_new {
             self.journal.push(&self.group.name, Record::Classic(ClassicRecord::MemberRemoved(id)));
@@ -104,7 +107,8 @@ impl ClassicHandler<'_> {
         self.begin_rebalance("a member was removed");
     }
 
-    /// A member was added. If the group was empty, more are probably starting, and one rebalance should serve them all.
+    /// Called when a member was added. If the group was empty, more members are probably starting, and one rebalance
+    /// should cover them all.
     pub(super) fn wait_for_more_members(&mut self) {
         let now = self.cx.now.monotonic;
         let delay = Nanos::from_millis(self.cx.settings.first_rebalance_delay_ms.into());
@@ -118,7 +122,7 @@ impl ClassicHandler<'_> {
         classic.unstable_since.get_or_insert(now);
     }
 
-    /// Asks all members to join again, unless a rebalance is waiting for them already.
+    /// Asks all members to rejoin, unless a rebalance is already waiting for them.
     pub(super) fn begin_rebalance(&mut self, reason: &'static str) {
         let now = self.cx.now.monotonic;
         let classic = &mut self.group.classic;
@@ -146,7 +150,7 @@ impl ClassicHandler<'_> {
             Phase::Empty | Phase::Completing | Phase::Stable => false,
             _ if classic.members.is_empty() => true,
             Phase::Gathering { until, .. } => until <= now,
-            // A client with a reserved id is about to join, and would cause the next rebalance at once.
+            // A client with a reserved id is about to join, and would immediately trigger another rebalance.
             Phase::Preparing { deadline } => {
                 deadline <= now
                     || classic.reserved_ids.is_empty()
@@ -179,12 +183,12 @@ impl ClassicHandler<'_> {
         self.begin_generation();
     }
 
-    /// Begins the next generation. The answers wait for the commit of the group's image, so no later coordinator gives
-    /// this generation to other members.
+    /// Begins the next generation. The responses wait until the group's state is committed, so no later coordinator can
+    /// reuse this generation for other members.
     fn begin_generation(&mut self) {
         let now = self.cx.now.monotonic;
         let classic = &mut self.group.classic;
-        // Generations are only compared for equality, so they may start again after 2^31.
+        // Generations are only compared for equality, so they can wrap around after 2^31.
         classic.generation = classic.generation.checked_add(1).unwrap_or(1);
         classic.protocol = classic.vote();
         if classic.has_members() {

@@ -1,4 +1,4 @@
-//! The requests of a member within its generation: sync, heartbeat, commit and leave.
+//! A member's requests within its generation: sync, heartbeat, commit and leave.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use corelog_api::kafka_group::classic::{
 use super::{Answer, Classic, ClassicHandler, Phase, Step};
 use crate::group::setbacks::Removal;
 
-/// Limit for the assignments of all members. Unlike subscriptions, they name each partition only once.
+/// Limit on the total size of all members' assignments. Unlike subscriptions, they list each partition only once.
 const ASSIGNMENTS_BYTES_MAX: usize = 4 << 20;
-/// The assignment of about 40 partitions.
+/// The size of an assignment of about 40 partitions.
 const SMALL_ASSIGNMENT_BYTES: usize = 192;
 
 impl ClassicHandler<'_> {
@@ -40,8 +40,8 @@ impl ClassicHandler<'_> {
             return Ok(Some(classic.synced(&id)));
         }
 
-        // Every member waits for the leader's assignments. The leader is parked first, so that it is answered with the
-        // others.
+        // Every member waits for the leader's assignments. The leader is parked first, so that it gets its response
+        // along with the others.
         let is_leader = id == classic.leader;
         if is_leader {
             self.check_assignments(&sync.assignments)?;
@@ -58,7 +58,8 @@ impl ClassicHandler<'_> {
         if bytes > ASSIGNMENTS_BYTES_MAX {
             return Err(ClassicError::GroupFull);
         }
-        // A group that has got its members must be able to finish its rebalance. So small assignments need no room.
+        // A group whose members were admitted must be able to finish its rebalance, so small assignments skip the
+        // memory check.
         let is_small = bytes <= self.group.classic.member_count() * SMALL_ASSIGNMENT_BYTES;
         let added_bytes = bytes.saturating_sub(self.group.classic.assignments_bytes);
         if !is_small && added_bytes > self.shared().room_for_members() {
@@ -67,7 +68,7 @@ impl ClassicHandler<'_> {
         Ok(())
     }
 
-    /// The answers wait for the commit of the image. So every later coordinator has the same assignments.
+    /// The responses wait until the group's state is committed, so every later coordinator has the same assignments.
     fn complete_generation(&mut self, assignments: Vec<MemberData>) {
         let classic = &mut self.group.classic;
         for MemberData { member, data } in assignments {
@@ -99,8 +100,8 @@ impl ClassicHandler<'_> {
         Ok(())
     }
 
-    /// Checks that a member may commit offsets, for any partition: the coordinator cannot know the owners. A member may
-    /// still commit while the group waits for it to join again.
+    /// Checks that a member may commit offsets. Any partition is allowed, because the coordinator cannot know the
+    /// owners. A member may still commit while the group waits for it to rejoin.
     pub fn admit_commit(&mut self, membership: &Membership) -> Result<(), ClassicError> {
         let id = self.group.classic.check_membership(membership)?;
         if self.group.classic.phase == Phase::Completing {
@@ -114,13 +115,14 @@ impl ClassicHandler<'_> {
         let classic = &mut self.group.classic;
         if classic.phase != Phase::Overdue {
             let member = classic.member(id);
-            // After a failover the deadline includes a grace. It must not fall below its lower bound, `deadline_min`.
+            // After a failover the deadline includes a grace period. Renewing must not move it below its lower bound,
+            // `deadline_min`.
             let renewed = self.cx.now.monotonic + member.session_timeout();
             member.session_deadline = member.session_deadline.max(renewed);
         }
     }
 
-    /// Kafka's tools also use this request to remove members whose partitions the coordinator assigns.
+    /// Kafka tools also use this request to remove members that use server-side assignment.
     pub(super) fn leave(&mut self, name: &MemberName) -> Result<(), ClassicError> {
         if !self.group.members.is_empty() {
             let name = name.instance.as_deref().unwrap_or(&name.id);

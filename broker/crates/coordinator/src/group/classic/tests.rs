@@ -1,4 +1,4 @@
-//! The rules of classic groups, with a journal that the tests can cut and replay.
+//! Tests the rules of classic groups, with a journal that the tests can truncate and replay.
 
 use corelog_api::kafka_group::classic::{
     Join, JoinKind, Joined, MemberData, Membership, Protocol, SyncAssignments,
@@ -29,7 +29,7 @@ const SESSION_MS: u64 = 10_000;
 const REBALANCE_MS: u64 = 60_000;
 const DELAY_MS: u64 = 3_000;
 
-/// A coordinator with one group. Each member id has a caller of its own.
+/// A coordinator with one group. Each member id has its own caller.
 #[derive(Default)]
 struct Scene {
     coordinator: Coordinator,
@@ -89,7 +89,7 @@ impl Scene {
         result
     }
 
-    /// Returns the answer, unless the request is still parked.
+    /// Returns the reply, or `None` if the request is still parked.
     fn ask(&mut self, id: &str, request: ClassicRequest) -> Option<ClassicReply> {
         self.call(|coordinator, cx, journal| {
             coordinator.handle_classic(cx, journal, caller(id), "g", request)
@@ -171,7 +171,7 @@ impl Scene {
         self.call(|coordinator, cx, journal| coordinator.sweep(cx, journal));
     }
 
-    /// Lets time pass, while one member sends a heartbeat each second.
+    /// Advances time while one member sends a heartbeat every second.
     fn pass_beating(&mut self, ms: u64, member: &MemberName, generation: i32) {
         for _ in 0..ms / 1_000 {
             _ = self.beat_as(member.clone(), generation);
@@ -384,7 +384,7 @@ fn fatal_answer_to_a_member_waits_for_a_new_record() {
     assert_eq!(scene.log.len(), before + 1);
 
     let mut scene = Scene::default();
-    // The member of a vanished group only has to join again, but its commit is fatal.
+    // If the group no longer exists, a heartbeat only makes the member rejoin, but an offset commit is a fatal error.
     let heartbeat = ConsumerHeartbeat { member: "a".into(), epoch: 1, ..Default::default() };
     let refused = scene.as_consumer(ConsumerRequest::Heartbeat(heartbeat));
     assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownMember), 0));

@@ -1,4 +1,4 @@
-//! The index of due times: its reads, its bound, and records that cannot be read for a while.
+//! Tests the due-time index: its reads, its size limit, and temporarily unreadable records.
 
 use super::*;
 
@@ -74,7 +74,7 @@ fn record_is_loaded_from_its_place_and_one_read_renews_the_places_of_a_moved_bat
 
     assert_eq!(run_for_an_hour(500), (vec![], 1));
     assert_eq!(run_for_an_hour(500), (vec![1], 0));
-    // The third record now lies where the second one was.
+    // The third record is now where the second one was.
     let moved = 500 - (batch.record_bytes().len() - 1) / 3;
     assert_eq!(run_for_an_hour(moved), (vec![2], 1));
     assert_eq!(run_for_an_hour(moved), (vec![3], 0));

@@ -1,4 +1,4 @@
-//! Leases across failovers, lost replies and deaths of workers.
+//! Tests leases across failovers, lost replies and worker crashes.
 
 use super::*;
 use crate::journal::JournalRecord;
@@ -19,7 +19,7 @@ fn forged_lease_of_many_offsets_is_not_decoded() {
     assert_eq!([1_000, 1_001, 1 << 60, 0].map(decodes), [true, false, false, false]);
 }
 
-/// Neither a failover nor a lost reply counts as a delivery, so the jobs survive a limit of one.
+/// Neither a failover nor a lost reply counts as a delivery, so the jobs survive a delivery limit of one.
 #[test]
 fn lease_and_its_answer_survive_failovers_and_a_lost_reply_does_not_count() {
     let mut rig = Rig::new(QueueSettings { deliveries_max: 1, ..QueueSettings::default() });
@@ -66,7 +66,7 @@ fn forgotten_revocation_is_not_taken_for_an_answer() {
     assert_eq!(rig.ack(0, first.id, AckAction::Accept), Some(LeaseEnd::Unknown));
 }
 
-/// Each worker takes all that it gets, and dies at offset 4.
+/// Each worker takes every record it is offered, and dies at offset 4.
 #[test]
 fn only_the_record_that_kills_its_workers_is_rejected() {
     for deliveries_max in [1, 2, 5] {

@@ -1,4 +1,4 @@
-//! Tests of one queue without a shard. This file has the rig that they share.
+//! Tests of one queue without a shard. This file contains their shared rig.
 
 mod delays;
 mod leasing;
@@ -35,7 +35,7 @@ struct Surroundings {
     now: Now,
     readable: Range<Offset>,
     journal: Journal,
-    /// `None`: more than any test needs.
+    /// `None` means more than any test needs.
     state_bytes: Option<usize>,
     record_bytes: Option<usize>,
 }
@@ -111,7 +111,7 @@ impl Rig {
         self.world.now.wall.0 += ms as i64;
     }
 
-    /// Serves one read. Returns false if the queue wants none.
+    /// Serves one read. Returns false if the queue has requested none.
     fn step(&mut self) -> bool {
         let cx = &mut self.world.cx();
         self.queue.refresh(cx, WORKERS);
@@ -148,12 +148,12 @@ impl Rig {
         grant
     }
 
-    /// Leases one record, detached. Returns its offset and its deliveries.
+    /// Takes a detached lease on one record. Returns its offset and delivery count.
     fn lease(&mut self) -> Option<(u64, u32)> {
         ids(&self.fetch(Fetcher::default(), 1)).pop()
     }
 
-    /// Returns the cause if the answer is refused.
+    /// Returns the cause if the acknowledgment is refused.
     fn ack(&mut self, offset: u64, lease: u64, action: AckAction) -> Option<LeaseEnd> {
         let ack =
             QueueAck { lease, first: Offset(offset), count: 1, action, ..QueueAck::default() };
@@ -188,7 +188,7 @@ impl Rig {
     }
 }
 
-/// Offsets and deliveries.
+/// Returns the offset and delivery count of each record.
 fn ids(grant: &Grant) -> Vec<(u64, u32)> {
     grant.records.iter().map(|record| (record.offset.0, record.deliveries)).collect()
 }

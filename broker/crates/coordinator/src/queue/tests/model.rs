@@ -8,7 +8,7 @@ use super::*;
 struct Model {
     settings: QueueSettings,
     jobs: Vec<Job>,
-    /// Offset and lease of the answers that have ended a lease.
+    /// Offset and lease of each acknowledgment that has ended a lease.
     answered: BTreeSet<(u64, u64)>,
 }
 
@@ -18,7 +18,7 @@ struct Job {
     state: State,
 }
 
-/// Retries sort before waiting records, and each by due time.
+/// Retries sort before waiting records. Within each kind, the order is by due time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Retrying(i64),
@@ -88,7 +88,7 @@ impl Model {
         true
     }
 
-    /// A new leader gives each lease its whole length.
+    /// A new leader restarts each lease with its full duration.
     fn restart_leases(&mut self, now: i64) {
         for job in &mut self.jobs {
             if let State::Leased { until, .. } = &mut job.state {
@@ -181,7 +181,7 @@ fn compare_with_model(seed: u64) {
                     );
                 }
             }
-            // The bucket is absent for a moment. Afterwards the order must hold again.
+            // The bucket is briefly unavailable. Afterwards the order must hold again.
             85 => {
                 rig.queue.set_reachable_start(Offset(random.below(model.jobs.len() as u64 + 1)));
                 (0..random.below(8)).for_each(|_| _ = rig.step());

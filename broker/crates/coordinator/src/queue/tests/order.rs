@@ -1,4 +1,4 @@
-//! The order of delivery by due time and by key, also with little memory.
+//! Tests delivery order by due time and by key, including when memory is tight.
 
 use corelog_base::io::random::Random;
 

@@ -1,4 +1,4 @@
-//! Starts on data directories that are new, known, foreign, copied or outdated.
+//! Tests startup on data directories that are new, known, foreign, copied or outdated.
 
 use super::*;
 use crate::disk::identity::{FILE, increase_age};
@@ -51,7 +51,7 @@ fn outdated_copy_of_a_directory_is_refused_unless_accepted() {
     let copy = fs::read(paths[1].join(FILE)).expect("written");
     increase_age(&numbered(&paths), &mut identity, 1).expect("older");
     assert_eq!(identity.age, 2);
-    // The broker ended between the updates of the two directories, before it reported the new age.
+    // The broker stopped between updating the two directories, before it reported the new age.
     fs::write(paths[1].join(FILE), &copy).expect("written");
     let known = identity_of(&paths, first, numbers()).expect("known");
     assert_eq!(known, identity);
@@ -85,9 +85,9 @@ fn broker_number_is_fixed_once_the_cluster_has_registered_it() {
     }
 }
 
-/// Puts the bytes of the identity into a new file, as a restore does.
+/// Copies the identity's bytes into a new file, as a restore does.
 fn copy_identity(from: &Path, to: &Path) {
-    // The clock of a file system is coarse: a file that is made at once may have the same birth time.
+    // File system clocks are coarse, so a file created immediately afterwards may have the same birth time.
     while identity::read(to).unwrap().is_none_or(|copy| copy.origin != Origin::Copy) {
         fs::create_dir_all(to.join(MANIFESTS)).unwrap();
         fs::copy(from.join(FILE), to.join("next")).unwrap();
@@ -177,7 +177,7 @@ fn directories_keep_their_numbers_when_others_come_and_go() {
     let (_root, paths) = folders(4);
     let start = |list: &[usize], is_lost: bool| {
         let list: Vec<PathBuf> = list.iter().map(|at| paths[*at].clone()).collect();
-        // The number of another disk does not give disk 1 up.
+        // Declaring a different disk lost does not abandon disk 1.
         let lost_disks = [if is_lost { 1 } else { 9 }].into_iter().collect();
         let expected = Expected { lost_disks, ..Expected::default() };
         establish(&list, expected, numbers()).map(|(_, directories)| directories)

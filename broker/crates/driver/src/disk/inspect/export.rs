@@ -16,7 +16,7 @@ use super::lane::{StoredEntry, ValidSegment};
 use crate::StartError;
 use crate::config::ConfigError;
 
-/// A record with the place that it had.
+/// A record and its original position.
 #[derive(Debug)]
 pub struct ExportedRecord<'a> {
     pub partition: u32,
@@ -24,11 +24,11 @@ pub struct ExportedRecord<'a> {
     pub record: Record<'a>,
 }
 
-/// Passes the records of a topic to `write`, those of each partition in the order of their offsets. Returns a sentence for
-/// each reason why records may be missing.
+/// Passes a topic's records to `write`, in offset order within each partition. Returns one sentence for each reason why
+/// records may be missing.
 ///
 /// # Errors
-/// A directory is in use or cannot be read, the topic is unknown, or `write` has failed.
+/// If a directory is in use or cannot be read, the topic is unknown, or `write` fails.
 pub fn export(
     directories: &[PathBuf],
     name: &str,
@@ -64,7 +64,7 @@ pub fn export(
         let starts = &inspection.lanes[&header.lane].log_starts;
         let start_of =
             |entry: &EntryHeader| starts.get(&entry.partition).copied().unwrap_or_default();
-        // The walk shows only the head of each batch.
+        // The scan yields only the beginning of each batch.
         let mut batches = Vec::new();
         let walked = segment.walk(
             &header,
@@ -80,7 +80,7 @@ pub fn export(
             },
         );
         batches.sort_by_key(|(_, _, position)| *position);
-        // A file that cannot be read to its end is among the damaged ones.
+        // A file that cannot be read to the end is already listed as damaged.
         let (_, Ok(file)) = (walked, File::open(&segment.path)) else { continue };
         for (partition, entry, position) in batches {
             let mut body = vec![0; entry.body_len as usize];

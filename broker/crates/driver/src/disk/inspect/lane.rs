@@ -1,5 +1,5 @@
-//! Reads the files of one lane with the walker of recovery. The newest segment comes first, since it says which older
-//! entries are superseded, durable or expired.
+//! Reads one lane's files with the scanner that recovery uses. The newest segment is read first, because it determines
+//! which older entries are superseded, durable or expired.
 
 use std::collections::BTreeMap;
 use std::fs::{
@@ -32,7 +32,7 @@ pub struct Segment {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub condition: Condition,
-    /// `None` if the file is no part of the log.
+    /// `None` if the file is not part of the log.
     pub valid: Option<ValidSegment>,
 }
 
@@ -40,13 +40,13 @@ pub struct Segment {
 #[derive(Clone, Copy, Debug)]
 pub struct ValidSegment {
     pub header: SegmentHeader,
-    /// The log was truncated at this LSN, so the segment's entries from here on are void.
+    /// The log was truncated at this LSN, so the segment's entries from here on are invalid.
     pub void_from: Lsn,
     /// The later segments prove that all entries below this LSN were fsynced.
     pub durable_end: Lsn,
 }
 
-/// An intact entry. Of a batch, `body` has only the beginning.
+/// An intact entry. For a batch, `body` holds only the beginning.
 #[derive(Debug)]
 pub struct StoredEntry {
     pub header: EntryHeader,
@@ -57,9 +57,10 @@ pub struct StoredEntry {
 #[derive(Debug)]
 pub enum Condition {
     Intact,
-    /// The file is no part of the log: a spare one, or one that the cleaner has replaced.
+    /// The file is not part of the log. It is either a spare or one that the cleaner has replaced.
     Unused,
-    /// A write from this position on is incomplete, and nothing attests that it was durable. A crash leaves this.
+    /// The write starting at this position is incomplete, and nothing shows that it was ever durable. This is normal
+    /// after a crash.
     Torn(u64),
     /// The first damage that was found.
     Damaged(String),
@@ -70,11 +71,11 @@ impl Segment {
         Self { path, file_bytes, live_bytes: 0, condition, valid: None }
     }
 
-    /// Reads the file, passes its intact entries to `visit`, and returns its commits. `durable_end`: as far as the
-    /// later segments attest it.
+    /// Reads the file, passes its intact entries to `visit`, and returns its write groups. `durable_end` is how far the
+    /// later segments prove the log to be durable.
     ///
-    /// A torn commit can have old record values in place of its entries (I34). So the entries of a commit whose digest
-    /// cannot be verified come last, and only if the commit turns out to have been durable.
+    /// A torn write group can contain old record values in place of its entries (I34). The entries of a write group
+    /// whose digest cannot be verified are therefore visited last, and only if it turns out to have been durable.
     pub fn walk(
         &self,
         header: &SegmentHeader,
@@ -130,7 +131,7 @@ impl Condition {
     }
 }
 
-/// Where a lane's files are, and whose they should be.
+/// Where a lane's files are, and who they should belong to.
 pub struct LaneFiles<'a> {
     pub directory: &'a Path,
     pub lane: LaneId,
@@ -153,14 +154,14 @@ pub struct Lane {
     pub partitions: BTreeMap<PartitionId, Usage>,
     /// Records of the metadata's Raft group. Only lane 0 has them.
     pub consensus: BTreeMap<Lsn, Vec<u8>>,
-    /// Highest epoch in the headers of the segments.
+    /// The highest epoch in the segment headers.
     pub accepted: Epoch,
     /// Highest epoch of an entry.
     pub last_epoch: Epoch,
     /// The end of the log.
     pub position: Position,
     pub log_starts: BTreeMap<PartitionId, Offset>,
-    /// Entries from this LSN on are void in the segments that remain to be read.
+    /// In the segments still to be read, entries from this LSN on are truncated.
     superseded_from: Lsn,
     /// Every entry below this LSN was durable.
     durable_end: Lsn,
@@ -169,7 +170,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// `metadata`: tells which partitions are deleted.
+    /// `metadata` determines which partitions are deleted.
     pub fn read(files: &LaneFiles<'_>, manifest: &Manifest, metadata: &State) -> io::Result<Self> {
         let mut lane = Self { superseded_from: Lsn(u64::MAX), ..Self::default() };
         let mut rewrites = 0;
@@ -270,7 +271,7 @@ impl Lane {
         }
     }
 
-    /// Checks that a segment's commits are intact and contiguous, and that they reach the next segment.
+    /// Checks that a segment's write groups are intact and contiguous, and that they reach the next segment.
     fn check(&mut self, header: &SegmentHeader, commits: &[WalkedCommit]) -> Condition {
         let attested =
             commits.iter().map(|commit| commit.durable_end).fold(header.durable_end, Lsn::max);
@@ -278,7 +279,8 @@ impl Lane {
         let epochs = commits.iter().map(|commit| Epoch(commit.epoch_last));
         self.last_epoch = epochs.fold(self.last_epoch, Epoch::max);
         let Some(first) = commits.first() else {
-            // The first segment of a start says where it begins. The loss of any other one shows in the segment before it.
+            // The first segment written after a startup records where it begins. The loss of any other segment is
+            // visible in the segment before it.
             let begin = header
                 .supersedes
                 .filter(|begin| *begin < self.first_lsn.unwrap_or(self.durable_end));
@@ -313,7 +315,7 @@ impl Lane {
     }
 }
 
-/// Lists the files by sequence, and the missing ones. Those that are part of the log come with their header.
+/// Lists the files in sequence order, including missing ones. Files that are part of the log come with their header.
 fn list(
     of: &LaneFiles<'_>,
     manifest: &Manifest,
@@ -366,7 +368,7 @@ fn list(
     Ok(files)
 }
 
-/// Lists the files of a replica that has left this directory.
+/// Lists the files of a replica that has moved out of this directory.
 pub fn unused_files(of: &LaneFiles<'_>) -> impl Iterator<Item = Segment> + use<> {
     let entries = fs::read_dir(of.directory.join(format!("lanes/{}", of.lane)))
         .into_iter()

@@ -1,4 +1,5 @@
-//! `corelogd inspect`: verifies the data directories of a stopped broker, and reports their use. Never writes to them.
+//! `corelogd inspect`: verifies the data directories of a stopped broker, and reports their space usage. Never writes
+//! to them.
 
 mod export;
 mod lane;
@@ -34,9 +35,9 @@ pub struct Inspection {
     lanes: BTreeMap<LaneId, FoundLane>,
     /// The directories with the files of replicas that the metadata places elsewhere.
     leftovers: BTreeMap<LaneId, DirectoryId>,
-    /// Highest id of a partition that any lane knows.
+    /// The highest partition id that any lane knows.
     last_partition: Option<PartitionId>,
-    /// Keep brokers away from the directories.
+    /// Prevents brokers from using the directories.
     #[allow(dead_code, reason = "held, not read")]
     locks: Vec<fs::File>,
 }
@@ -53,10 +54,10 @@ pub(crate) struct FoundLane {
 }
 
 impl Inspection {
-    /// Reads every segment. Topics have their names if the directory with the metadata is among `directories`.
+    /// Reads every segment. Topic names are available only if the metadata directory is among `directories`.
     ///
     /// # Errors
-    /// A directory is in use, cannot be read, or is no data directory. Damage is no error.
+    /// If a directory is in use, cannot be read, or is not a data directory. Damage is not an error.
     pub fn read(directories: &[PathBuf]) -> Result<Self, StartError> {
         let locks = directories.iter().map(start::lock).collect::<Result<Vec<_>, _>>()?;
         let (mut lanes, mut recovered) = (Vec::new(), None);
@@ -104,7 +105,7 @@ impl Inspection {
                 let reason = "the file is missing or unreadable, so lost segments may go unnoticed";
                 inspection.add_damaged(manifest_path(&files), Condition::Damaged(reason.into()));
             }
-            // A lane with one copy does not use the vote that it may have had.
+            // A single-replica lane does not use any vote that it may have had.
             if inspection.metadata.lane(id).is_none_or(LaneRecord::is_replicated) {
                 inspection.check_vote(&files, &manifest, &lane);
             }
@@ -158,7 +159,7 @@ impl Inspection {
             .is_some_and(|(lane, broker)| !lane.placement(broker).is_some_and(is_here))
     }
 
-    /// The metadata as far as it could be read, with the commands that may not have been committed.
+    /// As much of the metadata as could be read, including commands that may not have been committed.
     pub(crate) fn metadata(&self) -> &State {
         &self.metadata
     }
@@ -168,7 +169,7 @@ impl Inspection {
         self.leftovers.get(&lane).copied()
     }
 
-    /// Upper bound of the ids of the partitions in all lanes.
+    /// An upper bound on the partition ids in all lanes.
     pub(crate) fn partition_end(&self) -> PartitionId {
         self.last_partition.map_or(PartitionId(0), |last| PartitionId(last.0 + 1))
     }
@@ -191,7 +192,7 @@ impl Inspection {
         self.segments.push(Segment::new(path, file_bytes, condition));
     }
 
-    /// Checks the vote of a replica. The manifest of a lane with one copy has no promise.
+    /// Checks a replica's vote. A single-replica lane's manifest has no promise.
     fn check_vote(&mut self, files: &LaneFiles<'_>, manifest: &Manifest, lane: &Lane) {
         let path = files.directory.join(format!("votes/{}.vote", files.lane));
         let vote = match fs::read(&path) {

@@ -1,6 +1,6 @@
-//! The refusals that need the metadata, before a start or a recovery has written to the directories.
+//! Checks that need the metadata and must run before startup or recovery writes to the directories.
 //!
-//! Only the metadata has the cluster version: the identity is the same before and after `cluster upgrade`.
+//! Only the metadata records the cluster version, because `cluster upgrade` does not change the identity file.
 
 use std::path::PathBuf;
 
@@ -35,7 +35,7 @@ pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Resul
     Ok(())
 }
 
-/// Refuses to give up lost files while the bucket has a restore point, which may have their records.
+/// Refuses to abandon lost files while the bucket has a restore point, which may contain their records.
 pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError> {
     let found = find_metadata(paths)?;
     let record = found.as_ref().and_then(|(_, state)| state.bucket());
@@ -62,7 +62,7 @@ fn find_metadata(paths: &[PathBuf]) -> Result<Option<(PathBuf, State)>, StartErr
     }))
 }
 
-/// Includes the commands that are not known to be committed: the upgrade may be the last of them.
+/// Includes commands that are not known to be committed, because the upgrade may be the last of them.
 fn read_metadata(files: &LaneFiles<'_>) -> Option<State> {
     if let Some(recovered) = recover::read_any_metadata(files.directory).ok()? {
         return Some(recovered);

@@ -1,5 +1,5 @@
-//! Prepares the surviving lanes for the clients of the old cluster, as a restore does: gaps in the
-//! offsets, fenced producers, and groups without members. The crate `restore` has the reasons.
+//! Prepares the surviving lanes for the old cluster's clients in the same way as a restore: it adds offset jumps,
+//! fences producers, and removes group members. See the `restore` crate for the reasons.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,14 +24,14 @@ struct LocalLane {
     config: LogConfig,
 }
 
-/// Appends the gaps and the journals' changes to the lanes on this host.
+/// Appends the offset jumps and the journal changes to the lanes on this host.
 ///
-/// A repetition only adds further gaps. The ends of the lanes on other hosts are unknown, so a group's
-/// offsets in them stay. If those are beyond an end, they lie in its gap.
+/// Rerunning this only adds more offset jumps. The ends of lanes on other hosts are unknown, so a group's offsets in
+/// those lanes are left alone. If such an offset is beyond the end, it falls within the offset jump.
 pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Mended, StartError> {
     let metadata = plan.metadata();
 
-    // A group's offsets may lie in any lane, so all ends must be known before the first journal is mended.
+    // A group's offsets may refer to any lane, so all ends must be known before the first journal is patched.
     let mut bounds = BTreeMap::new();
     let mut homes = Vec::new();
     for lane in local_lanes(survivors, plan)? {

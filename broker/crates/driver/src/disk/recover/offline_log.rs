@@ -1,5 +1,5 @@
-//! Runs the log of one lane without a broker, on blocking file calls. The log recovers and appends as
-//! at a start with one copy, so a recovery needs no second writer of its format.
+//! Runs one lane's log without a broker, using blocking file I/O. The log recovers and appends just as a single-replica
+//! lane does at startup, so recovery needs no second writer for the log format.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -24,7 +24,8 @@ use crate::broker::random_u128;
 use crate::disk::identity;
 
 const READ_BYTES: u32 = 1 << 20;
-/// The log's time passes only while it waits without an order. After so much of it, the log is stuck.
+/// The log's clock advances only while the log is waiting with no request outstanding. After this much of that time, it
+/// is considered stuck.
 const WAIT_MAX: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +49,7 @@ pub struct OfflineLog {
 }
 
 impl OfflineLog {
-    /// Recovers the log. It removes no record while it is open.
+    /// Recovers the log. No records are removed while it is open.
     pub fn open(directory: &Path, config: LogConfig, wall: Wall) -> Result<Self, OfflineError> {
         let mut own = Self {
             log: Log::new(
@@ -70,13 +71,13 @@ impl OfflineLog {
         Ok(own)
     }
 
-    /// Adds the partition if the log lacks it. `None`: the log knows that it is deleted.
+    /// Adds the partition if the log lacks it. Returns `None` if the log knows that it was deleted.
     pub fn open_partition(&mut self, partition: PartitionId) -> Option<PartitionBounds> {
         self.log.open_partition(partition, Retention::default());
         self.log.partition(partition)
     }
 
-    /// Visits the intact batches of a partition that has none in the bucket.
+    /// Visits the intact batches of a partition that has no batches in the bucket.
     pub fn replay(
         &mut self,
         partition: PartitionId,
@@ -159,7 +160,7 @@ impl OfflineLog {
         call(log, &mut Io { now: *now, memory, disk_queue: orders, ops })
     }
 
-    /// Carries out the log's orders until it has an event.
+    /// Executes the log's I/O requests until it produces an event.
     fn next_event(&mut self) -> Result<LogEvent, OfflineError> {
         let deadline = self.now.monotonic + WAIT_MAX;
         loop {
@@ -213,7 +214,7 @@ impl OfflineLog {
             DiskOrder::Create { file, place, bytes } => {
                 let path = directory.join(&*place.path);
                 let mut created = options.create_new(true).open(&path)?;
-                // The broker may reuse the file, and counts on its space.
+                // The broker may reuse the file, and relies on its space being allocated.
                 io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
                 files.insert(file, (created, path));
             }

@@ -1,7 +1,8 @@
-//! The new cluster that some surveys lead to. A plan depends on nothing else, so every host finds the same one.
+//! Plans the new cluster from a set of surveys. The plan depends on nothing else, so every host computes the same one.
 //!
-//! The newest metadata is kept. Each lane stays on the survivor that has its longest intact log, as Raft compares logs.
-//! That log has every committed entry of the other intact ones. A damaged log is kept only if no whole one exists.
+//! The newest metadata is kept. Each lane stays on the survivor with the most up-to-date intact log, by Raft's
+//! comparison rule, and that log contains every committed entry of the other intact ones. A damaged log is kept only if
+//! no intact one exists.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -13,27 +14,27 @@ use corelog_restore::NewestPoint;
 use super::survey::{LaneCopy, Survey};
 use crate::config::ConfigError;
 
-/// Partitions that the report names for each lane.
+/// The most partitions that the report lists per lane.
 const NAMES_MAX: usize = 20;
 
-/// The new cluster's members, its metadata, and the place of each lane. `Display` reports the losses to the operator.
+/// The new cluster's members, metadata and lane placement. `Display` reports the losses to the operator.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// In the order of the old numbers. The new ones count from 1.
+    /// Sorted by old broker number. The new numbers count from 1.
     surveys: Vec<Survey>,
-    /// In the order of the lanes.
+    /// In lane order.
     choices: Vec<Choice>,
     metadata: State,
     /// No survivor's metadata knows the partitions from this id on, although lanes may have some.
     known_partition_end: PartitionId,
 }
 
-/// The place of one lane.
+/// The placement of one lane.
 #[derive(Debug)]
 struct Choice {
     lane: LaneId,
     replica: LaneReplica,
-    /// `None`: no survivor has the lane, so it starts empty.
+    /// `None` if no survivor has the lane, in which case it starts empty.
     copy: Option<LaneCopy>,
 }
 
@@ -63,7 +64,7 @@ impl Plan {
             choices.extend(choose(&surveys, lane.id, &choices));
         }
 
-        // A single broker is not registered.
+        // A standalone broker is not registered.
         let record = |(number, survey): (u32, &Survey)| {
             let (directories, version) = (survey.directories[..].into(), old.settings().version);
             BrokerRecord::awaited(BrokerId(number), survey.incarnation, directories, version)
@@ -99,7 +100,7 @@ impl Plan {
         self.choices.iter().any(|choice| choice.lane == lane && choice.copy.is_none())
     }
 
-    /// A line for each lane whose kept copy lacks entries that a restore point has.
+    /// One line for each lane whose chosen replica lacks entries that a restore point has.
     pub fn shortfalls(&self, point: &NewestPoint) -> Vec<String> {
         let mut lines = Vec::new();
         if self.known_partition_end < point.next_partition {
@@ -149,7 +150,7 @@ impl Plan {
         writeln!(f, "Each lane keeps its newest intact copy. The brokers delete the other ones.")
     }
 
-    /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is whole.
+    /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is intact.
     fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
         let mut is_whole = true;
         for Choice { lane, copy, .. } in &self.choices {
@@ -186,7 +187,8 @@ impl Plan {
     }
 }
 
-/// Chooses the survivor for a lane. Of equal ones, it is the one with the fewest lanes so far. `None` without survivors.
+/// Chooses the survivor for a lane, breaking ties in favor of the one with the fewest lanes so far. Returns `None` if
+/// there are no survivors.
 fn choose(surveys: &[Survey], lane: LaneId, earlier: &[Choice]) -> Option<Choice> {
     let rank = |(broker, survey): &(BrokerId, &Survey)| {
         let copy = survey.copy_of(lane);
@@ -240,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// A survivor of a cluster with four lanes. `logs`: lane, epoch and end of each of its copies.
+    /// A survivor of a cluster with four lanes. `logs` has the lane, epoch and end of each of its replicas.
     fn survey(number: u32, logs: &[(u32, u64, u64)]) -> Survey {
         let mut metadata = State::default();
         metadata.apply(&boot_command(&[&BrokerRecord::for_test(BrokerId(1), 1)], 4, 1));
@@ -270,7 +272,7 @@ mod tests {
 
     #[test]
     fn each_lane_keeps_its_newest_log_and_a_missing_one_is_reported() {
-        // Broker 2 has a longer tail of lane 1, from an epoch that has ended without it.
+        // Broker 2 has a longer tail in lane 1, but from an epoch that ended without that tail.
         let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
         let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
         fifth.metadata.apply(&Command::Upgrade { version: 2 });

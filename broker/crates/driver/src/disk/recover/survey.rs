@@ -1,4 +1,5 @@
-//! A *survey* says what one survivor has. It is small, so it can travel between hosts in place of the data.
+//! A survey summarizes what one surviving broker has. It is small, so it can be copied between hosts instead of the
+//! data.
 
 use std::path::Path;
 use std::{fs, io};
@@ -26,19 +27,19 @@ pub struct Survey {
     pub(super) directories: Vec<DirectoryId>,
     pub(super) metadata_directory: DirectoryId,
     pub(super) metadata: State,
-    /// Upper bound of the ids of the partitions in its lanes.
+    /// An upper bound on the partition ids in its lanes.
     pub(super) partition_end: PartitionId,
     pub(super) lanes: Vec<LaneCopy>,
 }
 
-/// A survivor's files of one lane.
+/// A survivor's files for one lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LaneCopy {
     pub lane: LaneId,
     pub directory: DirectoryId,
     /// The end of the log. The files of a former replica are not read, and count as the shortest log.
     pub position: Position,
-    /// False if the replica was still being copied, or had left.
+    /// False if the replica was still being copied, or had been moved away.
     pub is_complete: bool,
     pub is_damaged: bool,
 }
@@ -46,17 +47,17 @@ pub(super) struct LaneCopy {
 fields!(LaneCopy { lane, directory, position, is_complete, is_damaged });
 
 impl Survey {
-    /// Reads a file of [`Survivors::write_surveys`](super::Survivors::write_surveys).
+    /// Reads a file written by [`Survivors::write_surveys`](super::Survivors::write_surveys).
     ///
     /// # Errors
-    /// The file cannot be read, or is no survey.
+    /// If the file cannot be read or is not a survey.
     pub fn read(path: &Path) -> Result<Self, StartError> {
         let failed = |error| StartError::directory(path, "read the survey", error);
         let bytes = fs::read(path).map_err(failed)?;
         Self::decode(&bytes).map_err(|_| failed(io::ErrorKind::InvalidData.into()))
     }
 
-    /// Writes a file that only this user can read: the metadata has the verifiers of passwords.
+    /// Writes a file that only this user can read, because the metadata contains password verifiers.
     pub(super) fn write(&self, path: &Path) -> Result<(), StartError> {
         write_durably(path, &self.encode())
             .map_err(|error| StartError::directory(path, "write the survey", error))

@@ -1,4 +1,4 @@
-//! The survivors whose data directories are on this host: reads their files, and makes their surveys.
+//! Reads the files of the surviving brokers whose data directories are on this host, and builds their surveys.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -35,11 +35,11 @@ pub(super) struct Survivor {
 }
 
 impl Survivors {
-    /// Reads all files in the directories, which may be those of several brokers. Changes nothing.
+    /// Reads all files in the directories, which may belong to several brokers. Changes nothing.
     ///
     /// # Errors
-    /// A directory is in use, or a broker has no metadata. Or one of a broker's directories is not among them, unless
-    /// `accepts_lost_files` gives it up.
+    /// If a directory is in use or a broker has no metadata. Also if one of a broker's directories is missing from the
+    /// list, unless `accepts_lost_files` is set.
     pub fn read(paths: &[PathBuf], accepts_lost_files: bool) -> Result<Self, StartError> {
         let mut brokers: Vec<(Option<u128>, Vec<PathBuf>)> = Vec::new();
         for path in paths {
@@ -57,14 +57,14 @@ impl Survivors {
     /// Writes the survey of each broker into `folder`, and returns the files.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// If a file cannot be written.
     pub fn write_surveys(&self, folder: &Path) -> Result<Vec<PathBuf>, StartError> {
         identity::make_private_folder(folder)
             .map_err(|error| StartError::directory(folder, "make", error))?;
 
         let mut files = Vec::new();
         for Survivor { survey, .. } in &self.0 {
-            // A broker whose disk was replaced may survive twice.
+            // A broker whose disk was replaced may appear twice among the survivors.
             let name = format!("broker-{}-{:016x}.survey", survey.number, survey.incarnation.0);
             let file = folder.join(name);
             survey.write(&file)?;
@@ -77,7 +77,8 @@ impl Survivors {
         self.0.iter()
     }
 
-    /// Refuses to repeat a recovery with fewer brokers than it began with. The recovered brokers would wait for the missing ones for ever.
+    /// Refuses to rerun a recovery with fewer brokers than it began with, because the recovered brokers would wait
+    /// forever for the missing ones.
     pub(super) fn check_none_is_left_out(&self) -> Result<(), ConfigError> {
         for Survivor { holder, inspection, .. } in &self.0 {
             let planned = inspection.metadata().brokers().count();
@@ -97,7 +98,8 @@ impl Survivors {
         self.0.iter().find(|survivor| survivor.survey.incarnation == survey.incarnation)
     }
 
-    /// Replaces each survivor's survey by the equal one that all hosts share. The new cluster's id needs its nonce.
+    /// Replaces each survivor's survey with the equivalent one that all hosts share, because the new cluster's id is
+    /// derived from the shared survey's nonce.
     pub(super) fn adopt(&mut self, surveys: &[Survey]) -> Result<(), StartError> {
         for survivor in &mut self.0 {
             let own = surveys.iter().find(|survey| survey.has_same_findings(&survivor.survey));

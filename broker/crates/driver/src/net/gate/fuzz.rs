@@ -1,4 +1,5 @@
-//! The fuzz target of the gate: an input is all that a stranger sends on one connection. `broker/testing/fuzz` runs it.
+//! The gate's fuzz target. An input is everything that an unauthenticated client sends on one connection.
+//! `broker/testing/fuzz` runs it.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -20,7 +21,7 @@ use crate::net::tls::CIPHERTEXT_BYTES;
 // The bits of an input's first byte. Its second byte is the size of the pieces in which the rest is sent.
 const KAFKA: u8 = 1;
 const ALLOWS_PLAINTEXT: u8 = 2;
-/// The peer completes a real handshake, and encrypts each piece. No fuzzer could guess that far.
+/// The peer completes a real handshake and encrypts each piece, because no fuzzer could get that far by guessing.
 const ENCRYPTED: u8 = 4;
 /// With [`ENCRYPTED`]: only the first piece is encrypted, and the others are sent as they are.
 const THEN_RAW: u8 = 8;
@@ -117,7 +118,7 @@ fn read_to_end(stream: Stream) -> Vec<u8> {
     plaintext
 }
 
-/// The first inputs: a ClientHello, a preamble with and without TLS, and records that are not encrypted.
+/// The seed inputs: a ClientHello, a preamble with and without TLS, and unencrypted records.
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut hello = Vec::new();
     new_session().write_tls(&mut hello).expect("a ClientHello");

@@ -3,7 +3,7 @@
 //! ```text
 //! FirstByte ─┬─ TLS ──▶ ClientHello ──▶ Handshake (native: with the preamble) ──▶ Complete
 //!            └─ plaintext ──▶ PlainPreamble (native only) ──▶ Complete, if `security.plaintext_clients` allows it
-//! any failure ──▶ Failed: the peer has been told, and the gate waits for its close
+//! any failure ──▶ Failed: the peer has been notified, and the gate waits for its close
 //! ```
 
 use std::io::{
@@ -33,30 +33,30 @@ use crate::net::tls::{
     SocketWriter, Tls, first_record, is_still_trusted, process_record, send_records,
 };
 
-/// Most bytes that the gate reads from one connection.
+/// The most bytes that the gate reads from one connection.
 pub const INPUT_BYTES_MAX: usize = 32 << 10;
 
-/// Most bytes of one read. Bytes beyond the preamble are carried on to the shard.
+/// The most bytes per read. Any bytes beyond the preamble are passed on to the shard.
 const READ_BYTES: usize = 4 << 10;
 
-/// The answer to a native client without TLS.
+/// The response to a native client that connects without TLS.
 const NEEDS_PROFILE: &str = "this broker requires TLS and a login: set CORELOG_PROFILE to a profile, \
     such as admin.profile from `corelogd init`, or one from `corelog user add`";
 
-/// The log's reason for a Kafka client without TLS. Kafka's protocol has no way to tell the client.
+/// The reason logged for a Kafka client that connects without TLS. The Kafka protocol has no way to tell the client.
 const KAFKA_NEEDS_TLS: &str = "a Kafka client has connected without TLS: give it the settings from \
     `corelog user add --format librdkafka` or `--format java`";
 
 /// Result of advancing a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// Needs an event of the socket.
+    /// The handshake is waiting for a socket event.
     Waits,
-    /// Has succeeded or failed: `finish` tells which.
+    /// The handshake has succeeded or failed. `finish` reports which.
     Done,
 }
 
-/// Why a connection gets no shard.
+/// Why a connection is not handed to a shard.
 #[derive(Debug)]
 pub enum Rejection {
     /// The peer has closed without sending a byte, as port scanners, health checks and stopping brokers do.
@@ -64,7 +64,7 @@ pub enum Rejection {
     Because(String),
 }
 
-/// An accepted connection that may go on to a shard.
+/// An accepted connection that may be handed to a shard.
 #[derive(Debug)]
 pub struct Admitted {
     pub stream: Stream,
@@ -136,7 +136,7 @@ impl Wire {
         }
     }
 
-    /// Fails if the keyring has dropped the peer's certificate during the handshake.
+    /// Fails if the keyring stopped trusting the peer's certificate during the handshake.
     fn into_stream(self, keyring: &Keyring, secured: Secured) -> Result<Stream, Rejection> {
         if secured.trust_versions != keyring.trust_versions()
             && !is_still_trusted(&secured.session, keyring)
@@ -148,7 +148,7 @@ impl Wire {
     }
 }
 
-/// A TLS session, with the keyring's version from before it got its configuration.
+/// A TLS session, and the keyring version read just before the session was configured.
 #[derive(Debug)]
 struct Secured {
     session: Session,
@@ -178,7 +178,7 @@ enum State {
     PlainPreamble,
     ClientHello(Box<Acceptor>),
     Handshake(Box<Secured>),
-    /// `secured`: `None` without TLS.
+    /// `secured` is `None` without TLS.
     Complete {
         secured: Option<Box<Secured>>,
         shard: Option<ShardId>,
@@ -196,7 +196,7 @@ impl Inbound {
         &self.wire.socket
     }
 
-    /// The reason, if the handshake has failed and only waits for the peer's close.
+    /// The reason for the failure, if the handshake has failed and is only waiting for the peer to close.
     pub fn failure(&self) -> Option<&str> {
         match &self.state {
             State::Failed(Rejection::Because(reason)) => Some(reason),
@@ -204,7 +204,7 @@ impl Inbound {
         }
     }
 
-    /// Goes on as far as the socket allows.
+    /// Makes as much progress as the socket allows.
     pub fn advance(&mut self, keyring: &Keyring) -> Progress {
         loop {
             let result = match &mut self.state {
@@ -226,10 +226,11 @@ impl Inbound {
         }
     }
 
-    /// Tells TLS from plaintext. Neither a preamble nor a Kafka request of an allowed size starts like a TLS handshake.
+    /// Distinguishes TLS from plaintext. Neither a preamble nor a Kafka request of an allowed size starts like a TLS
+    /// handshake.
     fn read_first_byte(&mut self) -> io::Result<()> {
         let mut first = [0];
-        // The byte stays in the socket, since a shard reads a Kafka connection without TLS from its start.
+        // Only peek, because the shard reads a plaintext Kafka connection from its first byte.
         if recv(&self.wire.socket, &mut first, RecvFlags::DONTWAIT | RecvFlags::PEEK)?.0 == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -255,7 +256,7 @@ impl Inbound {
             let mut frame = Vec::new();
             ErrorReply::new(ErrorCode::AuthRequired, FrameKind::Hello as u8, NEEDS_PROFILE)
                 .encode(0, &mut frame);
-            // These are the first bytes of the connection: even the smallest send buffer takes them.
+            // These are the connection's first bytes, so they fit in even the smallest send buffer.
             _ = SocketWriter::new(&self.wire.socket).write(&frame);
             return Err(io::Error::other("a client or broker has connected without TLS"));
         }
@@ -263,7 +264,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Reads one record of the ClientHello. Its offered protocols choose the certificate, and the authority for the peer's.
+    /// Reads one record of the ClientHello. The protocols that it offers determine our certificate and the CA that
+    /// verifies the peer's.
     fn read_client_hello(&mut self, keyring: &Keyring) -> io::Result<()> {
         let State::ClientHello(acceptor) = &mut self.state else { return Ok(()) };
         self.wire.next_record(|mut record| {
@@ -302,7 +304,7 @@ impl Inbound {
         if session.is_handshaking() {
             return self.wire.exchange(session);
         }
-        // In TLS 1.2 the server has the last word.
+        // In TLS 1.2, the server sends the last handshake message.
         self.wire.send(session)?;
         let mut shard = None;
         if self.protocol == Protocol::Native {
@@ -370,12 +372,13 @@ fn named_shard(bytes: &[u8]) -> io::Result<Option<ShardId>> {
     }
 }
 
-/// The handshake of a connection to another broker. The preamble is sent only to a peer that has proved its number.
+/// The handshake on a connection to another broker. The preamble is sent only after the peer has proved its broker
+/// number.
 #[derive(Debug)]
 pub struct Outbound {
     wire: Wire,
     dial: Dial,
-    /// `None` until the first turn, since making the ClientHello is expensive too.
+    /// `None` until the job first runs, because building the ClientHello is expensive too.
     secured: Option<Box<Secured>>,
     failure: Option<Rejection>,
 }
@@ -389,7 +392,7 @@ impl Outbound {
         &self.wire.socket
     }
 
-    /// Goes on as far as the socket allows.
+    /// Makes as much progress as the socket allows.
     pub fn advance(&mut self, keyring: &Keyring) -> Progress {
         match self.run(keyring) {
             Ok(()) => {}

@@ -1,4 +1,5 @@
-//! The jobs of the gate: their bounds in number and time, their sockets' events, and their results for the shards.
+//! Manages the gate's jobs: their count and time limits, their socket events, and delivering their results to the
+//! shards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +29,7 @@ use crate::executor::command::{Command, ShardHandle};
 use crate::net::connections::Stream;
 use crate::net::dial_queue::Dial;
 
-/// Interval at which the gate ends late jobs, looks for changes of the keyring, and reports its rejections to the counters.
+/// How often the gate times out jobs, checks for keyring changes, and reports its rejections to the counters.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Timeout for dialing a broker and for verifying a login. It is short because neither waits for a slow client.
@@ -40,7 +41,7 @@ const WAKE: u64 = u64::MAX;
 const EVENTS_MAX: usize = 256;
 
 struct Job {
-    /// The shard that has ordered the job.
+    /// The shard that submitted the job.
     shard: usize,
     source: Source,
     begun_at: Instant,
@@ -85,7 +86,7 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// `wake`: becomes readable when [`Self::wait`] must return.
+    /// `wake` becomes readable when [`Self::wait`] must return.
     pub fn new(
         config: GateConfig,
         keyring: Arc<Keyring>,
@@ -147,7 +148,7 @@ impl Jobs {
         self.jobs.insert(number, job);
         self.by_source.insert(source, number);
         self.turns.push(source, number);
-        // Dials are never dropped, and take no room from clients: each shard bounds its own.
+        // Dials are never dropped and do not count against the limit for clients, because each shard bounds its own.
         if self.jobs.len() - self.by_source.count(Source::Dials) > self.config.jobs_max
             && let Some(oldest) = self.by_source.oldest_of_the_largest(self.turns.broker_hosts())
             && let Some(job) = self.remove(oldest)
@@ -161,13 +162,14 @@ impl Jobs {
         self.by_source.remove(job.source, number);
         self.turns.remove(job.source, number);
         if let Some(socket) = job.work.socket() {
-            // A socket that goes on to a shard would otherwise wake the gate for ever.
+            // A socket that is handed to a shard would otherwise keep waking the gate forever.
             _ = epoll::delete(&self.epoll, socket);
         }
         Some(job)
     }
 
-    /// Queues the jobs whose sockets have an event, and ends those that are late. Sleeps only if no job can run.
+    /// Queues the jobs whose sockets have an event, and times out those that are overdue. Sleeps only if no job can
+    /// run.
     pub fn wait(&mut self) -> io::Result<()> {
         let now = Instant::now();
         if now >= self.next_tick {
@@ -219,7 +221,7 @@ impl Jobs {
         }
     }
 
-    /// Runs the job whose turn it is, until it is complete or waits for its socket.
+    /// Runs the next job until it completes or has to wait for its socket.
     pub fn run_one(&mut self) {
         let Some(number) = self.turns.pop() else { return };
         let Some(job) = self.jobs.get_mut(&number) else { return };
@@ -251,7 +253,7 @@ impl Jobs {
         }
     }
 
-    /// Ends a job that is not complete.
+    /// Abandons an incomplete job.
     fn give_up(&mut self, job: Job, reason: &str) {
         match job.work {
             Work::Accept { peer, handshake } => {
@@ -276,7 +278,7 @@ impl Jobs {
         if matches!(admitted.transport, Transport::ClusterKey(KeyHolder::Broker(_))) {
             self.turns.add_broker_host(peer.ip());
         }
-        // A client may name any shard, or a shard number from a time when the broker had more shards.
+        // A client may send `ShardId::ANY`, or a shard number from when the broker had more shards.
         let named = admitted.shard.and_then(|shard| self.shards.get(usize::from(shard.0)));
         let Admitted { stream, protocol, transport, .. } = admitted;
         let command = Command::Admit { stream, protocol, peer, transport, handshake };

@@ -1,4 +1,5 @@
-//! The gate: the thread of a broker with a cluster key that does all expensive work for parties that have not logged in.
+//! The gate is the handshake thread of a broker with a cluster key. It does all the expensive work for unauthenticated
+//! peers.
 //!
 //! A TLS handshake takes 0.2 ms or more, and a password hash several milliseconds. On a shard, a flood of them would
 //! stall all requests.
@@ -8,9 +9,9 @@
 //! dial ── connected socket ──▶ │ gate │ ── Command::Dialed ───▶ the shard that has dialed
 //! Effect::Verify ────────────▶ └──────┘ ── Command::Verified ─▶ the shard that has asked
 //! ```
-//! A *job* is one of these three. `jobs` holds and bounds them, `turns` orders them, and `pace` limits their processor time.
-//! `handshake` is the state of one connection, and `passwords` remembers right passwords.
-//! The gate never decides who may do what: it only reports what was proved.
+//! Each of these three is a job. `jobs` holds and bounds them, `turns` schedules them, and `pace` limits their CPU
+//! time. `handshake` is the state of one connection, and `passwords` caches verified passwords. The gate never decides
+//! who may do what: it only reports what was proved.
 
 pub mod fuzz;
 mod handshake;
@@ -45,10 +46,10 @@ use crate::config::Config;
 use crate::executor::command::ShardHandle;
 use crate::process::periodic_thread::wait_finished;
 
-/// Most jobs at a time. Each holds a descriptor, and at most 32 KiB of input.
+/// The most concurrent jobs. Each holds a descriptor and at most 32 KiB of input.
 pub const JOBS_MAX: usize = 1024;
 
-/// Accepted sockets on their way to the gate. Further connections wait in the kernel.
+/// The most accepted sockets queued for the gate. Any more connections wait in the kernel.
 const ARRIVALS_MAX: usize = 64;
 
 /// Settings of the gate.
@@ -56,16 +57,16 @@ const ARRIVALS_MAX: usize = 64;
 pub struct GateConfig {
     /// [`JOBS_MAX`], or less on a host with few descriptors.
     pub jobs_max: usize,
-    /// Timeout of the handshake of an accepted connection.
+    /// The handshake timeout for an accepted connection.
     pub time_max: Duration,
     /// Whether clients may connect without TLS.
     pub plaintext_clients: bool,
-    /// Whether the gate runs on the cores of the shards, and so must limit itself.
+    /// Whether the gate runs on the shards' cores, and so must throttle itself.
     pub shares_cores: bool,
 }
 
 impl GateConfig {
-    /// `descriptors`: how many the process can spare for connections that have no shard yet.
+    /// `descriptors` is how many the process can spare for connections that are not on a shard yet.
     pub fn new(config: &Config, descriptors: usize) -> Self {
         Self {
             jobs_max: JOBS_MAX.min(descriptors),
@@ -84,7 +85,7 @@ pub struct Arrival {
     pub protocol: Protocol,
 }
 
-/// An order to the gate. A shard bounds the number of its orders itself.
+/// A request to the gate. Each shard bounds the number of its own requests.
 #[derive(Debug)]
 enum Order {
     Dial { shard: usize, socket: OwnedFd, dial: Dial },
@@ -92,7 +93,7 @@ enum Order {
     Stop,
 }
 
-/// Passes the jobs of one shard to the gate. Never blocks. Jobs are dropped once the gate has ended.
+/// Passes one shard's jobs to the gate. Never blocks. Jobs are dropped once the gate has exited.
 #[derive(Clone, Debug)]
 pub struct GateHandle {
     shard: usize,
@@ -121,7 +122,7 @@ impl GateHandle {
         Ok((Self { shard: 0, arrivals, orders, wake }, inbox))
     }
 
-    /// Orders the handshake of an accepted connection.
+    /// Submits an accepted connection for its handshake.
     ///
     /// # Errors
     /// Returns the arrival if the gate has not taken the earlier ones yet.
@@ -134,12 +135,12 @@ impl GateHandle {
         Ok(())
     }
 
-    /// Orders the handshake and the preamble of a connection to another broker.
+    /// Submits a connection to another broker for its handshake and preamble.
     pub fn dial(&self, socket: OwnedFd, dial: Dial) {
         self.order(Order::Dial { shard: self.shard, socket, dial });
     }
 
-    /// Orders the check of a password or a token.
+    /// Submits a password or token for verification.
     pub fn verify(&self, conn: Conn, peer: SocketAddr, credential: Box<Credential>) {
         self.order(Order::Verify { shard: self.shard, conn, peer, credential });
     }
@@ -163,7 +164,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Starts the thread. `shards`: the receivers of the results, by shard number.
+    /// Starts the thread. `shards` has the recipients of the results, indexed by shard number.
     pub fn start(
         config: GateConfig,
         keyring: Arc<Keyring>,
@@ -187,14 +188,14 @@ impl Gate {
         GateHandle { shard, ..self.handle.clone() }
     }
 
-    /// Closes all connections at the gate, and waits until `deadline` for the end of the thread.
+    /// Closes all connections at the gate, and waits until `deadline` for the thread to exit.
     pub fn end(self, deadline: Instant) {
         self.handle.order(Order::Stop);
         wait_finished(&self.thread, deadline);
     }
 }
 
-/// Waits for work, and runs one job. Returns false if the gate must end.
+/// Waits for work and runs one job. Returns false if the gate must exit.
 fn take_turn(inbox: &Inbox, jobs: &mut Jobs) -> bool {
     if let Err(error) = jobs.wait() {
         tracing::error!(%error, "the gate cannot wait for its sockets");
@@ -207,9 +208,9 @@ fn take_turn(inbox: &Inbox, jobs: &mut Jobs) -> bool {
     goes_on
 }
 
-/// Turns the messages of the shards into jobs. Returns false if the gate must end.
+/// Turns the shards' messages into jobs. Returns false if the gate must exit.
 fn take_messages(inbox: &Inbox, jobs: &mut Jobs) -> bool {
-    // The counter is reset first, so that no message comes unnoticed.
+    // Reset the counter first, so that no message goes unnoticed.
     _ = rustix::io::read(&*inbox.wake, &mut [0; 8]);
     // The limits keep a flood of messages from starving the jobs. A gate with jobs to run does not sleep.
     for order in inbox.orders.try_iter().take(JOBS_MAX) {

@@ -1,17 +1,17 @@
-//! Limits the processor time that strangers can take from a core that has a shard.
+//! Limits the CPU time that unauthenticated clients can take from a core that runs a shard.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::executor::core_sampler::cpu_time_ns;
 
-/// The paced work may use one part in this many of a core.
+/// Throttled work may use 1/N of a core, where N is this value.
 const SHARE: u32 = 4;
 
-/// Processor time that may be used without a pause after an idle time: enough for the links of a broker that starts.
+/// The CPU time that may be used in a burst after an idle period, enough to set up the links of a starting broker.
 const BURST: Duration = Duration::from_millis(50);
 
-/// A token bucket of processor time, which allows a quarter of a core. Several threads may share one.
+/// A token bucket of CPU time that allows a quarter of a core. Several threads may share one.
 #[derive(Debug)]
 pub struct Pace {
     /// The time at which all work so far is paid for.
@@ -25,8 +25,8 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Runs `work`, and charges the processor time that it has used. Before that, sleeps while the share is used up, or
-    /// else lets a shard on the same core run.
+    /// Runs `work` and charges the CPU time that it uses. Before that, it sleeps if the share is used up, and otherwise
+    /// yields to any shard on the same core.
     pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         match self.pause(Instant::now()) {
             Duration::ZERO => std::thread::yield_now(),
@@ -43,7 +43,7 @@ impl Pace {
         paid_at.saturating_duration_since(now + BURST * SHARE)
     }
 
-    /// Charges work of `used` processor time, which has ended `now`.
+    /// Charges `used` CPU time for work that finished at `now`.
     fn charge(&self, used: Duration, now: Instant) {
         let began = now.checked_sub(used).unwrap_or(now);
         let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Remembers the passwords of PLAIN that were right, so that a client's further connections cost no PBKDF2.
+//! Caches verified SASL PLAIN passwords, so that a client's later connections skip PBKDF2.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -7,15 +7,15 @@ use corelog_keys::random_bytes;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::{ExposeSecret, Secret};
 
-/// Passwords that are remembered. A further one replaces the oldest.
+/// The most passwords that are cached. Beyond this, a new one replaces the oldest.
 const PASSWORDS_MAX: usize = 4_096;
 
 /// A keyed hash of a password and of the verifier that it matches.
 type Fingerprint = [u8; 32];
 
-/// The successful checks. No entry becomes stale: each check brings the user's current verifiers.
+/// The successful checks. Entries never go stale, because each check supplies the user's current verifiers.
 pub struct KnownPasswords {
-    /// Random for each process, so the time of a lookup says nothing about a password.
+    /// Random per process, so that lookup timing reveals nothing about a password.
     key: Secret,
     known: HashSet<Fingerprint>,
     /// The same entries, oldest first.

@@ -1,4 +1,4 @@
-//! Tests of the gate's thread with real sockets, and of the connections that it passes on. The tests stand in for the shards.
+//! Tests the gate thread with real sockets, and the connections that it hands off. The tests stand in for the shards.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -122,7 +122,7 @@ impl Fixture {
         (client, Connection::new(stream))
     }
 
-    /// Returns the next command for a shard, other than a count of rejections.
+    /// Returns the next command for a shard, skipping rejection counts.
     fn next(&self, shard: usize) -> Command {
         let limit = Instant::now() + PATIENCE;
         loop {
@@ -162,7 +162,8 @@ impl Drop for Fixture {
     }
 }
 
-/// Reads as a shard does: waits for the socket only if the connection reports no input. `None`: it has ended.
+/// Reads like a shard, waiting for the socket only if the connection reports no input. Returns `None` if the connection
+/// has closed.
 fn read_some(connection: &mut Connection, target: &mut [u8]) -> Option<usize> {
     let scratch = &mut [0; CIPHERTEXT_BYTES];
     loop {
@@ -188,7 +189,7 @@ fn read_exactly(connection: &mut Connection, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns all that the gate sends before it closes. A reset counts as a close.
+/// Returns everything that the gate sends before it closes. A reset counts as a close.
 fn read_until_closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = stream.read_to_end(&mut bytes) {
@@ -205,7 +206,7 @@ fn pattern(len: usize) -> Vec<u8> {
 fn bytes_behind_the_preamble_reach_the_named_shard_through_targets_of_any_size() {
     let (fixture, data) = (Fixture::new(), pattern(600_000));
     let (mut client, mut connection) = fixture.open(&data[..20_000]);
-    // No further byte arrives, and so no event: all this must come from the buffers and the socket.
+    // No more bytes arrive, so there is no event either. All of this must come from the buffers and the socket.
     let mut received = read_exactly(&mut connection, 7);
     received.extend(read_exactly(&mut connection, 20_000 - 7));
     std::thread::scope(|scope| {
@@ -330,7 +331,7 @@ fn record_that_stays_incomplete_while_the_shard_reads_closes_its_connection() {
     let mut connections = Connections::default();
     let conn = connections.insert(connection);
     let mut unsent = Vec::new();
-    // Sends two records of one byte each, but for the last byte of the second.
+    // Sends two one-byte records, but holds back the last byte of the second.
     let mut send_more = |connections: &mut Connections, expected| {
         for _ in 0..2 {
             client.conn.writer().write_all(b"x").unwrap();
@@ -389,7 +390,7 @@ fn key_updates_with_hardly_any_data_between_them_end_the_connection() {
     }
 }
 
-/// Each byte of a ClientHello is a record of its own, and each byte of these is sent alone.
+/// Each byte of a ClientHello is a separate TLS record, and these records are sent one byte at a time.
 #[test]
 fn client_hello_in_fragments_of_one_byte_completes_the_handshake() {
     let fixture = Fixture::new();
@@ -405,7 +406,7 @@ fn client_hello_in_fragments_of_one_byte_completes_the_handshake() {
     assert_eq!(read_exactly(&mut Connection::new(fixture.admitted(0).0), 7), b"request");
 }
 
-/// No damaged ClientHello ends the gate's thread, or keeps its connection open.
+/// A damaged ClientHello never kills the gate thread, and its connection is always closed.
 #[test]
 fn damaged_client_hellos_are_closed_and_the_gate_goes_on() {
     let (fixture, mut random) = (Fixture::new(), Random::new(1));
@@ -480,7 +481,7 @@ fn plaintext_reaches_a_shard_unread_only_with_plaintext_clients() {
     }
 }
 
-/// The dialed address has a broker with another number, one with another key, and a server without TLS.
+/// Dials a broker with the wrong id, a broker with the wrong key, and a server without TLS.
 #[test]
 fn dialing_broker_gets_a_link_only_to_the_broker_with_its_key_and_the_wanted_number() {
     let key = new_key();

@@ -1,4 +1,4 @@
-//! The order in which the gate works: addresses take turns, so a flood from one address delays mostly itself.
+//! Schedules the gate's work round-robin by address, so that a flood from one address mostly delays only that address.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -6,17 +6,17 @@ use std::net::IpAddr;
 
 use corelog_api::address::Network;
 
-/// Hosts of brokers that are remembered. Above that, a new one replaces another.
+/// The most broker hosts that are remembered. Beyond this, a new one replaces another.
 const BROKER_HOSTS_MAX: usize = 1024;
 
-/// Items of a broker's host that do not count towards its size. A broker opens many links at once, and would otherwise
-/// be the largest source in a flood from many addresses.
+/// How many items from a broker's host are ignored when finding the largest source. A broker opens many links at once,
+/// and would otherwise be the largest source during a flood from many addresses.
 const BROKER_ITEMS_FREE: usize = 128;
 
 /// The party that work is accounted to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Source {
-    /// This broker, which dials other brokers.
+    /// This broker's own connections to other brokers.
     Dials,
     /// The remote side of a connection.
     Address(Network),
@@ -56,7 +56,7 @@ impl BySource {
         self.0.get(&source).map_or(0, BTreeSet::len)
     }
 
-    /// The oldest item of the address with the most. Among equal addresses, the oldest item of all.
+    /// The oldest item of the address that has the most items. If several addresses tie, the oldest item among them.
     pub fn oldest_of_the_largest(&self, broker_hosts: &BTreeSet<Source>) -> Option<u64> {
         let addresses = self.0.iter().filter(|(source, _)| **source != Source::Dials);
         let ranked = addresses.filter_map(|(source, numbers)| {
@@ -69,8 +69,8 @@ impl BySource {
 
 /// The items that have work to do.
 ///
-/// Brokers and clients alternate. So a broker links up during a flood from many addresses, and a flood from a broker's
-/// host does not lock out the clients.
+/// Brokers and clients are served alternately, so a broker can still connect during a flood from many addresses, and a
+/// flood from a broker's host does not lock out the clients.
 #[derive(Debug, Default)]
 pub struct Turns {
     ready: BySource,
@@ -116,7 +116,7 @@ impl Turns {
         self.brokers.is_empty() && self.clients.is_empty()
     }
 
-    /// Takes the oldest item of the source whose turn it is.
+    /// Takes the oldest item of the next source in round-robin order.
     pub fn pop(&mut self) -> Option<u64> {
         let is_broker =
             self.clients.is_empty() || !self.was_broker_last && !self.brokers.is_empty();

@@ -1,7 +1,8 @@
-//! ShareFetch and ShareAcknowledge. Both become fetches of queues, which acknowledge and lease in one commit.
+//! ShareFetch and ShareAcknowledge. Both are translated into queue fetches, which acknowledge and lease in one commit.
 //!
-//! A request runs in *rounds*. The first round has the acknowledgments. Each round leases from a few partitions that may have
-//! records. The response leaves after the first round with records. Until then the request waits for the session's watches.
+//! A request runs as a series of sub-fetches, the first of which carries the acknowledgments. Each sub-fetch leases
+//! from a few partitions that may have records. The response is sent after the first sub-fetch that returns records,
+//! and until then the request waits on the session's watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,16 +32,16 @@ use crate::translate::fetch::name_leader;
 use crate::translate::leaders::call_with_retries;
 use crate::{Broker, KafkaError, ShareSession, ids};
 
-/// A round leases from min(max records / 64, max bytes / 1 MiB) partitions: at least 1, and at most 8. A queue's reply has up
-/// to 1 MiB.
+/// A sub-fetch leases from min(max records / 64, max bytes / 1 MiB) partitions, clamped to between 1 and 8. A queue's
+/// reply holds up to 1 MiB.
 const RECORDS_PER_PARTITION_MIN: u32 = 64;
 const BYTES_PER_PARTITION: u32 = 1 << 20;
 const PARTITIONS_PER_ROUND_MAX: u32 = 8;
-/// Watches begin only when a request waits. Without any wait, a session would never look at an empty partition again.
+/// Watches start only when a request waits. Without any wait, a session would never check an empty partition again.
 const WAIT_MS_MIN: i32 = 1;
-/// Brokers lower this to their longest wait of a watch.
+/// Brokers clamp this to their maximum watch duration.
 const WATCH_MS: u32 = u32::MAX;
-/// Estimate of the heap bytes of a request's state for one partition, with its part of the response.
+/// Estimated heap bytes of a request's state per partition, including its part of the response.
 const PARTITION_BYTES: usize = 256;
 
 const NOT_LEASED: GroupFailure = GroupFailure::new(
@@ -59,22 +60,23 @@ struct SessionRequest<'a> {
     session: ShareSession,
     group: String,
     worker: u64,
-    /// The client's limit for the records of the response. It matters below 1 MiB, where a round has one partition.
+    /// The client's size limit for the records in the response. It matters only below 1 MiB, where a sub-fetch covers
+    /// one partition.
     bytes_max: u32,
-    /// The request closes the session, which ends its leases in all partitions.
+    /// Whether the request closes the session, which releases its leases in all partitions.
     is_closing: bool,
-    /// The client's names of the partitions that exist, and that it fetches or answers.
+    /// The client's names for the existing partitions that it fetches or acknowledges.
     names: BTreeMap<PartitionId, (TopicPartition, LaneId)>,
     /// The partitions from which this request may still lease.
     leasable: BTreeSet<PartitionId>,
-    /// The acknowledgments that are not sent yet, in parts that fit one fetch.
+    /// Unsent acknowledgments, split into parts that each fit in one fetch.
     acks: BTreeMap<PartitionId, Vec<Vec<QueueAck>>>,
     answers: BTreeMap<TopicPartition, PartitionResponse>,
-    /// A partition could not be served now. The client would ask for it again at once.
+    /// Whether a partition could not be served right now. The client would retry it immediately.
     is_held_up: bool,
 }
 
-/// The part of a response about one partition.
+/// One partition's part of a response.
 #[derive(Default)]
 struct PartitionResponse {
     lane: Option<LaneId>,
@@ -188,7 +190,8 @@ pub async fn share_acknowledge(
     }
 }
 
-/// The id under which queues know a member: FNV-1a of its member id, and never 0. All brokers must compute the same.
+/// The id by which queues identify a member: the FNV-1a hash of its member id, never 0. All brokers must compute the
+/// same value.
 fn worker_of(member: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     member.bytes().fold(0xcbf2_9ce4_8422_2325, step).max(1)
@@ -297,12 +300,13 @@ impl<'a> SessionRequest<'a> {
         self.session.lock().use_partitions(self.leasable.iter().filter_map(epoch_of), view.state());
     }
 
-    /// Runs rounds until one has leased records, no partition is left, or the time is over.
+    /// Runs sub-fetches until one leases records, no partition is left, or the deadline passes.
     async fn lease(&mut self, records_max: u32, bytes_max: u32, deadline: Monotonic) {
         self.bytes_max = bytes_max;
         let width = (records_max / RECORDS_PER_PARTITION_MIN).min(bytes_max / BYTES_PER_PARTITION);
         let width = width.clamp(1, PARTITIONS_PER_ROUND_MAX) as usize;
-        // The watches begin before the first round. Otherwise a partition that is never empty would hide new records in empty ones.
+        // Start the watches before the first sub-fetch. Otherwise a partition that is never empty would hide new
+        // records in the empty ones.
         self.begin_watches();
         loop {
             let chosen = self.fetchable(width);
@@ -318,7 +322,8 @@ impl<'a> SessionRequest<'a> {
                     self.broker.now().monotonic + Nanos::from_millis(RETRY_AFTER_MS.into());
                 return self.broker.wait(pause_end.min(deadline), || false).await;
             }
-            // A round without records takes no commit, so one pass over the partitions may exceed the time.
+            // A sub-fetch without records needs no commit, so one pass over the partitions is allowed to overrun the
+            // deadline.
             if self.broker.now().monotonic >= deadline && (!has_work_left || chosen.is_empty()) {
                 return;
             }
@@ -392,8 +397,8 @@ impl<'a> SessionRequest<'a> {
             acks.entry(partition).or_default();
         }
 
-        // A partition's acknowledgments may need several fetches. Only the last one leases or leaves, so that all of
-        // them are applied before.
+        // A partition's acknowledgments may need several fetches. Only the last one leases records or leaves the queue,
+        // so that all acknowledgments are applied first.
         let mut fetches = Vec::new();
         for (partition, mut parts) in acks {
             let new = |acks| QueueFetch {
@@ -445,7 +450,7 @@ impl<'a> SessionRequest<'a> {
         let is_stuck = match &result {
             Ok(reply) => {
                 self.session.lock().on_fetched(self.broker.now().monotonic, fetch, reply);
-                // The available record is isolated, or its read takes long.
+                // The available record is isolated, or is slow to read.
                 fetch.records_max > 0 && reply.records.is_empty() && reply.more
             }
             Err(refusal) => {
@@ -488,7 +493,7 @@ impl<'a> SessionRequest<'a> {
 
     async fn respond(self) -> ShareFetchResponse {
         let records = self.answers.values().flat_map(|answer| &answer.records);
-        // The records are counted already, and the batches and the response each have a copy.
+        // The records are already accounted for, but the batches and the response each hold a copy.
         self.broker.reserve(records.map(QueueRecord::heap_bytes).sum()).await;
 
         let view = self.broker.view();

@@ -41,7 +41,7 @@ async fn send_heartbeat(
         epoch: request.member_epoch,
         rack: request.rack_id.filter(|rack| !rack.is_empty()),
         topics: request.subscribed_topic_names,
-        // A member owns nothing, so it needs no time to release anything.
+        // A member owns no partitions, so it needs no time to release them.
         rebalance_timeout_ms: is_join.then_some(0),
         owned: is_join.then(Vec::new),
         client_id: shortened(broker.client_id(), CLIENT_TEXT_BYTES_MAX).to_owned(),

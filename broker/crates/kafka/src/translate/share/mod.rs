@@ -1,11 +1,12 @@
-//! Share groups (KIP-932). A share group is the queue with its name in each partition, and its members are workers.
+//! Share groups (KIP-932). A share group maps to the queue of the same name in each partition, and its members are
+//! workers.
 //!
 //! | file | subject |
 //! | --- | --- |
 //! | `members` | heartbeats and descriptions, at the group's coordinator |
 //! | `fetch` | ShareFetch and ShareAcknowledge, at the leaders of the partitions; `records` converts their contents |
-//! | `offsets` | the tools' requests about the start of the queues |
-//! | `queues` | the creation of the queues, and calls to leaders on other brokers |
+//! | `offsets` | admin requests about the queues' start offsets |
+//! | `queues` | queue creation, and calls to leaders on other brokers |
 
 mod fetch;
 mod members;
@@ -26,7 +27,7 @@ pub(super) use offsets::{
 use super::coordinator::GroupFailure;
 use crate::{Broker, KafkaError};
 
-/// Checks the client's right, and then the name.
+/// Checks the client's permission, then the name.
 fn check_group(broker: &Broker, operation: Operation, group: &str) -> Result<(), GroupFailure> {
     broker.require_group(operation, group)?;
     match is_queue_name(group) {

@@ -1,4 +1,5 @@
-//! The requests of tools about the start of a share group's queues. They reach the group's coordinator, which asks the leaders.
+//! Admin requests about the start offsets of a share group's queues. They are sent to the group coordinator, which
+//! queries the leaders.
 
 use corelog_api::Refusal;
 use corelog_api::kafka_group::{ConsumerReply, ConsumerRequest, ShareRequest};
@@ -27,12 +28,12 @@ use crate::translate::coordinator::{
 };
 use crate::{Broker, KafkaError, ids};
 
-/// The start offset and the lag of a partition without the queue.
+/// The start offset and lag reported for a partition that does not have the queue.
 const NO_QUEUE: i64 = -1;
-/// Estimate of the heap bytes of a response for one partition, with an error message.
+/// Estimated heap bytes of one partition's response, including an error message.
 const ANSWER_BYTES: usize = 256;
 
-/// Returns the topics of the group after the request.
+/// Returns the group's topics as they are after the request.
 async fn ask_for_topics(
     broker: &Broker,
     group: &str,
@@ -151,7 +152,7 @@ async fn describe_topic(
             Ok((partition.id, status))
         });
         match result {
-            // No member has reached this newer partition yet, so all its records wait.
+            // No member has reached this newer partition yet, so all its records are pending.
             Ok((partition, None)) if has_queue => match readable_offsets(broker, partition).await {
                 Ok(offsets) => {
                     answer.start_offset = offsets.start.0.cast_signed();
@@ -166,7 +167,7 @@ async fn describe_topic(
                 answer.start_offset = status.first_unfinished.0.cast_signed();
                 answer.lag = status.unfinished().cast_signed();
             }
-            // As in Kafka, an unknown partition only lacks its offset.
+            // As in Kafka, an unknown partition simply has no offset.
             Ok((_, None))
             | Err(GroupFailure { error: KafkaError::UNKNOWN_TOPIC_OR_PARTITION, .. }) => {}
             Err(failure) => (answer.error_code, answer.error_message) = error_of(Some(failure)),
@@ -265,7 +266,7 @@ pub async fn delete_share_group_offsets(
     let delete = async {
         check_group(broker, Operation::Delete, group)?;
         let view = confirmed_live_view(broker).await?.view;
-        // This removes nothing. It fails if the group has members or is no share group.
+        // This removes nothing, but fails if the group has members or is not a share group.
         ask_for_topics(broker, group, ShareRequest::RemoveTopics(Vec::new())).await?;
 
         broker.reserve(request.topics.len() * ANSWER_BYTES).await;
@@ -304,7 +305,7 @@ pub async fn delete_all_queues(broker: &Broker, group: &str) -> Result<(), Group
     if !is_queue_name(group) {
         return Ok(());
     }
-    // This removes nothing. It fails if the group has members or is no share group.
+    // This removes nothing, but fails if the group has members or is not a share group.
     let ids = match ask_for_topics(broker, group, ShareRequest::RemoveTopics(Vec::new())).await {
         Err(refusal) if refusal.code == ErrorCode::UnknownGroup => return Ok(()),
         result => result?,
@@ -321,7 +322,8 @@ async fn delete_queues(broker: &Broker, group: &str, topic: &Topic) -> Result<()
     let mut deletions = topic.partitions().map(|(partition, _)| {
         QueueRequest::Delete(QueueDelete { partition, queue: group.into(), forget: true })
     });
-    // Partition 0 goes first. While it has the queue, a worker would create a missing one at the beginning.
+    // Delete partition 0's queue first. As long as it exists, a worker would recreate a missing queue at the start of
+    // its partition.
     ask_queue(broker, deletions.next().ok_or(WRONG_REPLY)?).await?;
     ask_queues(broker, deletions).await.into_iter().try_for_each(|result| result.map(drop))?;
     ask_for_topics(broker, group, ShareRequest::RemoveTopics(vec![topic.id])).await?;

@@ -18,7 +18,7 @@ use crate::translate::leaders::call_leaders;
 use crate::translate::partitions::partition_error;
 use crate::{Broker, KafkaError};
 
-/// Sends requests that name one queue each to their leaders. Returns the status of each queue, if it exists.
+/// Sends each request, which names one queue, to that queue's leader. Returns the status of each queue that exists.
 pub async fn ask_queues(
     broker: &Broker,
     requests: impl Iterator<Item = QueueRequest>,
@@ -55,10 +55,11 @@ pub fn creation(partition: PartitionId, group: &str, settings: &QueueSettings) -
     QueueConfigure { partition, queue: group.into(), settings, ..QueueConfigure::default() }
 }
 
-/// Gives a topic the group's queue, unless its partition 0 has one. Returns the settings of the queue in that partition.
+/// Creates the group's queue in a topic, unless partition 0 already has it. Returns the settings of partition 0's
+/// queue.
 ///
-/// Partition 0 gets the queue last. So a queue that is missing afterwards is that of a newer partition, and must start at
-/// the beginning, as those of native workers do.
+/// Partition 0 gets the queue last. Any queue missing after that belongs to a newer partition and must start at the
+/// beginning, as native workers' queues do.
 pub async fn ensure_queues(
     broker: &Broker,
     group: &str,
@@ -77,7 +78,7 @@ pub async fn ensure_queues(
     let metadata = live.view.state();
     let topic = metadata.topic_with_id(topic.id).map_or(topic, |topic| topic);
 
-    // Only partition 0 would give a final refusal, and it comes last.
+    // Check up front, because only partition 0 would return a final error, and its queue is created last.
     if topic.settings.cleanup.policy == CleanupPolicy::Queue {
         broker.require_topic(Operation::Delete, &topic.name).or(Err(QUEUE_CREATION_DENIED))?;
     }
@@ -102,7 +103,7 @@ pub async fn ensure_queues(
     settings_of(ask_queue(broker, first_creation).await?).ok_or(WRONG_REPLY)
 }
 
-/// The offsets that a partition has.
+/// The range of offsets available in a partition.
 pub async fn readable_offsets(
     broker: &Broker,
     partition: PartitionId,
@@ -122,7 +123,7 @@ fn offsets_of(result: Result<Reply, Refusal>) -> Result<OffsetsAnswer, Refusal> 
     }
 }
 
-/// The first offset of a new queue in each partition. Leaders lower an offset to their high watermark.
+/// The start offset for a new queue in each partition. Leaders clamp the offset to their high watermark.
 async fn find_starts(
     broker: &Broker,
     partitions: &[PartitionId],
@@ -140,14 +141,14 @@ async fn find_starts(
     call_leaders(broker, &searches).await.into_iter().map(start_of).collect()
 }
 
-/// The error for a partition whose leader has refused a request about a queue.
+/// The error for a partition whose leader rejected a queue request.
 pub fn partition_failure(refusal: Refusal) -> GroupFailure {
     let error = match refusal.code {
-        // No retry would help, and a client shows only such an error to its application.
+        // Retrying would not help, and clients surface only non-retriable errors to the application.
         ErrorCode::InvalidConfig | ErrorCode::LimitReached | ErrorCode::Malformed => {
             KafkaError::INVALID_REQUEST
         }
-        // Java's share consumer knows no error for a timeout.
+        // The Java share consumer has no error code for a timeout.
         ErrorCode::DeadlineExceeded => KafkaError::NOT_LEADER_OR_FOLLOWER,
         code => partition_error(code),
     };

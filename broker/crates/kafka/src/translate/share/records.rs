@@ -1,4 +1,4 @@
-//! Converts Kafka's acknowledgments into those of a queue, and leased records into Kafka's batches.
+//! Converts Kafka acknowledgments into queue acknowledgments, and leased records into Kafka batches.
 
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::ids::Offset;
@@ -6,9 +6,9 @@ use corelog_protocol::message::{AckAction, QUEUE_RECORDS_MAX, QueueAck, QueueRec
 
 use crate::message::{AcknowledgementBatch, AcquiredRecords};
 
-/// The type of an acknowledged offset without a record. The broker leases no such offset.
+/// The acknowledgment type for an offset without a record. The broker never leases such an offset.
 const GAP: i8 = 0;
-/// Offsets of one partition that a request may acknowledge: as many as a queue can lease.
+/// Maximum number of offsets per partition that a request may acknowledge, which is as many as a queue can lease.
 const OFFSETS_MAX: i64 = 100_000;
 /// Kafka's clients give no reason.
 const REJECTION_REASON: &str = "rejected by a member of the share group";
@@ -17,7 +17,7 @@ const BATCH_BYTES_MAX: usize = 1 << 30;
 const BATCH_MAGIC: u8 = 2;
 const NO_LEADER_EPOCH: i32 = -1;
 
-/// Returns the acknowledgments of one partition, divided so that each part fits one fetch. `None` if they are invalid.
+/// Returns one partition's acknowledgments, split so that each part fits in one fetch, or `None` if they are invalid.
 pub fn queue_acks(batches: &[AcknowledgementBatch]) -> Option<Vec<Vec<QueueAck>>> {
     let mut parts: Vec<Vec<QueueAck>> = Vec::new();
     let mut next_offset = 0;
@@ -66,7 +66,7 @@ fn push_ack(acks: &mut Vec<QueueAck>, offset: Offset, action: AckAction) {
     }
 }
 
-/// The ranges of consecutive offsets with the same number of deliveries. The records must be sorted.
+/// The ranges of consecutive offsets with the same delivery count. The records must be sorted.
 pub fn acquired_ranges(records: &[QueueRecord]) -> Vec<AcquiredRecords> {
     let runs = records.chunk_by(|one, next| {
         one.offset.next() == next.offset && one.deliveries == next.deliveries
@@ -101,7 +101,8 @@ pub fn encode_batches(records: &[QueueRecord]) -> Vec<u8> {
         if !is_next || builder.push(&new).is_err() {
             finish_batch(&mut builder, base, &mut bytes);
             base = record.offset;
-            // A stored record fits an empty batch. Otherwise the client would see a gap, and the lease would expire.
+            // A stored record always fits in an empty batch. If it did not, the client would see a gap in the offsets
+            // and the lease would expire.
             _ = builder.push(&new);
         }
     }

@@ -1,5 +1,5 @@
-//! Reads below a partition's local start, where only the bucket has the records. `shelf` loads batches, and `search`
-//! looks up times. The crate `history` has the objects and their words.
+//! Reads below a partition's local start offset, where the records exist only in the bucket. `shelf` loads batches, and
+//! `search` does lookups by time. The objects themselves are defined in the `history` crate.
 
 mod search;
 mod shelf;
@@ -32,14 +32,14 @@ pub struct ReadFailure {
 #[derive(Debug, Default)]
 struct RecentFailure {
     failure: Option<(ReadFailure, Monotonic)>,
-    /// Tells the controller of a missing or damaged object, with the time of the read. It takes two
-    /// failures of the same kind in a row, and never comes from a bucket that is merely unavailable.
+    /// Notifies the controller of a missing or damaged object, with the time of the read. It is raised only after two
+    /// consecutive failures of the same kind, and never for a bucket that is merely unavailable.
     alarm: Option<(Alarm, Monotonic)>,
 }
 
 impl RecentFailure {
     fn record(&mut self, failure: ReadFailure, now: Monotonic) {
-        // A failure that raises no alarm clears the former one.
+        // A failure that raises no alarm clears the previous one.
         let is_repeated = self
             .failure
             .as_ref()
@@ -60,18 +60,18 @@ impl RecentFailure {
 pub struct BucketReads {
     shelf: Shelf,
     searches: Searches,
-    /// The index of the last read, with the time of that read. It keeps the cache of tables and pages.
+    /// The index used by the last read, with the time of that read. It holds the cached tables and pages.
     index: Option<(Index, Monotonic)>,
     recent: RecentFailure,
 }
 
 impl BucketReads {
-    /// When [`Self::advance`] has something to do, if only time passes.
+    /// The next time at which [`Self::advance`] has work to do, if no other event occurs.
     pub fn deadline(&self) -> Option<Monotonic> {
         self.shelf.deadline()
     }
 
-    /// A read that has failed within the last minute, and not before this time.
+    /// Returns a read that failed within the last minute, and no earlier than this time.
     pub fn failure_since(&self, time: Monotonic) -> Option<&ReadFailure> {
         self.recent.failure.as_ref().and_then(|(failure, at)| (*at >= time).then_some(failure))
     }
@@ -97,7 +97,7 @@ impl BucketReads {
         recent.expire(now);
     }
 
-    /// The history under the latest root. `None` if the log has no bucket.
+    /// Returns the remote log index for the latest root, or `None` if the log has no bucket.
     pub fn index(&mut self, config: &LogConfig, tail: &Tail, now: Monotonic) -> Option<Index> {
         let bucket = config.bucket.as_ref()?.bucket.clone();
         let image = tail.upkeep.tier.as_ref()?;
@@ -111,7 +111,7 @@ impl BucketReads {
         Some(index)
     }
 
-    /// As [`Self::index`], but `None` if the log is closing.
+    /// Like [`Self::index`], but returns `None` if the log is closing.
     fn index_for_read(&mut self, cx: &ReadContext<'_, '_>) -> Option<Index> {
         if cx.is_closing {
             return None;
@@ -120,7 +120,7 @@ impl BucketReads {
     }
 }
 
-/// Makes a job whose reads of the bucket count for `requester`, also those of catalogs.
+/// Creates a job whose bucket reads, including catalog reads, are charged to `requester`.
 fn charged_job<T>(
     bucket: Bucket,
     requester: Requester,

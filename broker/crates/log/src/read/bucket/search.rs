@@ -1,8 +1,7 @@
-//! Lookups by time below the local start. As with reads, the caller is told `Busy`, and gets the answer when it asks again.
-//! A lookup that finds nothing in the bucket goes on in the segments.
+//! Lookups by time below the local start offset. As with reads, the caller gets `Busy`, and receives the result when it
+//! retries. A lookup that finds nothing in the bucket continues in the local segments.
 //!
-//! An *extent* is one partition's batches in a *pack*, an object of the bucket. The *catalogs* list
-//! each extent with its latest times, so only a search by append time has to read packs.
+//! The catalogs list the latest times of each extent, so only a lookup by append time has to read packs.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +17,12 @@ use crate::read::timestamps::TimestampFilter;
 use crate::state::clock::{corrected_time, first_lsn_at};
 use crate::step::{Located, Lookup, Requester};
 
-/// Searches of a lane at once.
+/// Maximum number of concurrent lookups per lane.
 const SEARCHES_MAX: usize = 64;
-/// How long an answer is kept. Its caller may go on in the segments, and ask again several times.
+/// How long a result is kept. The caller may continue in the local segments and ask again several times.
 const ANSWER_LIFETIME: Nanos = Nanos::from_secs(5);
 
-/// A question about the offsets of a partition from `start` up to `end`, the local start.
+/// A query over a partition's offsets from `start` up to `end`, the local start offset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Question {
     partition: PartitionId,
@@ -35,7 +34,7 @@ struct Question {
 /// Times are in ms since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Goal {
-    /// Entries below `from` are older, whatever their append times say.
+    /// Entries below `from` count as older, regardless of their append times.
     AppendTime {
         time: i64,
         from: Lsn,
@@ -67,12 +66,12 @@ struct RunningSearch {
 #[derive(Debug, Default)]
 pub struct Searches {
     running: BTreeMap<Question, RunningSearch>,
-    /// Each answer with the end of its lifetime. `None`: the search has failed.
+    /// Each result with its expiry time. `None` means that the lookup failed.
     answers: BTreeMap<Question, (Option<Answer>, Monotonic)>,
 }
 
 impl BucketReads {
-    /// As [`crate::Log::offset_at_time`], below the local start. `at`: index of the partition.
+    /// Like [`crate::Log::offset_at_time`], below the local start offset. `at` is the partition's index.
     pub fn find_time(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -84,7 +83,7 @@ impl BucketReads {
         self.search_bucket(cx, at, start, Goal::AppendTime { time, from })
     }
 
-    /// As [`crate::Log::skip_by_timestamp`], below the local start.
+    /// Like [`crate::Log::skip_by_timestamp`], below the local start offset.
     pub fn skip_by_timestamp(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -156,13 +155,13 @@ impl Searches {
         !self.running.is_empty()
     }
 
-    /// Continues the searches, and drops old answers. Returns whether a search has ended.
+    /// Drives the lookups and drops expired results. Returns whether a lookup has finished.
     pub(super) fn advance(&mut self, now: Monotonic, recent: &mut RecentFailure) -> bool {
         self.answers.retain(|_, (_, until)| now < *until);
 
         let count_before = self.running.len();
         self.running.retain(|question, search| {
-            // Another client with the same question is told to ask again, and so begins its own search.
+            // Any other client with the same query is told to retry, and then starts its own lookup.
             if search.requester.has_left() {
                 return false;
             }
@@ -212,9 +211,8 @@ impl Question {
             && let Some(found) = index.find(self.partition, start, is_late).await?
         {
             let (extent, pack) = found.first();
-            // Skip a pack whose entries all lie below `from`: the clock has jumped back since, so
-            // they are older than their times say. Also skip a pack whose loss an operator has
-            // accepted.
+            // Skip a pack whose entries are all below `from`: the clock has jumped back since, so they are older than
+            // their times say. Also skip a pack whose loss an operator has accepted.
             if pack.end_lsn > from && !index.bucket().is_given_up(pack.object) {
                 let bytes =
                     pack.read(index.bucket(), index.folder(), self.partition, extent).await?;
@@ -243,19 +241,20 @@ impl Question {
         Ok(offset.filter(|offset| *offset < self.end))
     }
 
-    /// Also skips records if the catalogs prove that a later one has a higher timestamp.
+    /// Also skips records if the catalogs prove that a later record has a higher timestamp.
     async fn skip_to_highest(
         &self,
         index: &Index,
         time: i64,
     ) -> Result<Option<Offset>, BucketError> {
-        // The highest timestamp of all may be that of an expired record. The last extent then gives a lower bound.
+        // The highest timestamp overall may belong to an expired record. In that case, the last extent gives a lower
+        // bound.
         let of_all = index.latest(self.partition).await?;
         let last = index.find(self.partition, Offset(self.end.0 - 1), |_| true).await?;
         let of_last = last.map(|found| found.first().0.latest);
 
-        // Try the higher bound first. An extent that begins below `start` proves nothing, since its
-        // highest timestamp may belong to a record in front of `start`.
+        // Try the higher bound first. An extent that begins below `start` proves nothing, since its highest timestamp
+        // may belong to a record before `start`.
         for Times { timestamp, .. } in [of_all, of_last].into_iter().flatten() {
             let is_late = |times: Times| times.timestamp.0 >= timestamp.0.max(time);
             let found = index.find(self.partition, self.start, is_late).await?;

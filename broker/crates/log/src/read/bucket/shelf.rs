@@ -1,17 +1,15 @@
-//! Reads below the local start. A *load* brings some extents of a partition from the bucket, and leaves them on the shelf
-//! as a *chunk*. The reader is told `Loading` meanwhile, and asks again after [`LogEvent::Loaded`].
+//! Reads below the local start offset. A load fetches some of a partition's extents from the bucket, and stores them in
+//! the lane's read-ahead cache as a chunk. Meanwhile the reader gets `Loading`, and retries after [`LogEvent::Loaded`].
 //!
-//! So a load outlives the fetch that has begun it, but not its client, and even fetches that never wait make progress.
-//! While a reader goes on
-//! from chunk to chunk, each load is twice as large as the one before, and runs ahead of the reader.
+//! A load therefore outlives the fetch that started it, though not its client, so even fetches that never wait make
+//! progress. While a reader moves from chunk to chunk, each load is twice as large as the previous one and runs ahead
+//! of the reader.
 //!
-//! A chunk stays until it is read, or until its memory is needed. Only a reader without any batches may claim the memory
-//! of others. All further loads are *optional*, and give up if the memory is short.
+//! A chunk is kept until it has been read or its memory is needed. Only a reader without any batches may take memory
+//! from others. All other loads are optional, and are abandoned if memory is short.
 //!
-//! Every failure of the bucket is [`Read::Failed`], which readers repeat. Only an intact catalog, or an operator, says that offsets are lost.
-//!
-//! The *shelf* is the lane's cache of chunks. An *extent* is one partition's batches in a *pack*,
-//! an object of the bucket. A *catalog* indexes some packs, and the *root* lists the catalogs.
+//! Every bucket failure is reported as [`Read::Failed`], which readers retry. Only an intact catalog or an operator can
+//! declare offsets lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,28 +30,28 @@ use crate::step::{ColdSource, LoadId, LogEvent, Read, Requester};
 /// Size of a reader's first load, and of its largest one.
 const LOAD_BYTES_MIN: usize = 256 << 10;
 const LOAD_BYTES_MAX: usize = 8 << 20;
-/// Packs that one load reads from. Each needs a request.
+/// Maximum number of packs that one load reads from. Each needs a request.
 const LOAD_PACKS_MAX: usize = 16;
-/// Extents that one report of a loss covers. Each needs a request, since its pack may be back.
+/// Maximum number of extents that one loss report covers. Each needs a request, because its pack may have reappeared.
 const LOST_EXTENTS_MAX: usize = 1_024;
-/// Loads of a lane at once. Those of neighboring partitions share their requests.
+/// Maximum number of concurrent loads per lane. Loads for adjacent partitions share their requests.
 const LOADS_MAX: usize = 256;
-/// Partitions of a fetch whose loads are not optional, in each lane.
+/// Number of a fetch's partitions in each lane whose loads are not optional.
 const REQUIRED_PARTITIONS: usize = 2;
-/// How long a chunk stays after it was read to its end. A queue or a second consumer may read it again.
+/// How long a chunk is kept after it has been fully read, since a queue or a second consumer may read it again.
 const FINISHED_LIFETIME: Nanos = Nanos::from_secs(1);
-/// How long an unfinished and a finished chunk keep their memory from a waiting load.
+/// How long an unfinished and a finished chunk, respectively, are protected from eviction by a waiting load.
 const UNFINISHED_GRACE: Nanos = Nanos::from_secs(1);
 const FINISHED_GRACE: Nanos = Nanos::from_millis(100);
-/// How long a *spared* chunk keeps its memory. Its reader has come too late for the same chunk before.
+/// How long a chunk is protected from eviction if it was already evicted once before its reader came for it.
 const SPARED_TIME: Nanos = Nanos::from_secs(60);
 const SPARED_BYTES_MAX: usize = 2 << 20;
 /// A forgotten miss only costs its reader another load.
 const MISSES_MAX: usize = 1_024;
-/// How long readers get the error of a load, before it is tried again.
+/// How long readers get a failed load's error before the load is retried.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
-/// The loads and chunks of a lane, each under its partition and the offset that was asked for.
+/// A lane's loads and chunks, keyed by partition and requested offset.
 #[derive(Debug, Default)]
 pub struct Shelf {
     loads: BTreeMap<(PartitionId, Offset), RunningLoad>,
@@ -63,7 +61,7 @@ pub struct Shelf {
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
     /// The chunks that were dropped unread.
     misses: BTreeSet<(PartitionId, Offset)>,
-    /// When the next chunk gives its memory to a waiting load.
+    /// When the next chunk will be evicted for a waiting load.
     next_release: Option<Monotonic>,
 }
 
@@ -72,7 +70,7 @@ struct RunningLoad {
     id: LoadId,
     requester: Requester,
     need: Need,
-    /// Brings no chunk if it is optional and has given up.
+    /// Yields no chunk if the load is optional and was abandoned.
     job: Job<Result<Option<Chunk>, BucketError>>,
 }
 
@@ -82,7 +80,7 @@ enum Need {
     Optional,
 }
 
-/// Verified batches of one partition. It has all that exist from its key up to `end`.
+/// Verified batches of one partition: all that exist from the chunk's key up to `end`.
 #[derive(Debug)]
 struct Chunk {
     extents: Vec<(Extent, Bytes)>,
@@ -91,22 +89,22 @@ struct Chunk {
     aborted: Vec<AbortedRange>,
     /// The size that was asked for.
     load_bytes: usize,
-    /// Lies in the future while the chunk is spared.
+    /// In the future while the chunk is protected from eviction.
     used_at: Monotonic,
     progress: Progress,
     /// All batches below this offset have been read.
     read_end: Offset,
-    /// The reader takes a good part of this chunk, and so is likely to want the next one.
+    /// Whether the reader has consumed much of this chunk, and so is likely to want the next one.
     is_read_on: bool,
     memory: Permit,
 }
 
-/// How far the latest read of a chunk has come.
+/// How far the latest read of a chunk has progressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Progress {
     Unread,
     Begun,
-    /// A queue has taken a few batches out of it. That reader goes on at once, or never.
+    /// A queue has read a few batches from it. Such a reader continues either immediately or never.
     Probed,
     Finished,
 }
@@ -117,7 +115,7 @@ struct Load {
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
     limit: Offset,
-    /// The chunk of another reader begins here, and serves this reader too.
+    /// Another reader's chunk starts here, and can serve this reader too.
     next_chunk: Option<Offset>,
     bytes: usize,
     need: Need,
@@ -126,7 +124,7 @@ struct Load {
 }
 
 impl BucketReads {
-    /// The aborted transaction to which a batch on the shelf belongs. `head`: the batch's beginning.
+    /// The aborted transaction that a cached batch belongs to. `head` holds the start of the batch.
     pub fn aborted_range(
         &self,
         partition: PartitionId,
@@ -147,7 +145,7 @@ impl BucketReads {
         self.shelf.chunks_of(partition, Offset(u64::MAX)).any(|chunk| !chunk.aborted.is_empty())
     }
 
-    /// As [`crate::Log::read`], for an offset in the bucket.
+    /// Like [`crate::Log::read`], for an offset in the bucket.
     pub fn read(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -207,7 +205,7 @@ impl BucketReads {
 
     /// See [`crate::Log::load`].
     pub fn load(&mut self, cx: &ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Vec<LoadId> {
-        // These partitions have batches, or will get them. A fetch needs only a few such to make progress.
+        // These partitions have batches or will get them. A fetch needs only a few of them to make progress.
         let mut supplied_count = 0;
         for cold in fetch.partitions {
             let load = self.shelf.loads.get(&(cold.partition, cold.offset));
@@ -216,7 +214,7 @@ impl BucketReads {
                 self.shelf.take_up(cold.partition, cold.offset, cx.io.now.monotonic)
             {
                 supplied_count += 1;
-                // The reply had no room for the chunk's last batch.
+                // The reply had no space for the chunk's last batch.
                 if cold.found_bytes == 0 && chunk.progress == Progress::Finished {
                     chunk.progress = Progress::Begun;
                 }
@@ -245,7 +243,7 @@ impl BucketReads {
         loads
     }
 
-    /// Loads the successor of the chunk with this offset, if its reader is likely to want that.
+    /// Loads the chunk after the one containing this offset, if its reader is likely to want it.
     fn read_ahead(&mut self, cx: &ReadContext<'_, '_>, partition: PartitionId, offset: Offset) {
         let chunk = self.shelf.chunk_with(partition, offset);
         if let Some(&Chunk { end, load_bytes, .. }) = chunk.filter(|chunk| chunk.is_read_on)
@@ -255,9 +253,9 @@ impl BucketReads {
         }
     }
 
-    /// Begins a load, unless it runs already. Returns the load after which the reader asks again.
+    /// Starts a load unless it is already running. Returns the load after which the reader should retry.
     ///
-    /// `None`: the shelf has the chunk or its failure, or the load is optional and has no room.
+    /// Returns `None` if the chunk or its failure is already cached, or if the load is optional and memory is short.
     fn begin_load(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -277,7 +275,7 @@ impl BucketReads {
             return Some(running.id);
         }
         if self.shelf.loads.len() >= LOADS_MAX {
-            // The end of any load makes room for this one.
+            // This load can start as soon as any running load finishes.
             return self.shelf.loads.first_key_value().map(|(_, running)| running.id);
         }
 
@@ -290,7 +288,7 @@ impl BucketReads {
             return None;
         }
 
-        // A reader has up to two chunks, and leaves half of the shard's memory to the other lanes.
+        // A reader has up to two chunks, and half of the shard's memory is left for the other lanes.
         let shelf = &mut self.shelf;
         let share = index.bucket().read_bytes_max() / (2 * shelf.reader_count().max(1) + 2);
         load.bytes = bytes.min(share.clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX));
@@ -311,12 +309,12 @@ impl BucketReads {
         Some(id)
     }
 
-    /// The time since which the least recently used chunk waits for its reader.
+    /// The time since which the least recently used chunk has been waiting for its reader.
     pub fn unread_since(&self) -> Option<Monotonic> {
         self.shelf.chunks.values().map(|chunk| chunk.used_at).min()
     }
 
-    /// Drops that chunk, and returns its bytes.
+    /// Drops that chunk and returns its size.
     pub fn drop_unread(&mut self) -> usize {
         let oldest = self.shelf.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
         let Some((&key, chunk)) = oldest else { return 0 };
@@ -331,7 +329,7 @@ impl Shelf {
         self.next_release
     }
 
-    /// Continues the loads, and drops the chunks that are of no more use or must make way.
+    /// Drives the loads, and drops the chunks that are no longer useful or whose memory is needed.
     pub(super) fn advance(
         &mut self,
         now: Monotonic,
@@ -344,7 +342,7 @@ impl Shelf {
                 || now < chunk.used_at + FINISHED_LIFETIME
         });
 
-        // Another client may wait for such a load too. The event lets it begin its own.
+        // Another client may also be waiting for such a load. The event lets it start its own.
         let abandoned = self.loads.extract_if(.., |_, load| load.requester.has_left());
         events.extend(abandoned.map(|(_, load)| LogEvent::Loaded(load.id)));
 
@@ -356,7 +354,8 @@ impl Shelf {
             self.on_load_ended(key, now, result, recent);
         }
 
-        // One chunk goes at a time. Its memory wakes the waiting loads, and so leads here again if they need more.
+        // Evict one chunk at a time. Releasing its memory wakes the waiting loads, which brings us back here if they
+        // need more.
         let awaited = self.chunks.iter().take_while(|(_, chunk)| chunk.memory.is_awaited());
         self.next_release = None;
         match awaited.map(|(key, chunk)| (chunk.grace_end(), *key)).min() {
@@ -366,7 +365,7 @@ impl Shelf {
         }
     }
 
-    /// Drops a chunk for the sake of its memory.
+    /// Evicts a chunk to free its memory.
     fn displace(&mut self, key: (PartitionId, Offset)) {
         if self.chunks.remove(&key).is_some_and(|chunk| chunk.progress == Progress::Unread) {
             if self.misses.len() >= MISSES_MAX {
@@ -387,8 +386,8 @@ impl Shelf {
         match result {
             Ok(None) => {}
             Ok(Some(chunk)) => {
-                // A fetch with live records waits for no load. So under pressure a slow consumer would miss each of its
-                // chunks. The lane spares one small chunk at a time.
+                // A fetch that has live records does not wait for loads, so under memory pressure a slow consumer would
+                // miss every one of its chunks. The lane therefore protects one small chunk at a time from eviction.
                 let is_spared = self.misses.remove(&key)
                     && chunk.bytes() <= SPARED_BYTES_MAX
                     && self.chunks.values().all(|other| other.used_at <= now);
@@ -403,7 +402,7 @@ impl Shelf {
         }
     }
 
-    /// Ends all loads and drops all chunks, since the log closes.
+    /// Cancels all loads and drops all chunks when the log closes.
     pub fn clear(&mut self, events: &mut VecDeque<LogEvent>) {
         events.extend(self.loads.values().map(|load| LogEvent::Loaded(load.id)));
         self.loads.clear();
@@ -411,7 +410,7 @@ impl Shelf {
         self.next_release = None;
     }
 
-    /// The chunks of a partition that begin up to this offset, the last one first.
+    /// A partition's chunks that start at or before this offset, last one first.
     fn chunks_of(&self, partition: PartitionId, offset: Offset) -> impl Iterator<Item = &Chunk> {
         let chunks = self.chunks.range((partition, Offset(0))..=(partition, offset));
         chunks.rev().map(|(_, chunk)| chunk)
@@ -421,7 +420,7 @@ impl Shelf {
         self.chunks_of(partition, offset).find(|chunk| offset < chunk.end)
     }
 
-    /// The first offset from this one on at which a chunk or a load begins.
+    /// The first offset at or after this one at which a chunk or a load starts.
     fn next_start(&self, partition: PartitionId, offset: Offset) -> Option<Offset> {
         let later = (partition, offset)..=(partition, Offset(u64::MAX));
         let of_chunk = self.chunks.range(later.clone()).next().map(|((_, start), _)| *start);
@@ -429,12 +428,12 @@ impl Shelf {
         of_chunk.into_iter().chain(of_load).min()
     }
 
-    /// Estimate of the number of readers.
+    /// Estimated number of readers.
     fn reader_count(&self) -> usize {
         self.chunks.len() + self.loads.len()
     }
 
-    /// Returns the chunk with this offset, and drops the one that its reader has finished.
+    /// Returns the chunk containing this offset, and drops the chunk that its reader has finished.
     fn take_up(
         &mut self,
         partition: PartitionId,
@@ -442,7 +441,7 @@ impl Shelf {
         now: Monotonic,
     ) -> Option<&mut Chunk> {
         let keys = (partition, Offset(0))..=(partition, offset);
-        // An unfinished chunk in front of this offset belongs to a reader that is further behind.
+        // An unfinished chunk before this offset belongs to a reader that is further behind.
         let is_passed = |chunk: &Chunk| chunk.end == offset && chunk.progress == Progress::Finished;
         self.chunks.extract_if(keys.clone(), |_, chunk| is_passed(chunk)).for_each(drop);
 
@@ -454,7 +453,7 @@ impl Shelf {
 }
 
 impl Load {
-    /// `None` if the offset cannot be loaded now.
+    /// Returns `None` if the offset cannot be loaded now.
     fn new(
         cx: &ReadContext<'_, '_>,
         (partition, from): (PartitionId, Offset),
@@ -464,11 +463,11 @@ impl Load {
         let state = cx.partitions.get(partition)?;
         let transactions = &cx.tail.transactions;
 
-        // The load ends at the local start. If it stands in for offsets that are corrupt on the
-        // disk, it ends with those.
+        // The load ends at the local start offset. If it substitutes for offsets that are corrupt on disk, it ends
+        // where they end.
         let end = state.corrupt_end(from, cx.tail).unwrap_or(state.local_start_announced);
-        // It also ends at the last stable offset. Only a restore leaves an open transaction below
-        // the local start, and that transaction ends within moments.
+        // It also ends at the last stable offset. Only a restore leaves an open transaction below the local start
+        // offset, and that transaction ends within moments.
         let limit = end.min(transactions.stable_end(state));
         let aborted = transactions
             .aborted_in(partition)
@@ -526,17 +525,17 @@ impl Load {
             return Ok(None);
         }
         let memory = bucket.reserve_for_read(bytes).await;
-        // An operator can give up packs. A failure to read such a pack is *accepted* as a loss, and
-        // yields `None`, unless the bucket is merely unavailable.
+        // An operator can accept the loss of packs. A failure to read such a pack is treated as a loss and yields
+        // `None`, unless the bucket is merely unavailable.
         let reads = wanted.iter().map(async |(extent, pack)| {
             match pack.read(bucket, index.folder(), self.partition, extent).await {
                 Err(error) if bucket.is_accepted(pack.object, &error) => Ok(None),
                 read => read.map(|bytes| Some((**extent, bytes))),
             }
         });
-        // The chunk ends in front of the first lost extent, since a hole within it would pass for
-        // compaction. If the very first extent is lost, the chunk is empty and spans the loss.
-        // `serve` then reports that range as `MarkedLost`.
+        // The chunk ends before the first lost extent, since a hole within it would be mistaken for compaction. If the
+        // very first extent is lost, the chunk is empty and spans the loss. `serve` then reports that range as
+        // `MarkedLost`.
         let extents: Vec<_> =
             try_join_all(reads).await?.into_iter().map_while(|read| read).collect();
         let end = match extents.last() {
@@ -564,15 +563,15 @@ impl Load {
         }))
     }
 
-    /// The first offset from `end` on that is not lost. Consumers are told to go on there.
+    /// The first offset at or after `end` that is not lost. Consumers are told to resume there.
     async fn end_of_loss(&self, index: &Index, mut end: Offset) -> Result<Offset, BucketError> {
         let bucket = index.bucket();
         for _ in 0..LOST_EXTENTS_MAX {
             let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
             let (extent, pack) = found.first();
             let read = pack.read(bucket, index.folder(), self.partition, extent);
-            // The loss ends at a pack that is not given up, or whose read does not confirm the
-            // loss: the pack may be back, or the bucket unavailable.
+            // The lost range ends at a pack whose loss has not been accepted, or whose read does not confirm the loss,
+            // because the pack has reappeared or the bucket is unavailable.
             if !bucket.is_given_up(pack.object)
                 || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
             {
@@ -597,7 +596,7 @@ impl Chunk {
         }
     }
 
-    /// Copies about `bytes_max` of batches into the pool, from the one with this offset on.
+    /// Copies about `bytes_max` of batches into the buffer pool, starting with the batch that contains this offset.
     fn serve(
         &mut self,
         memory: &mut dyn Memory,
@@ -615,7 +614,7 @@ impl Chunk {
         let mut bytes = 0;
         let mut next = offset;
         for (header, entry) in batches.skip_while(|(header, _)| header.next_offset() <= offset) {
-            // Offsets that are missing below the compaction point were compacted. Above it they are lost.
+            // Missing offsets below the compaction offset were compacted. Those above it are lost.
             let lost_end = if header.base_offset > next.max(compacted_end) {
                 Some(header.base_offset)
             } else {
@@ -639,7 +638,8 @@ impl Chunk {
             return Read::MarkedLost { from: offset, to: self.end };
         }
 
-        // A reader that has entered in the middle does not finish the chunk. It was loaded for one that is further behind.
+        // A reader that started in the middle does not finish the chunk, because it was loaded for a reader that is
+        // further behind.
         if offset <= self.read_end {
             self.read_end = self.read_end.max(next);
         }

@@ -1,8 +1,7 @@
-//! [`ByAge`]: orders the slots of a table by their last use, in the whole table and for each owner.
+//! [`ByAge`] keeps the slots of the producer table in LRU order, both for the whole table and per owner.
 //!
-//! A *slot* is the index of an item in the table of producers, and its *owner* is the user or
-//! application that has created it. The first order finds the items that have been idle for a day.
-//! The second finds the item that an owner loses when the table is full.
+//! The table-wide order finds the producer entries that have been idle for a day. The per-owner order finds the entry
+//! that an account loses when the table is full.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +12,7 @@ use crate::state::owners::Owners;
 /// End of a list.
 const NONE: u32 = u32::MAX;
 
-/// Two doubly linked lists lead through each slot. So a batch moves its slot without a search.
+/// Each slot is in two doubly linked lists, so a new batch can move its slot without a search.
 #[derive(Debug, Default)]
 pub struct ByAge {
     all: List,
@@ -47,7 +46,7 @@ struct Links {
 }
 
 impl ByAge {
-    /// Adds a slot as the newest one. It was removed before, or follows all slots so far.
+    /// Adds a slot as the newest one. The slot must be a previously removed one, or the next after all existing slots.
     pub fn insert(&mut self, slot: u32, owner: &Account) {
         if slot as usize == self.list_of_slot.len() {
             self.list_of_slot.push(NONE);
@@ -138,7 +137,7 @@ impl List {
     fn link(&mut self, links: &mut [Links], slot: u32) {
         let older = std::mem::replace(&mut self.newest, slot);
         links[slot as usize] = Links { older, newer: NONE };
-        // `NONE` lies outside of `links`, so it finds no neighbor.
+        // `NONE` is out of bounds for `links`, so the lookup finds no neighbour.
         match links.get_mut(older as usize) {
             Some(before) => before.newer = slot,
             None => self.oldest = slot,

@@ -1,13 +1,14 @@
-//! Remembers which producers may have been evicted, in constant space. To *evict* a producer is to
-//! drop it from the full table. Its retry would then look like a first batch, and be stored twice.
-//! So the leader asks here before it appends the retry of an unknown producer.
+//! Tracks, in constant space, which producers may have been evicted from the full producer table. A retry from an
+//! evicted producer would look like a first batch and be stored twice, so the leader checks here before it appends a
+//! retry from an unknown producer.
 //!
-//! A producer's id begins with the time at which it was drawn. So the evicted ids lie in a few ranges, and the id of a
-//! new producer lies outside of them. A range may contain ids that were never evicted, but no evicted id is missing. So
-//! wrong clocks and random ids cost a retry its answer at worst, and never store a batch twice.
+//! A producer id begins with the time at which it was generated, so the evicted ids fall into a few ranges, and a new
+//! producer's id falls outside them. A range may contain ids that were never evicted, but no evicted id is missing. So
+//! at worst, wrong clocks and random ids leave a retry without a definite result; they never cause a batch to be stored
+//! twice.
 //!
-//! Ranges only grow, and the time in ids wraps around. So each day begins a new set of ranges, and a set is dropped when
-//! all its producers would have expired anyway.
+//! Ranges only grow, and the time in ids wraps around. So a new set of ranges is started each day, and a set is dropped
+//! when all its producers would have expired anyway.
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};
@@ -15,22 +16,23 @@ use corelog_protocol::ids::ProducerId;
 
 use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage, ProducersImage};
 
-/// Principals that are remembered as owners of evicted ids. With more, the retry of any sender may concern an evicted id.
+/// Maximum number of principals remembered as owners of evicted ids. Beyond that, any sender's retry may involve an
+/// evicted id.
 const OWNERS_MAX: usize = 32;
 
-/// Times are those of the table's own clock, in ms.
+/// All times are in ms, on the producer table's own clock.
 #[derive(Debug, Default)]
 pub struct Forgotten {
     /// Sets of evicted ids: at most two, oldest first.
     sets: Vec<ForgottenImage>,
-    /// Upper bound for the time of lost batches, whose producers are unknown.
+    /// Upper bound on the time of lost batches, whose producers are unknown.
     lost_time: Option<i64>,
-    /// The only principals that have owned the ids in `sets`. Empty: any sender may have.
+    /// The only principals that have owned the ids in `sets`. If empty, any sender may have owned them.
     owners: Vec<Account>,
 }
 
 impl Forgotten {
-    /// `time`: that of the producer's last batch.
+    /// `time` is the time of the producer's last batch.
     pub fn on_evicted(
         &mut self,
         producer: ProducerId,
@@ -38,9 +40,9 @@ impl Forgotten {
         time: i64,
         idle_ms_max: i64,
     ) {
-        // With the list of owners, a retry by any other user is known not to be an evicted one. The
-        // list helps only if it is complete, so it is emptied for an owner without a login, or for
-        // one too many. It then stays empty until all sets have expired.
+        // The owner list proves that a retry from any other user does not involve an evicted id. It helps only if it is
+        // complete, so it is cleared when an owner is unauthenticated or the list overflows. It then stays empty until
+        // all sets have expired.
         let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
         if are_owners_known && !self.owners.contains(owner) {
             if is_proved(owner) && self.owners.len() < OWNERS_MAX {
@@ -50,7 +52,7 @@ impl Forgotten {
             }
         }
 
-        // A set takes ids for one day. It can then expire while the second set takes the new ones.
+        // A set accepts ids for one day. It can then expire while the second set accepts the new ones.
         let is_over = |set: &ForgottenImage| set.first_time.saturating_add(idle_ms_max) < time;
         if self.sets.len() < 2 && self.sets.last().is_none_or(is_over) {
             let ranges = Vec::with_capacity(FORGOTTEN_RANGES_MAX + 1);
@@ -70,7 +72,7 @@ impl Forgotten {
         self.lost_time.is_some()
     }
 
-    /// Drops the knowledge of batches before `time`, which would have been forgotten by now anyway.
+    /// Drops the information about batches before `time`, which would have been forgotten by now anyway.
     #[inline]
     pub fn expire_before(&mut self, time: i64) {
         self.lost_time.take_if(|lost| *lost < time);
@@ -82,7 +84,7 @@ impl Forgotten {
         }
     }
 
-    /// False if it is certain that no batch of this producer was forgotten early.
+    /// Returns false only if no batch of this producer can have been forgotten early.
     pub fn may_contain(&self, producer: ProducerId, sender: &Account) -> bool {
         let may_be_owner =
             self.owners.is_empty() || self.owners.iter().any(|owner| !is_foreign(owner, sender));
@@ -95,7 +97,7 @@ impl Forgotten {
         &self.owners
     }
 
-    /// The sets and the time of lost batches, by a clock that is ahead by `ahead_ms`.
+    /// The sets and the time of lost batches, converted to a clock that is ahead by `ahead_ms`.
     pub fn export(&self, ahead_ms: i64) -> (Vec<ForgottenImage>, Option<i64>) {
         (shifted(&self.sets, ahead_ms), self.lost_time.map(|time| time.saturating_add(ahead_ms)))
     }
@@ -120,7 +122,7 @@ fn shifted(sets: &[ForgottenImage], by_ms: i64) -> Vec<ForgottenImage> {
     sets.iter().map(shift).collect()
 }
 
-/// Adds an id. If that makes too many ranges, joins the two that are closest to each other.
+/// Adds an id. If there are then too many ranges, merges the two closest ones.
 fn insert(ranges: &mut Vec<[u64; 2]>, id: u64) {
     let at = ranges.partition_point(|[_, last]| *last < id);
     if ranges.get(at).is_some_and(|[first, _]| *first <= id) {

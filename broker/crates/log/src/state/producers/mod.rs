@@ -1,28 +1,28 @@
-//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and
-//! partition the log remembers the last five batches, and so recognizes one that is sent again.
-//! That memory is a *pair*.
+//! Deduplicates batches, as Kafka does for idempotent producers (KIP-98). For each producer and partition, a producer
+//! entry remembers the last five batches, so that the log recognizes a retry.
 //!
-//! This state is a fold over the lane's batches in the order of LSNs. It is the same after a restart, after a
-//! truncation, and after the segments with those batches have expired, since the first entry of each segment carries it
+//! This state is derived from the lane's batches in LSN order. It is the same after a restart, after a truncation, and
+//! after the segments with those batches have expired, since the first entry of each segment carries it
 //! (`format/checkpoint.rs`).
 //!
-//! Two limits bound it. A producer is forgotten a day after its last batch to the partition. If the table is
-//! full, an account's new pair evicts its own longest idle one (`displaced_by` has the exception).
-//! Each leader writes the table's bound into its epoch start. So
-//! both rules depend on the log alone, and every replica forgets the same producers, whatever its settings are.
+//! Two limits bound the table. A producer is forgotten a day after its last batch to the partition. And if the table is
+//! full, an account's new producer entry evicts that account's least recently used one (see `displaced_by` for the
+//! exception). Each leader writes the table's size limit into its epoch start, so both rules depend on the log alone,
+//! and every replica forgets the same producers regardless of its settings.
 //!
-//! A pair belongs to the account that has written its first batch. The leader names that owner in an entry before the batch,
-//! or in the `Join` of its transaction. Principals that use the same id have a pair each (`ownership`).
+//! A producer entry belongs to the account that wrote its first batch. The leader names that owner in a log entry
+//! before the batch, or in the transaction's `Join`. Principals that use the same id get separate producer entries
+//! (`ownership`).
 //!
-//! The day is measured in append times, which come from the clocks of leaders, and one of these may be days ahead. So
-//! the time between two batches counts as half a day at most. No wrong clock makes a lane forget a producer that has
-//! just written.
+//! The day is measured in append times, which come from the leaders' clocks, and one of those may be days ahead. So the
+//! time between two batches counts as half a day at most, and a wrong clock cannot make a lane forget a producer that
+//! has just written.
 //!
-//! A retry from an evicted producer must not pass as a new batch. So a batch with sequence 0 that was sent before is
-//! `Unknown`, not `New`, if its producer may be among the evicted ones (`forgotten`).
+//! A retry from an evicted producer must not be mistaken for a new batch. So a retried batch with sequence 0 is
+//! `Unknown`, not `New`, if its producer may have been evicted (`forgotten`).
 //!
-//! For a Kafka client the shard appends an `Unknown` batch all the same. The fold takes any batch as the first one of its
-//! producer, so followers, recovery and checkpoints need no rule for that.
+//! For a Kafka client, the shard appends an `Unknown` batch anyway. The table accepts any batch as a producer's first,
+//! so followers, recovery and checkpoints need no special rule for this.
 
 mod by_age;
 mod forgotten;
@@ -52,13 +52,13 @@ pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
 use crate::step::ProducerInfo;
 
-/// Pairs with an open transaction that the search for one eviction passes over.
+/// Maximum number of producer entries with an open transaction that one eviction skips.
 const SPARED_MAX: usize = 64;
-/// A retry may still come for a batch of this age, in ms. Clients give up after 2 to 5 minutes by default.
+/// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
 const RECENT_MS: i64 = 15 * 60_000;
 
 impl KnownBatch {
-    /// The batch that `batch` describes, with the place where it was appended.
+    /// The batch that `batch` describes, with the position at which it was appended.
     pub fn new(
         batch: &ProducerInfo,
         lsn: Lsn,
@@ -75,20 +75,20 @@ impl KnownBatch {
         self.record_count == batch.record_count && batch.matches_crc(self.crc)
     }
 
-    /// The sequence that the producer's next batch has.
+    /// The sequence expected in the producer's next batch.
     fn next(&self) -> u32 {
         advance_sequence(self.sequence, self.record_count)
     }
 }
 
-/// How a batch relates to the earlier ones of its producer.
+/// How a batch relates to its producer's earlier batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DedupResult {
-    /// The next batch in sequence: to be appended.
+    /// The next batch in sequence, which should be appended.
     New,
-    /// The batch was appended before, here.
+    /// The batch was already appended, at this position.
     Duplicate(KnownBatch),
-    /// The batch was appended before, but too many have followed to say where.
+    /// The batch was already appended, but so many have followed that its position is forgotten.
     DuplicateForgotten,
     /// The sequence belongs to a different batch.
     Mismatch,
@@ -104,27 +104,27 @@ pub enum DedupResult {
 #[derive(Debug)]
 struct Producer {
     pair: Pair,
-    /// Time of the last batch by the clock [`Producers::now`], in ms.
+    /// Time of the last batch on the [`Producers::now`] clock, in ms.
     time: i64,
 }
 
-/// Size of a lane's table, in pairs of producer and partition.
+/// Size of a lane's producer table, which has one entry per producer and partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerCounts {
     pub remembered: usize,
     pub remembered_max: usize,
-    /// Pairs that were forgotten early because the table was full, since the log was opened.
+    /// Producer entries evicted from the full table since the log was opened.
     pub evicted: u64,
     /// Append time of the batch that caused the latest eviction, in ms since the Unix epoch.
     pub last_eviction: Option<i64>,
 }
 
-/// The producers of a lane.
+/// A lane's producer table.
 #[derive(Debug)]
 pub struct Producers {
-    /// The last part is the index of the pair's slot.
+    /// The last element is the producer entry's slot index.
     by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
-    /// Pairs beyond the first one of their partition and id.
+    /// Number of producer entries beyond the first for the same partition and id.
     shared_count: usize,
     slots: Slots<Producer>,
     by_age: ByAge,
@@ -161,7 +161,7 @@ impl Producers {
         }
     }
 
-    /// Applies the bound in an epoch start or a checkpoint. 0 leaves it as it is.
+    /// Applies the size limit from an epoch start or a checkpoint. 0 leaves the limit unchanged.
     pub fn set_count_max(&mut self, count_max: u32) {
         let count_max = (count_max as usize).min(PRODUCERS_MAX);
         if count_max == 0 || count_max == self.count_max {
@@ -186,7 +186,8 @@ impl Producers {
         }
     }
 
-    /// Batches were lost. `append_time` is an upper bound for theirs, in ms since the Unix epoch.
+    /// Called when batches were lost. `append_time` is an upper bound on their append times, in ms since the Unix
+    /// epoch.
     pub fn on_lost(&mut self, append_time: i64) {
         self.forgotten.on_lost(append_time.saturating_sub(self.skipped_ms()));
     }
@@ -196,7 +197,7 @@ impl Producers {
         self.forgotten.has_lost_batches()
     }
 
-    /// False if it is certain that no batch of this producer was forgotten early.
+    /// Returns false only if no batch of this producer can have been forgotten early.
     pub fn may_have_forgotten(&self, producer: ProducerId, sender: &Account) -> bool {
         self.forgotten.may_contain(producer, sender)
     }
@@ -226,8 +227,7 @@ impl Producers {
         self.by_key.len()
     }
 
-    /// Compares a batch with the remembered ones. `sent_before`: the producer has sent it before, so the log may
-    /// already have it.
+    /// Compares a batch with the remembered ones. `sent_before` marks a retry, which the log may already contain.
     pub fn deduplicate(
         &self,
         batch: &ProducerInfo,
@@ -236,7 +236,7 @@ impl Producers {
     ) -> DedupResult {
         let is_first = batch.sequence == 0;
         let Some(at) = self.find(batch.partition, batch.producer, sender) else {
-            // Without a record of the producer, only its first batch can be known to be new.
+            // Without a producer entry, only the producer's first batch can be known to be new.
             let may_be_forgotten =
                 sent_before && self.forgotten.may_contain(batch.producer, sender);
             return if is_first && !may_be_forgotten {
@@ -271,7 +271,8 @@ impl Producers {
             return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
         }
 
-        // The batch is neither the next one nor a remembered one. It lies ahead of those, before them, or inside one.
+        // The batch is neither the next one nor a remembered one, so its sequence is ahead of the remembered batches,
+        // before them, or inside one.
         if !is_behind(batch.sequence, last.next()) {
             return DedupResult::Gap;
         }
@@ -282,8 +283,9 @@ impl Producers {
         }
     }
 
-    /// Compares a batch that the producer has sent before under another epoch and sequence (`former`), and now sends
-    /// under a later epoch. Both are checked in one step, so that no copy under the former sequence can get in between.
+    /// Checks a batch that the producer first sent under another epoch and sequence (`former`), and is now resending
+    /// under a later epoch. Both are checked in one step, so that a copy with the former sequence cannot be appended
+    /// between the two checks.
     pub fn deduplicate_resequenced(
         &self,
         batch: &ProducerInfo,
@@ -293,8 +295,8 @@ impl Producers {
         let own = self.find(batch.partition, batch.producer, sender);
         let known = own.map(|at| &self.slots[at].pair);
         let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
-            // The producer is unknown, or has already written in the later epoch. That epoch's first batch was checked
-            // as below.
+            // The producer is unknown, or has already written in the later epoch, whose first batch went through the
+            // check below.
             return self.deduplicate(batch, true, sender);
         };
         match deduplicate_previous(producer, batch, former) {
@@ -354,15 +356,15 @@ impl Producers {
         self.by_age.touch(at);
     }
 
-    /// Evicts from a full table, for a new pair of `writer`. A table with owners may exceed its
-    /// bound by an *overdraft*, so that one account does not take another one's recent pairs.
+    /// Evicts from a full table to make space for a new producer entry of `writer`. A table with owners may exceed its
+    /// limit by an overdraft, so that one account does not evict another account's recent entries.
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
-        // `name_bytes` is 0 if no pair has a known owner. Such a table just evicts its oldest pair.
+        // `name_bytes` is 0 if no producer entry has a known owner. Such a table simply evicts its oldest entry.
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
         let mut count_max = self.count_max;
         if has_owners {
-            // One eviction makes room for the new pair. A second one shrinks a table that is still
-            // at or above its bound.
+            // One eviction makes space for the new producer entry. A second one shrinks a table that is still at or
+            // above its limit.
             for _ in 0..2 {
                 if let Some(displaced) = self.displaced_by(writer) {
                     self.evict_idle(SPARED_MAX, transactions, |by_age| {
@@ -373,28 +375,29 @@ impl Producers {
             count_max = with_overdraft(count_max);
         }
 
-        // The bound holds in any case, if need be at the cost of a pair with an open transaction.
+        // Always enforce the limit, even if that evicts a producer entry with an open transaction.
         if self.len() >= count_max {
             self.evict_idle(self.len(), transactions, ByAge::oldest);
         }
         self.evict_down_to(count_max - 1);
     }
 
-    /// The account that loses a pair for a new one of `writer`. `None`: the table has room.
+    /// The account that loses a producer entry when `writer` adds one. Returns `None` if the table has space.
     fn displaced_by(&self, writer: &Account) -> Option<Account> {
         if self.len() < self.count_max {
             return None;
         }
         let owners = self.by_age.owners();
-        // The candidate is an account with more than twice the writer's pairs, or else the writer.
-        // It loses its oldest pair if that is too old for a retry.
+        // The candidate is an account with more than twice as many producer entries as the writer, or else the writer.
+        // It loses its oldest entry if that entry is too old to see a retry.
         let displaced = owners.displaced_by(writer);
         let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
         if self.now.saturating_sub(oldest.time) > RECENT_MS {
             return Some(displaced);
         }
 
-        // Many departed clients can fill the table, none of them large. A small writer needs its live pairs more than they do.
+        // The table can fill up with many small clients that are long gone. A small writer needs its live producer
+        // entries more than they do.
         if displaced == *writer {
             let idlest = self.by_age.oldest()?;
             let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
@@ -406,15 +409,16 @@ impl Producers {
             });
         }
 
-        // The other account's oldest pair may still get a retry, so the table grows into its
-        // overdraft first (`None`). Once that is used up, a small writer takes the other account's
-        // pair, and a large one loses its own.
+        // The other account's oldest producer entry may still see a retry, so the table first grows into its overdraft
+        // (`None`). Once the overdraft is used up, a small writer evicts the other account's entry, and a large writer
+        // evicts its own.
         let is_small = owners.held_by(writer) <= self.count_max / 16;
         let is_overdrawn = self.len() >= with_overdraft(self.count_max);
         is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
     }
 
-    /// Evicts the oldest pair of a list. Spares those with an open transaction, in which a retry would be stored twice.
+    /// Evicts the oldest producer entry in a list. Skips entries with an open transaction, in which a retry would be
+    /// stored twice.
     fn evict_idle(
         &mut self,
         spared_max: usize,
@@ -432,7 +436,7 @@ impl Producers {
     }
 
     fn insert(&mut self, pair: Pair, owner: &Account) {
-        // Only a forged checkpoint names a pair twice for one owner.
+        // Only a forged checkpoint lists a producer entry twice for one owner.
         while let Some(replaced) = self.find(pair.partition, pair.producer, owner) {
             self.forget(replaced);
         }
@@ -481,7 +485,7 @@ impl Producers {
         self.slots.free(at);
     }
 
-    /// Upper bound for the owners in a checkpoint, in bytes.
+    /// Upper bound on the size of the owners in a checkpoint, in bytes.
     pub fn owner_bytes(&self) -> usize {
         let announced = self.announced.iter().map(|pair| &pair.owner);
         let other_names: usize =
@@ -507,7 +511,7 @@ impl Producers {
         image
     }
 
-    /// Replaces the state with that of a checkpoint.
+    /// Replaces the state with the one from a checkpoint.
     pub fn load(&mut self, image: &ProducersImage) {
         *self = Self {
             evicted: self.evicted,
@@ -526,7 +530,7 @@ impl Producers {
     }
 }
 
-/// Compares a batch by the epoch and sequence under which it was sent before.
+/// Checks a batch against the epoch and sequence under which it was previously sent.
 fn deduplicate_previous(
     producer: &Pair,
     batch: &ProducerInfo,
@@ -558,7 +562,7 @@ fn deduplicate_previous(
     }
 }
 
-/// True if the sequence lies before the oldest remembered batch.
+/// Whether the sequence precedes the oldest remembered batch.
 fn is_before_all(producer: &Pair, sequence: u32) -> bool {
     producer.batches().last().is_some_and(|oldest| is_behind(sequence, oldest.sequence))
 }

@@ -1,17 +1,18 @@
-//! Finds the pair that a batch belongs to. A *pair* holds the sequences of one principal for a producer id in a partition.
+//! Finds the producer entry that a batch belongs to. A producer entry holds one principal's sequences for a producer id
+//! in a partition.
 //!
-//! Every reader can learn a producer id. So each principal that writes with an id has its own pair in the partition, and
-//! cannot change or block the sequences of another one. A stored batch does not name its principal. The leader therefore
-//! *announces* the owner in an entry before the first batch of a pair, and before each batch of an id with several pairs.
+//! Any reader can learn a producer id. So each principal (authenticated user) that writes with an id gets its own
+//! producer entry in the partition, and cannot change or block another principal's sequences. A stored batch does not
+//! name its principal, so the leader announces the owner in a separate log entry. It does so before a producer entry's
+//! first batch, and before every batch whose id has several producer entries.
 //!
-//! A *principal* is a user whom a login has proved. Take Ann and Bob, who both write with id 7:
+//! For example, if Ann and Bob both write with id 7:
 //!
 //! ```text
 //! Owner(ann) ─ Ann's batch ─ Ann's batch ─ Owner(bob) ─ Bob's batch ─ Owner(ann) ─ Ann's batch
 //! ```
 //!
-//! Two different principals are *foreign* to each other. A *slot* is a pair's index in the table.
-//! The *fold* applies the log's entries in order, and so builds the same table on every replica.
+//! Applying the log's entries in order then builds the same table on every replica.
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};
@@ -24,7 +25,7 @@ use crate::state::transactions::Transactions;
 use crate::step::ProducerInfo;
 
 impl Producers {
-    /// The slots of an id in a partition. Either there is one, or their owners are different principals.
+    /// The slots for an id in a partition. If there are several, their owners are different principals.
     fn slots_of(&self, partition: PartitionId, producer: ProducerId) -> impl Iterator<Item = u32> {
         let following = self.by_key.range((partition, producer, 0)..);
         following.map_while(move |&(of, id, at)| (of == partition && id == producer).then_some(at))
@@ -34,20 +35,21 @@ impl Producers {
         self.slots_of(partition, producer).next().is_some()
     }
 
-    /// The slot of the pair that the batches of this sender continue.
+    /// The slot of the producer entry that this sender's batches belong to.
     pub(super) fn find(
         &self,
         partition: PartitionId,
         producer: ProducerId,
         sender: &Account,
     ) -> Option<u32> {
-        // Several pairs fit a sender without a login. The indexes of slots differ between replicas, and so must not decide.
+        // An unauthenticated sender can match several producer entries. Slot indexes differ between replicas, so they
+        // must not break the tie.
         self.slots_of(partition, producer)
             .filter(|at| !is_foreign(self.by_age.owner(*at), sender))
             .min_by_key(|at| self.by_age.owner(*at))
     }
 
-    /// Folds an entry other than a batch.
+    /// Applies an entry other than a batch.
     pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
         if header.kind != EntryKind::Transaction {
             return;
@@ -56,8 +58,8 @@ impl Producers {
             return;
         };
 
-        // An owner without a login is foreign to no principal, so `find` matches every pair of this
-        // id. All of them are dropped, and the announced batch begins a new one.
+        // An unauthenticated owner could be any principal, so `find` matches every producer entry with this id. All of
+        // them are dropped, and the announced batch starts a new one.
         while !is_proved(&announced.owner)
             && let Some(at) = self.find(announced.partition, announced.producer, &announced.owner)
         {
@@ -72,7 +74,7 @@ impl Producers {
             .then_some(&pair.owner)
     }
 
-    /// The owner of the pair that this batch would create.
+    /// The owner of the producer entry that this batch would create.
     pub(super) fn owner_of_new<'a>(
         &'a self,
         batch: &ProducerInfo,
@@ -83,7 +85,8 @@ impl Producers {
             .unwrap_or(&Account::Unknown)
     }
 
-    /// The owner that must be announced before this batch. `None` if the fold finds the right pair without that.
+    /// The owner that must be announced before this batch. Returns `None` if replicas find the right producer entry
+    /// without an announcement.
     pub(crate) fn owner_to_announce<'a>(
         &'a self,
         batch: &ProducerInfo,
@@ -100,31 +103,33 @@ impl Producers {
         let announced = self.announced_owner(batch);
         let is_shared = self.slots_of(batch.partition, batch.producer).any(|at| Some(at) != own);
         let is_needed = match own {
-            // Another principal uses the id too, so the id alone does not find the pair.
+            // Another principal uses the id too, so the id alone does not identify the producer entry.
             _ if is_shared => announced != Some(owner),
-            // Another principal's announcement is still pending, since its batch was refused. The
-            // fold would take this batch for that principal's.
+            // Another principal's announcement is still pending because its batch was rejected. Replicas would
+            // attribute this batch to that principal.
             Some(_) => announced.is_some_and(|announced| is_foreign(owner, announced)),
-            // The pair is new. The `Join` of a transaction may have named its owner already.
+            // The producer entry is new, but a transaction's `Join` may already have named its owner.
             None => self.owner_of_new(batch, transactions) != owner,
         };
         is_needed.then_some(owner)
     }
 
-    /// False if it is certain that no other principal uses or has announced the id of this batch. Needs no lookup.
+    /// Returns false only if no other principal can be using, or have announced, this batch's producer id. Needs no
+    /// lookup.
     #[inline]
     pub fn may_share_producer_id(&self, batch: &ProducerInfo) -> bool {
         self.shared_count > 0 || self.announced_owner(batch).is_some()
     }
 
-    /// Whether this batch would replace the pair of another principal, since the table has no room for its sender's name.
+    /// Whether this batch would replace another principal's producer entry because the table has no space for the
+    /// sender's name.
     pub fn replaces_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
         !self.by_age.owners().can_name(sender)
             && self.is_used(batch.partition, batch.producer)
             && !self.contains(batch.partition, batch.producer, sender)
     }
 
-    /// The account that has lost a pair in the latest eviction.
+    /// The account that lost a producer entry in the latest eviction.
     pub fn last_evicted_owner(&self) -> &Account {
         &self.last_evicted_owner
     }

@@ -1,6 +1,7 @@
-//! [`Slots`]: the storage of a table, which grows without moving its items.
+//! [`Slots`] is paged table storage that grows without moving its items.
 //!
-//! A full table of producers has 18 MB. One vector would copy half of that in a single step, and leave a hole in the heap.
+//! A full producer table takes 18 MB. A single vector would copy half of that in one step, and leave a hole in the
+//! heap.
 
 use std::ops::{Index, IndexMut};
 
@@ -21,7 +22,7 @@ impl<T> Slots<T> {
         Self { pages: Vec::new(), count: 0, free: Vec::new() }
     }
 
-    /// Returns the item's slot: a free one, or else the one behind all slots so far.
+    /// Returns the item's slot: a free one, or else a new one after all existing slots.
     pub fn insert(&mut self, item: T) -> u32 {
         if let Some(slot) = self.free.pop() {
             self[slot] = item;
@@ -36,7 +37,7 @@ impl<T> Slots<T> {
         self.count - 1
     }
 
-    /// Lets a later item take this slot.
+    /// Frees this slot for reuse.
     pub fn free(&mut self, slot: u32) {
         self.free.push(slot);
     }

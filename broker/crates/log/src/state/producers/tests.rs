@@ -1,4 +1,4 @@
-//! Tests of the deduplication without a log.
+//! Tests deduplication without a log.
 
 use corelog_protocol::checksum::crc32c;
 
@@ -208,11 +208,11 @@ fn resent_first_batch_is_unknown_once_its_producer_was_evicted() {
     );
     assert_eq!(again(&producers, &batch(3, 0, 1, 1)), DedupResult::New, "who is known goes on");
     assert_eq!(again(&producers, &batch(3, 1, 0, 1)), DedupResult::New, "also in a new epoch");
-    // The answer is the same after a restart.
+    // The result is the same after a restart.
     let mut loaded = Producers::new(2, 1_000);
     loaded.load(&producers.image());
     assert_eq!(again(&loaded, &first), DedupResult::Unknown);
-    // The doubt ends when all batches of that time would have expired.
+    // The uncertainty ends once all batches from that time would have expired.
     record(&mut producers, &batch(3, 0, 1, 1), 4, 520);
     record(&mut producers, &batch(3, 0, 2, 1), 5, 1_010);
     assert_eq!(again(&producers, &first), DedupResult::Unknown);
@@ -303,7 +303,7 @@ fn evicted_ids_expire_although_evictions_never_stop() {
 fn checkpoint_that_would_be_too_large_drops_older_batches_of_the_longest_idle_producers() {
     let mut producers = Producers::new(PRODUCERS_MAX, i64::MAX);
     let count = 60_000;
-    // Large distances make large numbers.
+    // Large deltas produce large numbers to encode.
     let records = 1 << 28;
     for producer in 0..count {
         for number in 0..5 {

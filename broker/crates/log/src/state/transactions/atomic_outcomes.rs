@@ -1,10 +1,11 @@
-//! [`AtomicOutcomes`]: the outcome of each producer's latest atomic write, for its retry. An *atomic write* is a transaction in one request, and its *owner* is the user or application that has sent it.
+//! [`AtomicOutcomes`] remembers the outcome of each producer's latest atomic write, in case the write is retried.
 //!
-//! Clients draw their producer ids themselves. So each owner has its own outcome under an id, and cannot change another's.
+//! Clients generate their own producer ids. So each owner (the account that sent the write) has a separate outcome
+//! under an id, and cannot change another owner's.
 //!
-//! Outcomes never expire. A full table *evicts* one for each new one: `displaced_by` chooses the
-//! owner, and that owner loses its oldest outcome. Age is the *ordinal*, a count of the lane's
-//! atomic writes, so all replicas choose alike.
+//! Outcomes never expire. A full table evicts one outcome for each new one: `displaced_by` chooses an owner, which
+//! loses its oldest outcome. Age is measured by the ordinal, a running count of the lane's atomic writes, so all
+//! replicas make the same choice.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use corelog_protocol::ids::ProducerId;
 use crate::format::transactions::AtomicOutcome;
 use crate::state::owners::Owners;
 
-/// Outcomes that a lane remembers.
+/// Maximum number of outcomes that a lane remembers.
 const COUNT_MAX: usize = 8_192;
 /// Outcomes that a tenant may have before it displaces its own.
 const SMALL_COUNT: usize = COUNT_MAX / 64;
-/// Outcomes without an owner are evicted so many at a time. All replicas must evict the same ones.
+/// Number of ownerless outcomes that are evicted at a time. All replicas must evict the same ones.
 const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
 
 #[derive(Debug, Default)]
@@ -53,12 +54,12 @@ impl AtomicOutcomes {
         &self.owners
     }
 
-    /// The table shrinks only by an eviction, so its size tells whether there may have been one.
+    /// The table shrinks only by eviction, so its size shows whether an eviction may have happened.
     pub fn may_have_evicted(&self) -> bool {
         self.len() > COUNT_MAX - UNOWNED_EVICTED
     }
 
-    /// The latest outcome that may be one of this sender.
+    /// The latest outcome that may belong to this sender.
     pub fn latest(&self, producer: ProducerId, sender: &Account) -> Option<&AtomicOutcome> {
         self.visible_to(producer, sender).max_by_key(|latest| latest.ordinal)
     }
@@ -74,8 +75,8 @@ impl AtomicOutcomes {
         self.remove(producer, owner);
 
         if self.len() >= COUNT_MAX {
-            // Entries from before owners were recorded name none. Their brokers evicted in bulk,
-            // and a replay must do the same.
+            // Entries written before owners were recorded have no owner. The brokers that wrote them evicted in bulk,
+            // so a replay must do the same.
             let has_owners = *owner != Account::Unknown || self.owners.name_bytes() > 0;
             let count = if has_owners { 1 } else { UNOWNED_EVICTED };
             let displaced = self.displaced_by(owner);
@@ -86,7 +87,7 @@ impl AtomicOutcomes {
         self.insert(producer, AtomicOutcome { number, outcome, ordinal, owner: owner.clone() });
     }
 
-    /// The owner that loses an outcome for a new one of `writer`.
+    /// The owner that loses an outcome when `writer` adds one.
     fn displaced_by(&self, writer: &Account) -> Account {
         // Normally that is a much larger owner, or else the writer itself.
         let displaced = self.owners.displaced_by(writer);
@@ -94,14 +95,14 @@ impl AtomicOutcomes {
             return displaced;
         }
 
-        // Many departed clients can fill the table, none of them large. A newcomer would then only
-        // ever displace itself, so it takes the oldest outcome of all.
+        // The table can fill up with many small clients that are long gone. A newcomer would then only ever displace
+        // itself, so it evicts the oldest outcome overall.
         let oldest = self.by_age.keys().min_by_key(|(_, ordinal)| *ordinal);
         oldest.map_or(displaced, |(owner, _)| owner.clone())
     }
 
-    /// The outcomes under this id, except those of other logged-in users. Without a login, a
-    /// client's account changes with its address, so any outcome may be its own.
+    /// The outcomes under this id, except those of other authenticated users. An unauthenticated client's account
+    /// changes with its address, so any outcome may belong to it.
     fn visible_to<'a>(
         &'a self,
         producer: ProducerId,
@@ -118,8 +119,8 @@ impl AtomicOutcomes {
     fn evict_oldest_of(&mut self, owner: &Account) {
         let Some((_, &producer)) = self.by_age.range((owner.clone(), 0)..).next() else { return };
 
-        // Take a producer with write 4 under its former address, and write 5 under this one. If
-        // only 4 stayed, a retry of 5 would look new. So the earliest outcome goes first.
+        // Suppose a producer made write 4 from its previous address and write 5 from this one. If only 4 were kept, a
+        // retry of 5 would look new, so the earliest outcome is removed first.
         let earliest = self.visible_to(producer, owner).min_by_key(|latest| latest.ordinal);
         if let Some(owner) = earliest.map(|earliest| earliest.owner.clone()) {
             self.remove(producer, &owner);

@@ -1,18 +1,17 @@
-//! Decides whether an atomic write is new, or a retry. An *atomic write* is a transaction in one
-//! request. Its producer numbers these writes, sends one at a time, and repeats it if the answer is
-//! lost.
+//! Decides whether an atomic write is new or a retry. An atomic write is sent in a single request. Its producer numbers
+//! these writes, sends one at a time, and retries a write if the response is lost.
 //!
-//! The lane remembers each producer's latest outcome (`atomic_outcomes`). But a full table drops
-//! outcomes, and corruption can hide them. In doubt the answer is `Forgotten`: the client learns
-//! that the outcome is unknown, and nothing is stored twice.
+//! The lane remembers each producer's latest outcome (`atomic_outcomes`), but a full table evicts outcomes, and
+//! corruption can hide them. When in doubt, the result is `Forgotten`: the client learns that the outcome is unknown,
+//! and nothing is stored twice.
 //!
-//! | remembered outcome | answer | unless |
+//! | remembered outcome | result | unless |
 //! | --- | --- | --- |
 //! | of a later write | `Superseded` | |
 //! | of this write: committed | `Ended` | |
 //! | of this write: aborted | `Ended` | entries may be corrupt |
 //! | of an earlier write | `New` | entries may be corrupt |
-//! | none | `New` | entries may be corrupt, or the outcome may be dropped |
+//! | none | `New` | entries may be corrupt, or the outcome may have been evicted |
 
 use corelog_base::account::Account;
 use corelog_protocol::batch::TransactionOutcome;
@@ -28,14 +27,15 @@ pub enum AtomicHistory {
     Ended(TransactionOutcome),
     /// The producer has made a later write since.
     Superseded,
-    /// The write is a retry, and the lane may have forgotten its first copy.
+    /// The write is a retry, and the lane may have forgotten the original attempt.
     Forgotten,
 }
 
 impl Transactions {
-    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition`: that of any of its batches.
+    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition` is the partition of any
+    /// of the write's batches.
     ///
-    /// `sent_before` is the client's own flag for a retry. A first attempt is never in doubt.
+    /// `sent_before` is the client's own retry flag. A first attempt is never in doubt.
     pub fn atomic_history(
         &self,
         producers: &Producers,
@@ -45,18 +45,18 @@ impl Transactions {
         sent_before: bool,
         sender: &Account,
     ) -> AtomicHistory {
-        // The table of producers is a second witness. A committed write leaves its producer there,
-        // for each of its partitions.
+        // The producer table is a second source of evidence, because a committed write leaves a producer entry for each
+        // of its partitions.
         let is_known =
             partition.is_some_and(|partition| producers.contains(partition, producer, sender));
 
-        // Corruption empties that table. A producer that is in it has written since, so its latest
+        // Corruption clears the producer table, so a producer that is in it has written since then, and its latest
         // outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
 
-        // The outcome may have been evicted only if that table has been full, and the producer may
-        // have committed a write. The table of producers rules the latter out if it has certainly
-        // never had this producer. Without a partition, it cannot be asked.
+        // The outcome can have been evicted only if the outcome table has been full and the producer may have committed
+        // a write. The producer table rules out the latter if it has definitely never held this producer, but checking
+        // that requires a partition.
         let may_be_evicted = sent_before
             && self.atomic_outcomes.may_have_evicted()
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));

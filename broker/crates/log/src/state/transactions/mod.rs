@@ -1,21 +1,18 @@
-//! The transactions of a lane: which are unfinished, which offsets are aborted, and where each partition is stable.
+//! A lane's transaction state: the unfinished transactions, the aborted offsets, and each partition's last stable
+//! offset.
 //!
 //! ```text
 //! Join ─ batches ─ End, with the outcome ─ a marker in each partition ─ Done
 //! ```
-//! Like the producers, this state is a fold over the lane's entries, and every checkpoint carries it. So a replica knows each
-//! outcome even if it has never seen the marker, which the cleaner may have removed.
+//! Like the producer table, this state is derived from the lane's entries, and every checkpoint carries it. So a
+//! replica knows each outcome even if it has never seen the marker, which the cleaner may have removed.
 //!
-//! | word | meaning |
-//! | --- | --- |
-//! | coordinator, marker | As in Kafka: the shard that decides the outcome, and the batch that ends a transaction in a partition. |
-//! | journal, home | The records in which a coordinator stores its decisions, and their partition. |
-//! | atomic write | A transaction in one request to one lane. It needs no coordinator. |
-//! | enlisted partition | A partition that stores a consumer group or a queue which the transaction changes. |
-//! | span | The offsets from a transaction's first record in a partition to its latest one. |
-//! | aborted range | The span of an aborted transaction, up to its marker. Readers skip the producer's batches there. |
+//! A span is the offset range from a transaction's first record in a partition to its latest one. After an abort, the
+//! span, up to its marker, is kept as an aborted range, in which readers skip the producer's batches. A transaction
+//! also enlists the partitions that store the consumer groups or queues that it changes.
 //!
-//! This module only records. The shard decides when a transaction joins and ends (`shard/src/data/transactions/`).
+//! This module only records state. The shard decides when a transaction joins and ends
+//! (`shard/src/data/transactions/`).
 
 mod atomic_outcomes;
 mod atomic_retry;
@@ -52,14 +49,14 @@ pub struct Transactions {
     /// A producer has at most one, since its next transaction waits until all lanes have confirmed the last.
     unfinished: BTreeMap<ProducerId, LaneTransaction>,
     aborted: BTreeSet<StoredRange>,
-    /// By home: the journal offset behind the latest decision of its coordinator.
+    /// For each coordinator partition, the journal offset just after the coordinator's latest decision.
     decided_ends: BTreeMap<u32, Offset>,
     atomic_outcomes: AtomicOutcomes,
     items: Items,
-    /// The first offsets of all spans, also of those in `uncommitted_markers`.
+    /// The first offsets of all spans, including those in `uncommitted_markers`.
     unstable: BTreeSet<(PartitionId, Offset)>,
-    /// The markers that wait for their commit, each with the first offset of its span. A checkpoint needs none of them,
-    /// since a restarted replica serves nothing until all that it has recovered is committed.
+    /// The markers that are not committed yet, each with the first offset of its span. Checkpoints can omit them, since
+    /// a restarted replica serves nothing until everything that it recovered is committed.
     uncommitted_markers: VecDeque<(Lsn, PartitionId, Offset)>,
     /// Enlisted partitions of all unfinished transactions.
     state_count: usize,
@@ -74,8 +71,7 @@ impl LaneTransaction {
 
     /// Whether an `End` with this number is meant for this transaction.
     pub fn has_number(&self, number: TransactionNumber) -> bool {
-        // A transaction's number is unknown if its `Join` is corrupt or cleaned. Any number fits
-        // then.
+        // A transaction's number is unknown if its `Join` is corrupt or was cleaned. In that case any number matches.
         [number, TransactionNumber::Unknown].contains(&self.number)
     }
 
@@ -97,12 +93,13 @@ impl Transactions {
         self.unfinished.get(&producer)
     }
 
-    /// The journal offset behind the latest decision that this lane has seen from the producer's coordinator.
+    /// The journal offset just after the latest decision that this lane has seen from the producer's coordinator.
     pub fn decided_end(&self, producer: ProducerId) -> Offset {
         self.decided_ends.get(&producer_home(producer)).copied().unwrap_or_default()
     }
 
-    /// The aborted transaction to which the batch at this offset belongs, with its marker. `head`: the batch's beginning.
+    /// The aborted transaction that the batch at this offset belongs to, with its marker. `head` is the beginning of
+    /// the batch.
     pub(crate) fn aborted_range(
         &self,
         partition: PartitionId,
@@ -163,8 +160,8 @@ impl Transactions {
         self.unstable.is_empty()
     }
 
-    /// Whether the table is half full. The leader then has aborted records purged, so that their
-    /// ranges can go.
+    /// Whether the table is half full. The leader then triggers a purge of aborted records, so that their ranges can be
+    /// dropped.
     pub(crate) fn is_crowded(&self, config: &LogConfig) -> bool {
         2 * self.item_count() >= config.transaction_items_max
     }
@@ -179,7 +176,7 @@ impl Transactions {
         first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)
     }
 
-    /// Folds an entry that was appended, copied or recovered. `body` may be only the beginning of a batch.
+    /// Applies an entry that was appended, copied or recovered. `body` may be only the beginning of a batch.
     #[inline]
     pub(crate) fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
         match header.kind {
@@ -235,7 +232,8 @@ impl Transactions {
         }
     }
 
-    /// A transaction has ended in a partition. After an abort, its owner keeps the item as a range.
+    /// Called when a transaction ends in a partition. After an abort, the item becomes an aborted range and still
+    /// counts against its owner.
     fn end_span(&mut self, span: StoredRange, outcome: Option<TransactionOutcome>) {
         if outcome == Some(TransactionOutcome::Abort) {
             self.aborted.insert(span);
@@ -300,11 +298,11 @@ impl Transactions {
         }
     }
 
-    /// The producer's next transaction begins. A leader allows that only behind the `Done` of the previous one, so a previous
-    /// one that is still here has lost entries.
+    /// Called when the producer's next transaction begins. A leader allows that only after the previous transaction's
+    /// `Done`, so if the previous one is still here, some of its entries were lost.
     ///
-    /// If its outcome is lost too, its records are hidden, which is all that an operator could do. They must not take the
-    /// outcome of the next transaction. Readers learn of the loss at the corrupt marker.
+    /// If its outcome was lost too, its records are hidden, which is all that an operator could do. They must not
+    /// inherit the next transaction's outcome. Readers learn of the loss when they reach the corrupt marker.
     fn finish_previous(&mut self, producer: ProducerId) {
         if let Some(previous) = self.unfinished.get_mut(&producer)
             && previous.outcome.is_none()
@@ -315,7 +313,8 @@ impl Transactions {
         self.finish(producer);
     }
 
-    /// Removes a transaction, unless it has records with an unknown outcome. Those stay unreadable until an operator aborts.
+    /// Removes a transaction, unless it has records with an unknown outcome. Such records stay unreadable until an
+    /// operator aborts the transaction.
     fn finish(&mut self, producer: ProducerId) {
         let is_decided = |transaction: &LaneTransaction| {
             transaction.outcome.is_some() || transaction.spans.is_empty()
@@ -335,8 +334,8 @@ impl Transactions {
             self.items.remove_one(&owner, None);
         }
 
-        // A marker removes its span. So a span is left only if its partition is deleted, or its
-        // marker is corrupt. It ends here, at its last record.
+        // A marker removes its span, so a span remains only if its partition was deleted or its marker is corrupt. End
+        // such a span at its last record.
         for (partition, Range { start: first, end }) in spans {
             self.unstable.remove(&(partition, first));
             let last = Offset(end.0 - 1);
@@ -351,7 +350,7 @@ impl Transactions {
         }
     }
 
-    /// All entries below `end` are committed: their markers move the last stable offsets.
+    /// Called when all entries below `end` are committed. Their markers advance the last stable offsets.
     #[inline]
     pub(crate) fn on_committed(&mut self, end: Lsn) {
         while let Some((_, partition, first)) =
@@ -361,7 +360,8 @@ impl Transactions {
         }
     }
 
-    /// Drops the ranges that no consumer can read from the disk any more. Catalogs have those of evicted records.
+    /// Drops the ranges that no consumer can read from the disk anymore. The ranges for evicted records are kept in
+    /// catalogs.
     pub(crate) fn drop_expired(&mut self, partitions: &Partitions) {
         let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
         self.aborted.retain(|range| {
@@ -391,7 +391,7 @@ impl Transactions {
         }
     }
 
-    /// Replaces the state with that of a checkpoint. Markers in front of it may still wait for their commit.
+    /// Replaces the state with the one from a checkpoint. Markers before the checkpoint may still be uncommitted.
     pub(crate) fn load(&mut self, image: &TransactionsImage) {
         self.unfinished = image
             .unfinished
@@ -427,7 +427,7 @@ impl Transactions {
         }
     }
 
-    /// The producers of a partition. Those with an unfinished transaction come first, the oldest one first.
+    /// A partition's producers. Those with an unfinished transaction come first, oldest transaction first.
     pub fn describe_producers(
         &self,
         table: &Producers,

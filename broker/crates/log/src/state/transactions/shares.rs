@@ -1,14 +1,10 @@
-//! Divides a lane's table of transactions among accounts and their topics.
+//! Divides a lane's transaction table among accounts and their topics.
 //!
-//! An *item* is an unfinished transaction, one of its partitions, or an aborted range. A range can stay for long: until
-//! all replicas have purged its records. So an account that aborts must run out of room before the lane does.
+//! Each unfinished transaction, each of its partitions, and each aborted range counts as one item. An aborted range can
+//! stay for a long time, until all replicas have purged its records. So an account that keeps aborting must run out of
+//! space before the lane does.
 //!
-//! An account is a user or an application, and its *ceiling* is the most items that it may hold.
-//! The ceiling falls as other accounts hold more. A *tenant* is a user, or all applications at one
-//! address.
-//!
-//! An *aborted range* is the offsets of an aborted transaction in one partition, which readers
-//! skip.
+//! Each account has a ceiling on the number of items that it may hold, which falls as other accounts hold more.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -59,7 +55,7 @@ impl Transactions {
         }
     }
 
-    /// Whether `owner` may add so many items for the topic with these partitions.
+    /// Whether `owner` may add this many items for the topic with these partitions.
     pub fn has_room_for(
         &self,
         config: &LogConfig,
@@ -71,7 +67,7 @@ impl Transactions {
         let capacity = config.transaction_items_max;
         let held = self.item_count();
 
-        // A client can make more accounts by changing its id, so its tenant has a limit too.
+        // A client can create more accounts by changing its id, so its tenant has a limit too.
         let held_by_tenant = owners.held_by_tenant(&owner.tenant());
         let held_by_other_tenants = held.saturating_sub(held_by_tenant);
         if held_by_tenant + count > share::tenant_ceiling(capacity, held_by_other_tenants) {
@@ -84,15 +80,15 @@ impl Transactions {
             return true;
         }
 
-        // Several programs may share an account, and one must not block the topics of the others.
-        // So the account may exceed its ceiling by an eighth. The items of this topic count twice
-        // against that limit, so the topic that has filled the share gets none of the extra room.
+        // Several programs may share an account, and one must not block the others' topics, so the account may exceed
+        // its ceiling by an eighth. This topic's items count twice against that limit, so the topic that filled the
+        // share gets none of the extra space.
         let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8
     }
 
-    /// The items of an owner in each of these partitions that has any.
+    /// An owner's item count in each of these partitions, skipping those where it has none.
     pub fn items_of(
         &self,
         owner: &Account,
@@ -102,7 +98,7 @@ impl Transactions {
         self.items.by_partition.range(keys).map(|((_, partition), held)| (*partition, *held))
     }
 
-    /// The largest owner with the number of its items, if it has used seven eighths of its share.
+    /// The largest owner and its item count, if it has used seven eighths of its share.
     pub fn crowding_owner(&self, config: &LogConfig) -> Option<(&Account, usize)> {
         let owners = &self.items.owners;
         let owner = owners.largest()?;

@@ -1,7 +1,7 @@
-//! Remembers failed uploads: for the health report, and for the pause before the next attempt.
+//! Tracks failed uploads, for the health report and for the backoff before the next attempt.
 //!
-//! A *defect* is a missing or damaged object in the bucket. The same defect twice in a row raises
-//! an *alarm*, which the leader reports to the controller.
+//! Hitting the same defect (a missing or damaged object) twice in a row raises an alarm, which the leader reports to
+//! the controller.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use corelog_protocol::ids::{LaneId, Lsn};
 
 use crate::step::LogConfig;
 
-/// Longest pause after failed uploads, in ticks.
+/// Maximum backoff after failed uploads, in ticks.
 const PAUSE_TICKS_MAX: u64 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,14 +38,14 @@ impl fmt::Display for UploadFailure {
 pub struct Failures {
     /// `None` after an upload has succeeded.
     last: Option<UploadFailure>,
-    /// Uploads that were given up since the last success.
+    /// Uploads abandoned since the last success.
     count: u32,
     /// The highest entry that a scan could not read.
     unreadable: Option<Lsn>,
-    /// An object was missing or damaged since the last success.
+    /// Whether an object was found missing or damaged since the last success.
     has_met_defect: bool,
-    /// The last such object, and one that was so twice. Only a repair clears these, since another
-    /// task may succeed without that object.
+    /// The last such object, and one that was found defective twice. Only a repair clears these, since another task may
+    /// succeed without touching that object.
     suspect: Option<Alarm>,
     alarm: Option<Alarm>,
 }
@@ -59,7 +59,7 @@ impl Failures {
         self.unreadable
     }
 
-    /// Whether no upload was given up since the last success.
+    /// Whether no upload was abandoned since the last success.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -73,7 +73,7 @@ impl Failures {
     }
 
     pub fn on_failure(&mut self, lane: LaneId, error: UploadFailure) {
-        // An outage gets one line in the log, however many attempts it takes.
+        // An outage is logged once, however many attempts fail.
         if self.last.is_none() {
             tracing::warn!(
                 lane = lane.0,
@@ -87,7 +87,7 @@ impl Failures {
             && let Some(alarm) = Alarm::of(error)
         {
             self.has_met_defect = true;
-            // `replace` returns the previous defect, so this asks whether the same one is back.
+            // `replace` returns the previous defect, so this checks whether the same one has recurred.
             if self.suspect.replace(alarm) == Some(alarm) {
                 self.alarm = Some(alarm);
             }
@@ -95,7 +95,7 @@ impl Failures {
         self.last = Some(error);
     }
 
-    /// Returns the pause after an upload that was given up. It doubles each time.
+    /// Returns the backoff after an abandoned upload. It doubles each time.
     pub fn next_pause(&mut self, config: &LogConfig) -> Nanos {
         let backoff = Backoff { first: config.ticks(1), longest: config.ticks(PAUSE_TICKS_MAX) };
         let pause = backoff.pause(self.count);
@@ -109,8 +109,7 @@ impl Failures {
         }
         self.count = 0;
         self.has_met_defect = false;
-        // The *claim* is the object that gives the cluster its right to write to the bucket. Its
-        // alarm is the only one that ends with a success, and needs no repair.
+        // An alarm about the claim is the only one that a success clears, and that needs no repair.
         self.alarm.take_if(|alarm| *alarm == Alarm::Claim);
     }
 

@@ -1,9 +1,7 @@
-//! Takes an upload from one [`Stage`] to the next. Each function for a stage returns the following
-//! one, or the same one if the upload has to wait.
+//! Moves an upload from one [`Stage`] to the next. Each stage's function returns the next stage, or the same one if the
+//! upload has to wait.
 //!
-//! An upload ends with a new *root*, the lane's top index in the bucket. The *image* is the part of
-//! a lane checkpoint that names the root. A *generation* numbers the cluster's claim on the bucket.
-//! `schedule.rs` explains the tasks: cut, renewal, repack and the others.
+//! An upload ends with a new root. `schedule.rs` explains the tasks: cut, renewal, repack and the others.
 
 use std::sync::Arc;
 
@@ -26,11 +24,11 @@ use crate::tier::repair;
 use crate::tier::scan::{Goal, Haste, Scan, ScanState, Uploaded};
 use crate::tier::view::LogView;
 
-/// Ticks after which an upload gives way to a lane that has no more room for aborted ranges.
+/// Ticks after which an upload is abandoned if the lane has run out of space for aborted ranges.
 const YIELD_TICKS: u64 = 10;
 
-/// Borrows the parts of the log that an upload may change. It appends nothing: the next tick takes
-/// its result into a lane checkpoint.
+/// Borrows the parts of the log that an upload may change. It appends nothing; the next tick puts the upload's result
+/// into a lane checkpoint.
 pub struct UploadHandler<'a> {
     pub uploader: &'a mut Uploader,
     pub common: &'a mut Common,
@@ -40,7 +38,7 @@ pub struct UploadHandler<'a> {
 }
 
 impl UploadHandler<'_> {
-    /// Drops all work of an earlier leadership or generation.
+    /// Drops all work from an earlier leadership or claim generation.
     pub fn follow_term(&mut self) {
         let term = self.present_term();
         if self.uploader.term != term {
@@ -52,7 +50,7 @@ impl UploadHandler<'_> {
     fn present_term(&self) -> Option<Term> {
         let epoch = self.log.leadership(self.common)?;
         let generation = self.common.config.bucket.as_ref()?.generation?;
-        // A starting broker may lack the latest metadata for a moment.
+        // A broker that is starting up may briefly lack the latest metadata.
         let is_outdated =
             self.log.image().is_some_and(|image| generation < image.backup.generation);
         (!is_outdated).then_some(Term { epoch, generation })
@@ -64,7 +62,7 @@ impl UploadHandler<'_> {
         }
     }
 
-    /// Goes through the stages until one has to wait.
+    /// Runs the stages until one has to wait.
     pub fn advance(&mut self, io: &mut Io<'_>) {
         self.follow_term();
         let Some(Term { generation, .. }) = self.uploader.term else { return };
@@ -108,7 +106,7 @@ impl UploadHandler<'_> {
         }
         self.uploader.look_at = now.monotonic + self.common.config.ticks(1);
 
-        // The *chain* is the lane's series of roots in one bucket. The founder names that bucket.
+        // The chain is the lane's series of roots in one bucket, and the founder identifies that bucket.
         let has_chain = self.log.image().is_some_and(|image| image.founder == access.founder);
         if !has_chain {
             return self.propose_chain(now.wall, access, generation);
@@ -125,10 +123,10 @@ impl UploadHandler<'_> {
         Schedule { uploader, common, log: *log, image, access, generation, now }.due_task()
     }
 
-    /// Names the lane's folder in a bucket that is new to it. The name is committed before any
-    /// object has it, so no object lies in a folder that nothing sweeps.
+    /// Chooses the lane's folder name in a bucket that it has not used before. The name is committed before any object
+    /// uses it, so no object ends up in a folder that is never swept.
     fn propose_chain(&mut self, now: Wall, access: &BucketAccess, generation: u64) -> Stage {
-        // Release 0.4.0 gave an emptied bucket a new founder. A repair names the records that it lacks.
+        // Release 0.4.0 gave an emptied bucket a new founder. A repair reports the records that the bucket lacks.
         if let Some(image) = self.log.image() {
             let image = TierImage { founder: access.founder, ..image.clone() };
             return Stage::Proposed(Uploaded { image: Arc::new(image), point: None });
@@ -144,7 +142,7 @@ impl UploadHandler<'_> {
         Stage::Proposed(Uploaded { image: Arc::new(image), point: None })
     }
 
-    /// The shard has given this lane its turn.
+    /// Called when the shard allows this lane to upload.
     fn begin_task(
         &mut self,
         now: Now,
@@ -162,7 +160,7 @@ impl UploadHandler<'_> {
         let excludes_cut = !matches!(task, Task::Cut | Task::Extend | Task::CheckRoot);
         let turn = Turn { _permit: permit, began_at: now.monotonic, excludes_cut };
 
-        // The upload changes a copy of the image, so a failure has nothing to undo.
+        // The upload changes a copy of the tiering state, so there is nothing to undo after a failure.
         let starts = self.uploader.point.log_starts(self.log.partitions);
         let mut image = image.clone();
         image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
@@ -171,8 +169,8 @@ impl UploadHandler<'_> {
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());
         let last = image.number();
-        // Uploads are numbered. If all brokers support repairs, each generation has its own range
-        // of numbers, and the image notes the numbers that are skipped to reach it.
+        // Uploads are numbered. If all brokers support repairs, each generation has its own number range, and the
+        // tiering state records the numbers that were skipped to reach it.
         let number =
             if access.may_repair { image.skipped.next_number(last, generation) } else { last + 1 };
         let upload = Upload::new(access.bucket.clone(), folder, number, random);
@@ -257,9 +255,8 @@ impl UploadHandler<'_> {
                 let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
                 Stage::writing(rest, turn)
             }
-            // A lane with one copy cannot repair the unreadable entry, but the old backup may still
-            // have it. So keep that backup, unless a restore point or an erasure waits for the
-            // renewal.
+            // A single-replica lane cannot repair the unreadable entry, but the old backup may still have it. So keep
+            // that backup, unless a restore point or an erasure is waiting for the renewal.
             Ok(ScanState::Unreadable(_))
                 if scan.is_optional_renewal() && !self.common.config.replicated =>
             {
@@ -270,7 +267,7 @@ impl UploadHandler<'_> {
         }
     }
 
-    /// Takes the answer to [`Uploader::read`], and releases its pieces.
+    /// Handles the result of [`Uploader::read`], and releases its pieces.
     pub fn on_read(&mut self, io: &mut Io<'_>, answer: LaneRead, pieces: Vec<Piece>) {
         let (Stage::Scanning(scan, _), Some(access)) =
             (&mut self.uploader.stage, self.common.config.bucket.clone())
@@ -336,8 +333,8 @@ impl UploadHandler<'_> {
         Stage::Idle
     }
 
-    /// Gives up a slow upload if the lane is about to refuse transactions. Only a purge of aborted
-    /// records makes room for them, and no purge can end during an upload.
+    /// Abandons a slow upload if the lane is about to reject transactions. Only a purge of aborted records frees space
+    /// for them, and no purge can complete during an upload.
     pub fn yield_to_purges(&mut self, now: Monotonic) {
         let Some(turn) = self.uploader.turn() else { return };
         let LogView { tail, compactor, .. } = self.log;
@@ -366,8 +363,8 @@ impl UploadHandler<'_> {
         let config = &self.common.config;
         let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
         let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
-        // A restore point needs a backup of this generation. A repair may just have set the
-        // backup's generation back to force a renewal, so an image that is only proposed counts.
+        // A restore point needs a backup of this generation. A repair may just have lowered the backup's generation to
+        // force a renewal, so tiering state that is only proposed counts too.
         let image = self.uploader.proposed().map_or(image, |proposed| proposed);
         !excludes_cut
             && !self.uploader.is_repair_due(access, config.lane)

@@ -1,17 +1,14 @@
-//! The leader's uploads, one at a time. An upload stores new objects, and ends with a lane
-//! checkpoint that names their root.
+//! Runs the leader's uploads, one at a time. An upload stores new objects, and ends with a lane checkpoint that names
+//! their root.
 //!
 //! ```text
 //! Idle ─ Queued ─ Scanning ─ Writing ─ Proposed ─ Committing ─ Idle
 //! ```
-//! Until that checkpoint is committed, the previous root counts. So a failed upload is simply begun
-//! again, and nothing here has to outlive the leadership.
+//! Until that checkpoint is committed, the previous root stays in effect. So a failed upload is simply restarted, and
+//! nothing here has to outlive the leadership.
 //!
-//! The objects are *packs* of batches, *catalogs* that index the packs, and one *root* that lists
-//! the catalogs. `tier/mod.rs` has the other words.
-//!
-//! This file has the state. `schedule` chooses the task of the next upload, and `handler` takes it
-//! through the stages.
+//! This file holds the state. `schedule` chooses the next upload's task, and `handler` moves it through the stages.
+//! `tier/mod.rs` has an overview.
 
 mod failures;
 mod handler;
@@ -39,7 +36,7 @@ use super::view::LogView;
 use crate::format::tier::TierImage;
 use crate::step::{BucketAccess, Common, ReadId};
 
-/// Ticks for which records may leave the disks after the root was read or written.
+/// Ticks during which records may be evicted after the root was read or written.
 const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -47,7 +44,7 @@ pub struct Uploader {
     /// `None` while this replica may not upload.
     term: Option<Term>,
     stage: Stage,
-    /// Earliest time of the next look for a task.
+    /// Earliest time of the next check for a task.
     look_at: Monotonic,
     /// Earliest time of the next optional renewal.
     renew_at: Monotonic,
@@ -55,11 +52,11 @@ pub struct Uploader {
     repacks: Repacks,
     failures: Failures,
     root_check: RootCheck,
-    /// The last round of repairs that this leader has done, and the time at which it has ended.
+    /// The last repair round that this leader has completed, and when it ended.
     repaired: Option<(u64, Monotonic)>,
 }
 
-/// A store may forget its newest objects. So the leader makes sure of its root before it evicts.
+/// An object store may lose its newest objects, so the leader verifies its root before it evicts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum RootCheck {
     #[default]
@@ -68,7 +65,7 @@ enum RootCheck {
     Passed(Monotonic),
 }
 
-/// The right to upload: this replica leads in `epoch`, and its cluster has claimed the bucket in
+/// The permission to upload: this replica is the leader in `epoch`, and its cluster has claimed the bucket in
 /// `generation`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Term {
@@ -80,7 +77,7 @@ struct Term {
 enum Stage {
     #[default]
     Idle,
-    /// Waits for its turn. The lanes of a shard take turns, which bounds the memory for packs.
+    /// Waiting for a permit. A shard's lanes take turns uploading, which bounds the memory used for packs.
     Queued(Job<Permit>),
     /// Reads the log, and stores its batches as packs.
     Scanning(Box<Scan>, Turn),
@@ -88,8 +85,8 @@ enum Stage {
     Writing(Job<Result<Written, BucketError>>, Turn),
     /// Waits for the next lane checkpoint.
     Proposed(Uploaded),
-    /// Waits until the lane checkpoint with this LSN is committed. The upload of a cut then yields
-    /// its point.
+    /// Waits until the lane checkpoint with this LSN is committed. A cut's upload then yields the lane's part of the
+    /// restore point.
     Committing(Lsn, Option<LanePoint>),
 }
 
@@ -98,7 +95,7 @@ enum Stage {
 struct Turn {
     _permit: Permit,
     began_at: Monotonic,
-    /// The task reads cleaned segments or obeys log starts, so no cut may be taken before it ends.
+    /// The task reads cleaned segments or honors log start offsets, so no cut may be taken before it ends.
     excludes_cut: bool,
 }
 
@@ -107,9 +104,9 @@ struct Turn {
 struct Written {
     /// `None` if the root is unchanged.
     uploaded: Option<Uploaded>,
-    /// Only after a repack: its result.
+    /// The result of a repack, if the task was one.
     repacked: Option<Repacked>,
-    /// Only after a repair: its round.
+    /// The repair round, if the task was a repair.
     repaired: Option<u64>,
 }
 
@@ -135,7 +132,7 @@ impl Uploader {
         self.turn().is_some()
     }
 
-    /// The read of the log that the upload waits for.
+    /// The log read that the upload is waiting for.
     pub fn read(&self) -> Option<ReadId> {
         if let Stage::Scanning(scan, _) = &self.stage { scan.read() } else { None }
     }
@@ -148,7 +145,7 @@ impl Uploader {
         &mut self.point
     }
 
-    /// The image that waits for the next lane checkpoint.
+    /// The tiering state that is waiting for the next lane checkpoint.
     pub fn proposed(&self) -> Option<&Arc<TierImage>> {
         if let Stage::Proposed(uploaded) = &self.stage { Some(&uploaded.image) } else { None }
     }
@@ -157,16 +154,16 @@ impl Uploader {
         self.failures.last()
     }
 
-    /// Whether the root is certain enough that records may leave the disks.
+    /// Whether the root is trusted enough to evict records from the disks.
     pub fn trusts_root(&self, common: &Common, log: LogView<'_>, now: Monotonic) -> bool {
         let trust = common.config.ticks(ROOT_TRUST_TICKS);
         let is_checked = matches!(self.root_check, RootCheck::Passed(at) if now <= at + trust);
-        // A low disk does not wait for the check while uploads fail, as in an outage (I29). That
-        // never overrides a *defect*: a missing or damaged object in the bucket.
+        // If disk space is low and uploads are failing, as in an outage, do not wait for the check (I29). This never
+        // overrides a defect, that is, a missing or damaged object in the bucket.
         let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
-        // A defect stops eviction until an upload succeeds. The same defect twice raises an
-        // *alarm*, which stops eviction until a repair has rebuilt the root. The alarm counts only
-        // if all brokers support repairs (`may_repair`).
+        // A defect stops eviction until an upload succeeds. Hitting the same defect twice raises an alarm, which stops
+        // eviction until a repair has rebuilt the root. The alarm counts only if all brokers support repairs
+        // (`may_repair`).
         let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         let awaits_repair = may_repair && self.failures.alarm().is_some();
         (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()
@@ -179,10 +176,9 @@ impl Uploader {
         }
     }
 
-    /// A repair comes before any other upload, and again if one of those meets a new defect.
+    /// A repair runs before any other upload, and runs again if one of those hits a new defect.
     fn is_repair_due(&self, access: &BucketAccess, lane: LaneId) -> bool {
-        // The controller orders repairs in numbered rounds. Round 0 means that the next round has
-        // not begun.
+        // The controller requests repairs in numbered rounds. Round 0 means that the next round has not begun.
         let Some(order) = access.repair_of(lane).filter(|order| order.round != 0) else {
             return false;
         };
@@ -195,7 +191,7 @@ impl Uploader {
         self.repaired.map_or(Monotonic(0), |(_, at)| at)
     }
 
-    /// `read_alarm`: the object that consumers have last failed to read, with the time of that.
+    /// `read_alarm` is the object that consumers last failed to read, with the time of the failure.
     pub fn report(
         &self,
         lane: LaneId,
@@ -219,7 +215,7 @@ impl Uploader {
         }
     }
 
-    /// False if only the bucket or a lane checkpoint can bring the next step.
+    /// False if progress depends entirely on the bucket or on a lane checkpoint.
     pub fn may_advance(&self, now: Monotonic) -> bool {
         match &self.stage {
             Stage::Idle => self.term.is_some() && now >= self.look_at,
@@ -228,12 +224,14 @@ impl Uploader {
         }
     }
 
-    /// Whether the next lane checkpoint must not wait for its time: a restore point or a low disk waits for it.
+    /// Whether the next lane checkpoint should be written ahead of schedule, because a restore point or a nearly full
+    /// disk is waiting for it.
     pub fn is_root_urgent(&self, common: &Common, log: LogView<'_>) -> bool {
         self.proposed().is_some() && (self.point.is_begun() || log.is_disk_low(common))
     }
 
-    /// The leader has appended a lane checkpoint, with the proposed image if there is one.
+    /// Called when the leader has appended a lane checkpoint, which includes the proposed tiering state if there is
+    /// one.
     pub fn on_root_appended(&mut self, common: &mut Common, lsn: Lsn) {
         if let Stage::Proposed(uploaded) = &self.stage {
             common.counters.uploads += 1;
@@ -241,7 +239,7 @@ impl Uploader {
         }
     }
 
-    /// Whether an erasure waits only for old restore points to expire, as far as the bucket is concerned.
+    /// Whether, as far as the bucket is concerned, an erasure is only waiting for old restore points to expire.
     pub fn has_erased(&self, log: LogView<'_>, erasure: u64) -> bool {
         self.term.is_some() && log.image().is_some_and(|image| image.backup.erased >= erasure)
     }

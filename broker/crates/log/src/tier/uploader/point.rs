@@ -1,13 +1,11 @@
-//! The lane's part in a *restore point*: a copy of the whole cluster at one moment. The lane's
-//! *cut* is the end of its log at that moment. The controller leads all lanes through these steps
-//! together:
+//! A lane's role in creating a restore point. The lane's cut is the end of its log at the moment of the restore point.
+//! The controller drives all lanes through these steps together:
 //!
 //! ```text
 //! None ─ Preparing ─ Taken ─ Released ─ Storing ─ Stored
 //! ```
-//! The cuts of all lanes must fit together, so the controller has them taken at about the same
-//! moment, and checks them before any is uploaded. A failed upload, and the end of the leadership,
-//! abandon the point.
+//! The cuts of all lanes must be consistent, so the controller has them taken at about the same moment, and checks them
+//! before any is uploaded. The restore point is abandoned if an upload fails or the leadership ends.
 
 use corelog_history::LogStarts;
 use corelog_history::point::LanePoint;
@@ -20,7 +18,7 @@ use crate::state::tail::Tail;
 use crate::store::segments::Segments;
 use crate::tier::scan::Goal;
 
-/// The answer of [`crate::Log::store_cut`].
+/// The result of [`crate::Log::store_cut`].
 #[derive(Clone, Copy, Debug)]
 pub enum CutProgress {
     Abandoned,
@@ -39,7 +37,7 @@ enum Step {
     None,
     /// The backlog is being uploaded, so that little is left after the cut.
     Preparing,
-    /// The cut, with the lane's state there, waits for the controller's check.
+    /// The cut, with the lane's state at that LSN, is waiting for the controller's check.
     Taken(Cut, Box<CheckpointImage>),
     /// The controller has asked for the upload.
     Released(Cut, Box<CheckpointImage>),
@@ -50,8 +48,8 @@ enum Step {
 #[derive(Debug)]
 struct Cut {
     end: Lsn,
-    /// The nonces of the segments with entries that were not uploaded at the cut. The cleaner must leave them unchanged
-    /// until they are read: it may remove records for reasons that lie behind the cut.
+    /// The nonces of the segments with entries that were not yet uploaded at the cut. The cleaner must leave them
+    /// unchanged until they are read, because it may remove records due to something that happened after the cut.
     segments: Vec<u64>,
     log_starts: LogStarts,
 }
@@ -71,7 +69,7 @@ impl RestorePoint {
         matches!(self.step, Step::Preparing)
     }
 
-    /// Takes the cut at the end of the log. Returns false if the point is abandoned.
+    /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
     pub fn take_cut(
         &mut self,
         tail: &Tail,
@@ -81,8 +79,8 @@ impl RestorePoint {
     ) -> bool {
         let (Step::Preparing, Some(image)) = (&self.step, &tail.upkeep.tier) else { return false };
 
-        // Remember each segment with entries that are not uploaded. Its *nonce* is a random id that
-        // changes with a rewrite, so `on_scanned` can tell whether the cleaner came first.
+        // Remember each segment with entries that are not uploaded. A rewrite changes the segment's nonce, so
+        // `on_scanned` can detect whether the cleaner got there first.
         let sealed =
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
         let active = segments.active().map(|active| active.nonce);
@@ -102,18 +100,18 @@ impl RestorePoint {
         }
     }
 
-    /// The nonces of the segments that the upload of the cut has still to read.
+    /// The nonces of the segments that the cut's upload still has to read.
     pub fn unread_segments(&self) -> &[u64] {
         self.cut().map_or(&[], |cut| &cut.segments)
     }
 
-    /// Whether a cut is taken, and not stored yet.
+    /// Whether a cut has been taken but not stored yet.
     pub fn has_cut(&self) -> bool {
         self.cut().is_some()
     }
 
-    /// The log starts that an upload obeys. A record that has expired since the cut still belongs
-    /// to the restore point.
+    /// The log start offsets that an upload honors. A record that has expired since the cut still belongs to the
+    /// restore point.
     pub fn log_starts(&self, partitions: &Partitions) -> LogStarts {
         if let Some(cut) = self.cut() {
             return cut.log_starts.clone();
@@ -123,7 +121,7 @@ impl RestorePoint {
         )
     }
 
-    /// Allows the upload of the cut. Returns whether the cut has waited for that.
+    /// Allows the cut to be uploaded. Returns whether a cut was waiting for this.
     pub fn release(&mut self) -> bool {
         let has_waited = matches!(self.step, Step::Taken(..));
         self.step = match std::mem::take(&mut self.step) {
@@ -147,11 +145,11 @@ impl RestorePoint {
         (Goal::Cut(state), end)
     }
 
-    /// An upload has read all its entries. Abandons the point if the cleaner may have removed some
+    /// Called when an upload has read all its entries. Abandons the restore point if the cleaner may have removed some
     /// of them first.
     pub fn on_scanned(&mut self, segments: &Segments) {
         let Step::Storing(cut) = &mut self.step else { return };
-        // A rewritten segment has another nonce.
+        // A rewritten segment has a different nonce.
         let is_unchanged = |nonce: &u64| {
             segments.active().is_some_and(|active| active.nonce == *nonce)
                 || segments.sealed().iter().rev().any(|sealed| sealed.nonce == *nonce)
@@ -168,7 +166,8 @@ impl RestorePoint {
     }
 
     pub fn on_upload_committed(&mut self, point: LanePoint) {
-        // An upload from before the point was abandoned and prepared again is not that of the present cut.
+        // An upload that started before the restore point was abandoned and prepared again does not belong to the
+        // current cut.
         if matches!(self.step, Step::Storing(_)) {
             self.step = Step::Stored(point);
         }

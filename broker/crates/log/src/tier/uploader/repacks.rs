@@ -1,11 +1,9 @@
-//! Frees the space of dead records in the history. `corelog_history::repack` does a bounded piece
-//! of that work in each upload, and this module remembers where the next piece begins.
+//! Reclaims the space of dead records in the remote log. `corelog_history::repack` does a bounded amount of that work
+//! in each upload, and this module remembers where to continue.
 //!
-//! A *pack* is an object with batches of many partitions, and a *catalog* lists some packs. Objects
-//! never change, so a *repack* copies the live batches of mostly dead packs into new ones.
+//! Objects are immutable, so a repack copies the live batches of mostly dead packs into new ones.
 //!
-//! An *erasure* removes all bytes of deleted topics. It needs one whole pass over the catalogs,
-//! from the first one on.
+//! An erasure needs one full pass over the catalogs, starting from the first.
 
 use std::sync::Arc;
 
@@ -21,11 +19,11 @@ use crate::tier::scan::{Uploaded, publish};
 
 #[derive(Debug, Default)]
 pub struct Repacks {
-    /// Time of the next look for dead objects.
+    /// Time of the next check for dead objects.
     due_at: Monotonic,
     /// Index of the catalog at which the next repack begins.
     next_catalog: usize,
-    /// The erasure for which the history is being repacked, or has been.
+    /// The erasure for which the remote log is being repacked, or has been.
     erasure: Option<HistoryErasure>,
 }
 
@@ -35,7 +33,7 @@ struct HistoryErasure {
     is_done: bool,
 }
 
-/// One piece of the work.
+/// One unit of repack work.
 pub struct Repack {
     first_catalog: usize,
     is_erasure: bool,
@@ -48,12 +46,12 @@ impl Repacks {
         now >= self.due_at
     }
 
-    /// Whether the history is free of the records that this erasure deletes.
+    /// Whether the remote log is free of the records that this erasure deletes.
     pub fn has_erased(&self, number: u64) -> bool {
         self.erasure == Some(HistoryErasure { number, is_done: true })
     }
 
-    /// Plans the next piece. `erasure`: the number of an erasure that waits for the bucket.
+    /// Plans the next unit of work. `erasure` is the number of an erasure that is waiting for the bucket.
     pub fn begin(&mut self, access: &BucketAccess, erasure: Option<u64>, now: Monotonic) -> Repack {
         self.due_at = now + access.upkeep_every;
         if erasure != self.erasure.map(|known| known.number) {
@@ -61,7 +59,7 @@ impl Repacks {
             self.next_catalog = 0;
         }
 
-        // A catalog that cannot be repacked must not keep the later ones from their turn. An erasure has to wait for it.
+        // A catalog that cannot be repacked must not block the later ones. An erasure, however, has to wait for it.
         let first_catalog = self.next_catalog;
         if erasure.is_none() {
             self.next_catalog += 1;
@@ -92,22 +90,22 @@ impl Repack {
     ) -> Result<Written, BucketError> {
         let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
-        // A repair may have listed erased bytes again. The root then owes a pass over all catalogs.
+        // A repair may have listed erased data again. The root then requires a pass over all catalogs.
         let is_erasure = is_erasure || root.owes_erasure;
         let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
         let history = &mut root.history;
         let repacked =
             repack(&mut upload, history, first_catalog, &starts, is_erasure, pack_bytes).await?;
 
-        // A repack comes regularly also in an idle lane, so it adds the times that a restore or an
-        // upgrade has left unknown.
+        // Repacks run regularly even in an idle lane, so they also fill in the times that a restore or an upgrade left
+        // unknown.
         let mut has_changed = repacked.has_changed;
-        // `next` is `None` when the repack has reached the last catalog. The owed pass is then
-        // complete, and the root must be stored without its flag.
+        // `next` is `None` when the repack has reached the last catalog. The required pass is then complete, and the
+        // root must be stored without its flag.
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
-        // *Withheld* batches are intact, but count as lost since their transaction's outcome is
-        // lost. The root keeps their packs until the batches expire. An erasure drops them all,
-        // since no catalog says which other topics those packs have.
+        // Withheld batches are intact, but count as lost because their transaction's outcome is lost. The root keeps
+        // their packs until the batches expire. An erasure drops them all, since no catalog records which other topics
+        // those packs contain.
         let withheld_count = root.withheld.len();
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));

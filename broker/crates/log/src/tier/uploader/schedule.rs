@@ -1,20 +1,18 @@
-//! Chooses the task of the next upload. No state changes here. The first task that is due wins:
+//! Chooses the next upload's task, without changing any state. The first task that is due wins:
 //!
 //! | task | is due |
 //! | --- | --- |
 //! | cut | when the controller has released it |
-//! | repair | when the controller has ordered it |
-//! | extend | when a few packs of entries have gathered, or the disk is low |
-//! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a change of a policy to `delete` |
-//! | repack the history | at regular times, and for an erasure |
-//! | check the root | when records wait for their eviction |
+//! | repair | when the controller has requested it |
+//! | extend | when a few packs' worth of entries have accumulated, or disk space is low |
+//! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a policy change to `delete` |
+//! | repack the remote log | periodically, and for an erasure |
+//! | check the root | when records are waiting to be evicted |
 //!
-//! A *cut* is the lane's end in a restore point. The *backup* has the compacted partitions, and
-//! sheds dead records by a *renewal*: a new upload from the disk. The *history* has the other
-//! partitions, and sheds them by a *repack* within the bucket.
+//! The backup holds the compacted partitions, and drops dead records through a renewal, which uploads it from the disk
+//! again. The remote log holds the other partitions, and drops dead records through a repack within the bucket.
 //!
-//! An *erasure* removes all bytes of deleted topics, and takes three tasks in turn: it extends,
-//! repacks, and renews.
+//! An erasure takes three tasks in sequence: extend, repack and renew.
 
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
@@ -26,7 +24,7 @@ use crate::format::tier::{Backup, Renewal, TierImage};
 use crate::step::{BucketAccess, Common, Tiering};
 use crate::tier::view::{LogView, due_bytes};
 
-/// A backup that has changed is renewed after this many ms. So removed values do not stay in the bucket for ever.
+/// A backup that has changed is renewed after this many ms, so that removed values do not stay in the bucket forever.
 pub const RENEWAL_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +41,7 @@ pub enum Task {
     CheckRoot,
 }
 
-/// The facts from which the task follows.
+/// The inputs that determine the task.
 pub struct Schedule<'a> {
     pub uploader: &'a Uploader,
     pub common: &'a Common,
@@ -59,15 +57,15 @@ impl Schedule<'_> {
         let config = &self.common.config;
         let Uploader { point, repacks, .. } = self.uploader;
 
-        // Wait until the latest lane checkpoint is committed, since its root may be an uncertain
-        // one of the previous leader. `cleanable_end` is 0 until then. It is also 0 if no entry
-        // precedes that checkpoint, which `checkpoint_end > 1` rules out.
+        // Wait until the latest lane checkpoint is committed, since its root may be an unconfirmed one from the
+        // previous leader. `cleanable_end` is 0 until then. It is also 0 if no entry precedes that checkpoint, which
+        // `checkpoint_end > 1` rules out.
         let LogView { tail, replica, .. } = self.log;
         if replica.cleanable_end(config, tail) == Lsn(0) && tail.upkeep.checkpoint_end > 1 {
             return None;
         }
 
-        // Any other task could take the root beyond the cut.
+        // Any other task could advance the root beyond the cut.
         if point.has_cut() {
             return point.is_upload_due(self.log.uploadable_end(config)).then_some(Task::Cut);
         }
@@ -76,8 +74,8 @@ impl Schedule<'_> {
             return Some(Task::Repair);
         }
 
-        // A *defect* is a missing or damaged object. The leader looks at it again at once, since
-        // only its repetition raises an alarm at the controller.
+        // The leader rechecks a missing or damaged object immediately, since only a repeated defect raises an alarm at
+        // the controller.
         let is_in_doubt = self.uploader.root_check == RootCheck::Wanted
             || self.uploader.failures.has_met_defect();
         let check = is_in_doubt.then_some(Task::CheckRoot);
@@ -119,7 +117,7 @@ impl Schedule<'_> {
             return true;
         }
 
-        // A low disk waits to evict sealed segments, so even a small upload helps.
+        // If disk space is low, sealed segments are waiting to be evicted, so even a small upload helps.
         let lacks_sealed = self.log.segments.active_first_lsn() > Some(uploaded_end);
         self.log.backlog_bytes() >= due_bytes(config, self.access)
             || lacks_sealed && self.log.is_disk_low(self.common)
@@ -129,8 +127,7 @@ impl Schedule<'_> {
         let TierImage { backup, renewal, .. } = *self.image;
         let Uploader { repacks, renew_at, .. } = self.uploader;
 
-        // A renewal records an erasure as complete, so it may name one only after the history is
-        // repacked.
+        // A renewal records an erasure as complete, so it may name one only after the remote log is repacked.
         let erased = match erasure {
             Some(erasure) if repacks.has_erased(erasure.number) => erasure.number,
             _ => renewal.map_or(backup.erased, |running| running.erased),
@@ -138,7 +135,7 @@ impl Schedule<'_> {
         let begin =
             Task::BeginRenewal(Renewal { position: Lsn(0), generation: self.generation, erased });
 
-        // A renewal for another generation or erasure begins again.
+        // A renewal for another generation or erasure starts over.
         if let Some(running) = renewal {
             let is_current = running.generation == self.generation && running.erased == erased;
             return Some(if is_current { Task::ContinueRenewal } else { begin });
@@ -158,15 +155,14 @@ impl Schedule<'_> {
             if !is_in_backup {
                 continue;
             }
-            // The policy has changed. The records can be evicted only once a renewal has moved them
-            // to the history.
+            // The policy has changed. The records can be evicted only once a renewal has moved them to the remote log.
             if partition.tiering != Tiering::Backup {
                 return true;
             }
             live += live_bytes(partition, segments, compactor);
         }
 
-        // A renewal reads all segments, which has to be worth it.
+        // A renewal reads all segments, so it has to be worth the cost.
         let Backup { bytes, renewed_bytes, renewed_at, .. } = self.image.backup;
         let dead_bytes_min =
             due_bytes(&self.common.config, self.access).max(segments.stored_bytes() / 8);

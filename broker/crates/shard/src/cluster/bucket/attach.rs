@@ -1,5 +1,5 @@
-//! Attaches a bucket: every broker probes it, and then the controller leader claims its next generation.
-//! Before that, it looks up the objects that the lanes' roots need.
+//! Attaches a bucket: every broker probes it, and then the controller leader claims its next generation. Before
+//! claiming, the leader looks up the objects that the lanes' roots need.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use corelog_protocol::ids::{BrokerId, ClusterId};
 use super::roots::Roots;
 use super::{Proposal, Run, recorded_text};
 
-/// How long the controller waits for the other brokers after its own probe, and how often it looks for their markers.
+/// How long the controller waits for the other brokers after its own probe, and how often it checks for their markers.
 const MARKERS_WAIT: Nanos = Nanos::from_secs(30);
 const MARKERS_PAUSE: Nanos = Nanos::from_millis(300);
 
@@ -31,7 +31,7 @@ pub(super) enum OwnProbe {
     Ended(u64, Result<(), BucketError>),
 }
 
-/// The controller leader's part in one attempt.
+/// The controller leader's state for one attempt.
 #[derive(Debug)]
 pub(super) struct Attachment {
     attempt: u64,
@@ -53,12 +53,12 @@ enum Stage {
     AskingForRoots {
         since: Monotonic,
     },
-    /// The error is the reason for the operator.
+    /// The error is the reason shown to the operator.
     Claiming(Job<Result<Claim, String>>),
     Ended(Proposal),
 }
 
-/// A cluster that asks for a bucket.
+/// A cluster that wants to claim a bucket.
 struct Claimant {
     cluster: ClusterId,
     record: BucketRecord,
@@ -66,20 +66,20 @@ struct Claimant {
     consent: Consent,
     roots: BTreeMap<LaneFolder, ObjectRef>,
     may_repair: bool,
-    /// The founder if the cluster has never had a bucket.
+    /// The founder id to use if the cluster has never had a bucket.
     new_founder: ClusterId,
 }
 
-/// The cluster that has used a bucket last.
+/// The cluster that last used a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LastWriter {
-    /// The bucket has no claim and no point.
+    /// The bucket has no claim and no restore point.
     None,
     This,
     /// A copy of this cluster, or one that was restored from it.
     Successor,
     Foreign,
-    /// The newest claim is lost, and no point shows a successor.
+    /// The newest claim is lost, and no restore point shows a successor.
     Unknown,
 }
 
@@ -89,7 +89,7 @@ impl OwnProbe {
             *self = Self::None;
             return;
         };
-        // A starting broker replays old metadata, and must not probe for attempts that have ended.
+        // A broker replays old metadata at startup, and must not probe for attempts that have ended.
         if !run.cx.is_view_caught_up() {
             return;
         }
@@ -133,7 +133,7 @@ impl Attachment {
         }
     }
 
-    /// `None` while the present stage lasts.
+    /// Returns `None` while the current stage continues.
     fn next_stage(
         &mut self,
         run: &mut Run<'_, '_>,
@@ -194,7 +194,7 @@ impl Attachment {
                 };
                 Ok(Stage::Claiming(Job::new(async move {
                     let claimed = claimant.claim(&bucket).await;
-                    // Markers that stay behind do no harm.
+                    // Leftover markers do no harm.
                     _ = probe.remove_markers().await;
                     claimed
                 })))
@@ -218,7 +218,7 @@ impl Attachment {
 }
 
 impl Claimant {
-    /// The error is the reason for the operator.
+    /// The error is the reason shown to the operator.
     async fn claim(&self, bucket: &Bucket) -> Result<Claim, String> {
         let (writer, claim) = self.next_claim(bucket).await.map_err(|error| error.to_string())?;
         let takes_over = self.consent == Consent::TakeOver;
@@ -266,7 +266,8 @@ impl Claimant {
             None => founder_in_points(bucket, &points).await?,
         };
         let is_related = has_claimed && founder.is_none_or(|founder| founder == record.founder);
-        // A copy of this cluster has the same id. It shows in a restore point that this cluster has not numbered.
+        // A copy of this cluster has the same id, but is revealed by a restore point whose number this cluster has not
+        // assigned.
         let has_later_point = newest_point
             > Some(PointId { generation: record.generation, number: record.points.number });
 
@@ -297,7 +298,7 @@ impl Claimant {
     }
 }
 
-/// The founder in the metadata of the newest readable point.
+/// The founder in the metadata of the newest readable restore point.
 async fn founder_in_points(
     bucket: &Bucket,
     points: &[ListedPoint],

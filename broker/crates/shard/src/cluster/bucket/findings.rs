@@ -1,4 +1,4 @@
-//! Turns alarms and the reports of inspections into the bucket's condition, with words for the operator.
+//! Turns alarms and inspection reports into the bucket's condition, with a description for the operator.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -11,15 +11,15 @@ use corelog_protocol::ids::LaneId;
 
 use super::{Run, recorded_text};
 
-/// An object counts as lost only if two looks miss it that are so far apart.
+/// An object counts as lost only if two checks this far apart both find it missing.
 pub const CONFIRMATION_TIME: Nanos = Nanos::from_secs(10);
-/// Ranges of offsets, and objects, that a finding names. The broker's log has all of them.
+/// Maximum number of offset ranges, and of objects, that a problem report names. The broker's log lists all of them.
 const NAMED_RANGES_MAX: usize = 64;
 const NAMED_OBJECTS_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The packs that no repair has made up for, and the time since which that is known.
+    /// The packs that no repair has replaced, and since when that has been known.
     unconfirmed: Option<(BTreeSet<u64>, Monotonic)>,
 }
 
@@ -27,7 +27,7 @@ impl Findings {
     pub fn condition(&mut self, run: &Run<'_, '_>, report: &Report) -> BucketCondition {
         let earlier = self.unconfirmed.take();
         if report.defects.is_empty() && !report.lacks_newest_point {
-            // Only a round takes packs that were put back off the lanes' lists of losses.
+            // Only a repair round removes packs that were put back from the lanes' lists of losses.
             if run.defects().is_some_and(|known| known.round == 0) {
                 return BucketCondition::Defective(needing_repair(
                     run,
@@ -67,7 +67,7 @@ impl Findings {
     }
 }
 
-/// The recorded defects, with a further reason for a round of repairs. A known loss stays visible.
+/// The recorded defects, with another reason for a repair round. A known loss stays visible.
 pub fn needing_repair(run: &Run<'_, '_>, reason: &str) -> Defects {
     let mut defects = match &run.record.inspections.condition {
         BucketCondition::Defective(known) => Defects { round: 0, ..known.clone() },
@@ -116,7 +116,7 @@ fn describe_objects(report: &Report) -> String {
     parts.join(", ")
 }
 
-/// Each lost range in words, with its length.
+/// A description of each lost range, with its length.
 fn lost_ranges(state: &State, report: &Report) -> impl Iterator<Item = (String, u64)> {
     report.offsets.iter().filter_map(|(partition, offsets)| {
         let topic = state.topic_of(partition)?;
@@ -136,7 +136,7 @@ fn describe_loss(state: &State, report: &Report) -> String {
     let named: Vec<_> =
         ranges.iter().take(NAMED_RANGES_MAX).map(|(text, _)| text.as_str()).collect();
 
-    // Markers of transactions take offsets too.
+    // Transaction markers use offsets too.
     let mut text =
         format!("up to {count} records are unreadable, and on no disk: {}", named.join(", "));
     if ranges.len() > named.len() {

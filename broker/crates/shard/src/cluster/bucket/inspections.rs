@@ -1,14 +1,14 @@
-//! Runs the inspections of the bucket, and records their results. `corelog_history::inspection` has their rules.
+//! Runs the bucket inspections and records their results. `corelog_history::inspection` has the rules.
 //!
 //! ```text
 //! Waiting ─┬─────────────────────────────────────────┬─ Asking for the roots ─ Running ─ Recording
 //!          └─ Ordering ─ Repairing ─ TakingPoint ────┘
 //! ```
-//! The lower way is a *round*, for a bucket with known defects. Those are in the metadata before any
-//! lane repairs. So nothing is evicted or deleted until an inspection has passed the new point.
+//! The lower path is a repair round, for a bucket with known defects. The defects are recorded in the metadata before
+//! any lane repairs, so nothing is evicted or deleted until the new restore point has passed an inspection.
 //!
-//! A *verification* reads all objects, which takes days in a large bucket. So it runs beside the ordinary inspections,
-//! and only names suspects for them. The first inspection after its end records it as complete.
+//! A verification reads all objects, which takes days in a large bucket. So it runs alongside the ordinary inspections,
+//! and only reports suspect objects to them. The first inspection after it ends records it as complete.
 
 use std::rc::Rc;
 
@@ -29,16 +29,17 @@ use super::retry::Retry;
 use super::roots::Roots;
 use super::{Proposal, Run};
 
-/// Inspections in the time for which points are kept. So an unused object stays an eighth longer than it has to.
+/// Number of inspections per restore point retention period. An unused object therefore stays an eighth longer than
+/// necessary.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
-/// Longest time in ms until a damaged bucket is inspected again. An operator may have brought the objects back.
+/// Maximum time in ms until a damaged bucket is inspected again, since an operator may have put the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
-/// Time after which an inspection goes on without the present root of a lane that has no leader.
+/// Time after which an inspection proceeds without the current root of a lane that has no leader.
 const ROOTS_WAIT: Nanos = Nanos::from_secs(10);
-/// Pause between rounds that leave work for the next one.
+/// Backoff between repair rounds that leave work for the next one.
 const ROUND_BACKOFF: Backoff =
     Backoff { first: Nanos::from_millis(500), longest: Nanos::from_secs(60) };
-/// Pause after an inspection that the bucket has not served.
+/// Backoff after an inspection that failed because of the bucket.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_secs(1), longest: Nanos::from_secs(300) };
 
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ pub(super) struct Inspections {
     verification: Option<Verification>,
     roots: Roots,
     findings: Findings,
-    /// The round to which the stage belongs. 0: none.
+    /// The repair round that the stage belongs to, or 0 for none.
     round: u64,
     next_round: Retry,
 }
@@ -59,12 +60,12 @@ enum Stage {
     Waiting,
     Ordering(Proposal),
     Repairing,
-    /// Waits for a point from after this version of the metadata.
+    /// Waits for a restore point that is newer than this metadata version.
     TakingPoint(u64, Proposal),
     Asking {
         since: Monotonic,
     },
-    /// `verified_at`: see [`InspectionResult`].
+    /// For `verified_at`, see [`InspectionResult`].
     Running {
         job: Job<Result<Report, BucketError>>,
         controls: Rc<Controls>,
@@ -76,7 +77,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Verification {
-    /// Version of the metadata at its beginning.
+    /// The metadata version when it started.
     version: u64,
     stage: VerificationStage,
     /// Shared by all attempts.
@@ -118,7 +119,7 @@ impl Inspections {
             }
             self.stage = Stage::Waiting;
         }
-        // An operator's request ends a round. A new controller leader goes on with that of the former one.
+        // An operator's request ends a repair round. A new controller leader continues its predecessor's round.
         let round = run.defects().map_or(0, |defects| defects.round);
         let lacks_round = round == 0
             && !is_settled(&run.record.inspections.condition)
@@ -149,7 +150,7 @@ impl Inspections {
         let recorded = &run.record.inspections;
         let is_emptied = run.record.is_emptied();
         match points.take_claim_state() {
-            // This finding also answers a verification, which can read nothing.
+            // This result also completes a requested verification, which could not read anything.
             ClaimState::Lost if !is_emptied || recorded.verify_wanted_at > recorded.verified_at => {
                 self.retry = Retry::default();
                 self.verification = None;
@@ -177,7 +178,7 @@ impl Inspections {
         }
     }
 
-    /// Records the defects that lanes have met. Their repair need not wait for a whole inspection.
+    /// Records the defects that lanes have hit, so that their repair does not have to wait for a whole inspection.
     fn follow_alarms(&mut self, run: &Run<'_, '_>, points: &mut Points) -> Option<Stage> {
         let mut found = None;
         for (lane, alarm) in self.roots.take_alarms() {
@@ -201,7 +202,7 @@ impl Inspections {
         Some(recording(run, result(run, BucketCondition::Defective(found?))))
     }
 
-    /// `None` while the present stage lasts.
+    /// Returns `None` while the current stage continues.
     fn next_stage(&mut self, run: &mut Run<'_, '_>, points: &mut Points) -> Option<Stage> {
         let record = run.record;
         match &mut self.stage {
@@ -233,7 +234,7 @@ impl Inspections {
                 is_ready.then(|| self.begin_inspection(run, since))
             }
             Stage::Running { job, controls, verified_at } => {
-                // A sweep would take the points away from under a verification, or ignore its latest suspects.
+                // A sweep would delete restore points from under a verification, or ignore its latest suspects.
                 let is_verifying = self.verification.is_some() && *verified_at == 0;
                 let is_safe =
                     !is_damaged(record) && !is_verifying && run.cx.fitness.is_clock_confirmed;
@@ -259,7 +260,7 @@ impl Inspections {
             return Some(Stage::Repairing);
         }
 
-        // A round may read many packs. So a known loss gets one only on an operator's request.
+        // A repair round may read many packs, so for a known loss one runs only at an operator's request.
         let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
         let searches_again = is_verified && run.defects().is_some();
         if is_settled(&run.record.inspections.condition) && !searches_again {
@@ -282,7 +283,7 @@ impl Inspections {
         if is_settled(&recorded.condition) {
             verification.advance(run, &self.roots, points);
         } else {
-            // A lost index hides its packs. So the verification goes on after the repair.
+            // A lost index hides its packs, so the verification continues after the repair.
             verification.stage = VerificationStage::Waiting;
         }
     }
@@ -325,7 +326,7 @@ impl Inspections {
 }
 
 fn result(run: &Run<'_, '_>, condition: BucketCondition) -> InspectionResult {
-    // The time has to differ from the recorded one, since it tells when this result has arrived.
+    // The time has to differ from the recorded one, since that is how we detect that this result has been applied.
     let now = run.cx.now.wall;
     let ended_at = Wall(now.0 + i64::from(now == run.record.inspections.ended_at));
     InspectionResult { condition, ended_at, verified_at: 0, erased: Vec::new() }
@@ -350,7 +351,7 @@ fn recording(run: &Run<'_, '_>, result: InspectionResult) -> Stage {
     Stage::Recording(result.ended_at, Proposal::new(BucketChange::Inspected { generation, result }))
 }
 
-/// False while the next round may change the finding.
+/// False while the next repair round may still change the result.
 fn is_settled(condition: &BucketCondition) -> bool {
     condition.defects().is_none_or(|defects| defects.stage == DefectStage::Lost)
 }
@@ -393,7 +394,7 @@ impl Verification {
         }
     }
 
-    /// A failure is reported only during its pause, since the next attempt may take days.
+    /// A failure is reported only during its backoff, since the next attempt may take days.
     fn failure(&self) -> Option<&str> {
         self.retry.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
     }
@@ -429,7 +430,7 @@ fn is_due(run: &Run<'_, '_>) -> bool {
         (settings.points_kept_ms / INSPECTIONS_PER_RETENTION).max(settings.point_interval_ms);
     let interval_ms = match record.inspections.condition {
         BucketCondition::Unchecked => 0,
-        // The cluster was upgraded since this finding.
+        // The cluster was upgraded after this condition was recorded.
         BucketCondition::Damaged { .. } if run.may_repair() => 0,
         _ if is_damaged(record) => interval_ms.min(DAMAGED_INTERVAL_MS_MAX),
         _ => interval_ms,
@@ -439,7 +440,7 @@ fn is_due(run: &Run<'_, '_>) -> bool {
     record.points.newest.is_some() && is_old
 }
 
-/// An ordinary inspection, with the roots that the lanes have named since this time.
+/// An ordinary inspection, with the roots that the lanes have reported since this time.
 fn inspection(
     run: &Run<'_, '_>,
     roots: &Roots,
@@ -447,7 +448,7 @@ fn inspection(
     controls: &Rc<Controls>,
 ) -> Inspection {
     let record = run.record;
-    // Release 0.4.0 has uploaded the local records of an accepted pack again before it called the bucket intact.
+    // Release 0.4.0 re-uploaded the local records of an accepted pack before it declared the bucket intact.
     controls.trusts_accepted.set(!run.may_repair() && record.may_evict());
     Inspection {
         bucket: run.bucket(),
@@ -457,7 +458,7 @@ fn inspection(
             number: record.points.newest.map_or(0, |point| point.number),
         },
         roots: roots.since(since),
-        // With a doubtful clock, only the bucket's own times let points expire.
+        // If the clock is unconfirmed, restore points expire only by the bucket's own timestamps.
         now: if run.cx.fitness.is_clock_confirmed { run.cx.now.wall } else { Wall(0) },
         points_kept_ms: record.settings.points_kept_ms,
         successors_min: record.settings.point_count() as usize,

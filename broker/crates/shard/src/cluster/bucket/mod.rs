@@ -1,4 +1,4 @@
-//! The *keeper* does the work that the bucket's record in the metadata calls for. It runs on shard 0.
+//! The bucket keeper runs on shard 0, and does the work that the bucket's record in the metadata calls for.
 //!
 //! | file | work | done by |
 //! | --- | --- | --- |
@@ -6,10 +6,10 @@
 //! | `attach` | waits for all probes, and claims the bucket | the controller leader |
 //! | `points` | takes restore points | the controller leader |
 //! | `inspections` | checks the objects, has the lanes repair them, and deletes unused ones | the controller leader |
-//! | `roots`, `findings` | asks the lanes for their roots, and judges the defects | the controller leader |
+//! | `roots`, `findings` | asks the lanes for their roots, and evaluates the defects | the controller leader |
 //!
-//! Each result becomes a change of the record, which is proposed until the record shows it. Nothing else outlives the
-//! leadership. The lanes upload by themselves: see `log/src/tier/`.
+//! Each result becomes a change to the record, which is re-proposed until the record shows it. Nothing else outlives
+//! the leadership. The lanes upload on their own; see `log/src/tier/`.
 
 mod attach;
 mod findings;
@@ -61,22 +61,22 @@ struct Owning {
 /// The state of the keeper's work. Empty unless this broker is the controller leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct KeeperStatus {
-    /// Why the last attempt at a restore point has failed. `None` after one has succeeded.
+    /// Why the last attempt to take a restore point failed. `None` after a successful one.
     pub point_failure: Option<String>,
     pub inspection_failure: Option<String>,
-    /// The lanes that the running inspection has checked, and the number of all.
+    /// The number of lanes that the running inspection has checked, and the total number of lanes.
     pub inspection: Option<(u64, u64)>,
 }
 
-/// Orders of the keeper to its shard.
+/// Actions that the keeper asks its shard to perform.
 #[derive(Debug, Default)]
 pub(crate) struct KeeperOrders {
     pub commands: Vec<Command>,
-    /// Each goes to the leader of its lane.
+    /// Each message goes to its lane's leader.
     pub messages: Vec<(CutAddress, CutMessage)>,
 }
 
-/// The arguments of one run of the keeper's duty.
+/// The arguments for one run of the keeper.
 struct Run<'a, 'b> {
     cx: &'a mut Cx<'b>,
     state: &'a State,
@@ -108,7 +108,7 @@ impl Controller {
         orders
     }
 
-    /// Takes the answer of a lane's leader. It has an effect only at the next [`Self::run_keeper`].
+    /// Records a response from a lane's leader. It takes effect only at the next [`Self::run_keeper`].
     pub fn on_cut_answer(&mut self, address: &CutAddress, message: CutMessage) {
         match (&mut self.keeper.duty, message) {
             (Duty::Attaching(attachment), CutMessage::Root(report)) => {
@@ -173,13 +173,13 @@ impl<'a> Run<'a, '_> {
         self.cx.bucket.at(&self.record.url).without(&self.record.inspections.accepted)
     }
 
-    /// The cluster's claim. Its attempt matters only during an attachment.
+    /// The cluster's claim. Its attempt number matters only during an attachment.
     fn claim(&self) -> Claim {
         let BucketRecord { generation, founder, .. } = *self.record;
         Claim { generation, owner: self.cx.config.cluster, founder, attempt: 0 }
     }
 
-    /// Whether all brokers know the messages and formats of repairs.
+    /// Whether all brokers support the repair messages and formats.
     fn may_repair(&self) -> bool {
         self.state.settings().version >= CLUSTER_VERSION_0_5
     }
@@ -206,7 +206,7 @@ impl Proposal {
     }
 }
 
-/// Cuts a text to the length that the record takes.
+/// Truncates a text to the length that the record allows.
 fn recorded_text(text: &str) -> Box<str> {
     text[..text.floor_char_boundary(BUCKET_TEXT_BYTES_MAX)].into()
 }

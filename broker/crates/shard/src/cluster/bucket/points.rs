@@ -1,9 +1,10 @@
-//! Takes restore points, one at a time. `corelog_history::cut` has the rule that keeps transactions whole.
+//! Takes restore points, one at a time. `corelog_history::cut` has the rule that keeps transactions atomic.
 //!
 //! ```text
-//! Waiting ─ Checking the claim ─ Cutting all lanes ─ Numbering ─ Storing the point's object ─ Recording ─ Waiting
+//! Waiting ─ Checking the claim ─ Cutting all lanes ─ Numbering ─ Storing the restore point ─ Recording ─ Waiting
 //! ```
-//! The number is committed after the cut. So the metadata from that moment has every topic with records in the cut.
+//! The restore point's number is committed after the cut, so the metadata from that moment includes every topic with
+//! records in the cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +22,14 @@ use super::findings::CONFIRMATION_TIME;
 use super::retry::Retry;
 use super::{Proposal, Run};
 
-/// Interval at which a step is sent again.
+/// Interval at which a step is resent.
 const REPEAT: Nanos = Nanos::from_millis(100);
-/// Longest time of a step, and of the last one, in which the lanes of a shard upload one after the other.
+/// Timeout for an ordinary step, and for the last step, in which a shard's lanes upload one after the other.
 const STEP_TIME_MAX: Nanos = Nanos::from_secs(30);
 const STORE_TIME_MAX: Nanos = Nanos::from_secs(300);
-/// Longest time of the first step. A lane may have to finish the repack of a whole catalog in it.
+/// Timeout for the first step, during which a lane may have to finish repacking a whole catalog.
 const PREPARE_TIME_MAX: Nanos = Nanos::from_secs(120);
-/// Pause after a failed attempt. The lanes do their upkeep only between attempts.
+/// Backoff after a failed attempt. The lanes do their housekeeping only between attempts.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(250), longest: Nanos::from_secs(16) };
 
 pub const CLAIM_MISSING: &str = "the claim of this cluster is missing or damaged, and so is its newest \
@@ -38,25 +39,26 @@ pub const CLAIM_MISSING: &str = "the claim of this cluster is missing or damaged
 pub(super) struct Points {
     stage: Stage,
     retry: Retry,
-    /// This leadership has seen that the bucket is still its own. Outdated data directories find out at their start.
+    /// Whether this leader has confirmed that the cluster still owns the bucket. This way, a cluster on outdated data
+    /// directories finds out at startup.
     is_checked: bool,
     claim: ClaimState,
 }
 
-/// The cluster's claim at the last look.
+/// The state of the cluster's claim at the last check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum ClaimState {
     #[default]
     Unknown,
     Present,
-    /// The cause of its loss may have taken other objects too, so an inspection has to follow.
+    /// Whatever caused the claim's loss may have destroyed other objects too, so an inspection has to follow.
     Rewritten,
     MissingSince(Monotonic),
-    /// The claim has stayed missing for too long to be a passing error.
+    /// The claim has been missing for too long for this to be a transient error.
     Lost,
 }
 
-/// The result of a look at the claims and points.
+/// The result of checking the claims and restore points.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     standing: Standing,
@@ -79,21 +81,21 @@ enum Stage {
     Recording(u64, Proposal),
 }
 
-/// The steps of one attempt in all lanes.
+/// The steps of one attempt, across all lanes.
 #[derive(Debug, Default)]
 struct Cut {
     attempt: u64,
     lanes: Vec<LaneId>,
     /// `None` when all lanes have stored their part.
     step: Option<CutStep>,
-    /// The lanes that have not done the step.
+    /// The lanes that have not completed the step.
     pending: BTreeSet<LaneId>,
     stored: BTreeMap<LaneId, LanePoint>,
-    /// A lane that has given up.
+    /// A lane that has abandoned the attempt.
     void: Option<LaneId>,
     send_at: Monotonic,
     deadline: Monotonic,
-    /// The time and the version of the metadata before any lane has taken its cut.
+    /// The time and the metadata version from before any lane took its cut.
     time: Wall,
     version: u64,
 }
@@ -112,7 +114,7 @@ impl Points {
         state
     }
 
-    /// Other work has missed the claim, so the next look does not wait for a point.
+    /// Called when other work has found the claim missing, so that the next check does not wait for a restore point.
     pub fn doubt_claim(&mut self) {
         self.is_checked = false;
         // A lane that lacks the claim would keep this step waiting for minutes.
@@ -139,14 +141,14 @@ impl Points {
     }
 
     fn on_failed(&mut self, now: Monotonic, reason: String) {
-        // Single attempts fail in ordinary use, as when a leader changes.
+        // Single attempts fail in normal operation, for example when a leader changes.
         if self.retry.pause() == BACKOFF.longest && self.failure() != Some(reason.as_str()) {
             tracing::warn!("no restore point can be taken: {reason}");
         }
         self.retry.on_failed(now, BACKOFF, reason);
     }
 
-    /// `None` while the present stage lasts.
+    /// Returns `None` while the current stage continues.
     fn next_stage(&mut self, run: &mut Run<'_, '_>) -> Option<Result<Stage, String>> {
         let (record, generation) = (run.record, run.record.generation);
         Some(match &mut self.stage {
@@ -228,7 +230,7 @@ impl Points {
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
-    // A restore finds points by their times. A broker with a wrong clock soon gives up the leadership.
+    // A restore finds restore points by their times. A broker with a wrong clock soon gives up its leadership.
     if run.cx.fitness.is_clock_wrong {
         return false;
     }
@@ -239,7 +241,7 @@ fn is_due(run: &Run<'_, '_>) -> bool {
     })
 }
 
-/// Looks at the claims and points, and writes a lost claim again unless there is a sign of a successor.
+/// Checks the claims and restore points, and rewrites a lost claim unless there is a sign of a successor.
 fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
     let bucket = run.bucket();
     let claim = run.claim();
@@ -263,7 +265,7 @@ fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
     })
 }
 
-/// Gives up the bucket. If the proposal is lost, the next attempt finds the same evidence, or a later point.
+/// Gives up the bucket. If the proposal is lost, the next attempt finds the same evidence, or a later restore point.
 fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
     run.propose(BucketChange::Superseded { generation: run.record.generation, by });
     "another cluster writes to the bucket".into()
@@ -331,7 +333,8 @@ impl Cut {
         }
         if run.now() >= self.send_at {
             self.send_at = run.now() + REPEAT;
-            // The lanes that have done the step get it too. They abandon an attempt of which they hear no more.
+            // Lanes that have completed the step get it too, because they abandon an attempt that they stop hearing
+            // about.
             let (controller, attempt, generation) =
                 (run.cx.config.broker, self.attempt, run.record.generation);
             let addresses =
@@ -342,7 +345,7 @@ impl Cut {
         None
     }
 
-    /// Begins to store the point, once the metadata has given out its number.
+    /// Starts storing the restore point, once the metadata has assigned its number.
     fn store(&self, run: &Run<'_, '_>, number: u64) -> Result<Stage, String> {
         let numbered = &run.record.points;
         if (numbered.number, numbered.attempt) != (number, self.attempt) {

@@ -1,9 +1,9 @@
-//! The pause before the keeper repeats work that has failed.
+//! The backoff before the keeper retries failed work.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::backoff::Backoff;
 
-/// The default has seen no failure.
+/// The default value means that nothing has failed.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
     retry_at: Monotonic,

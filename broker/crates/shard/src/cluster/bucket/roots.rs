@@ -1,5 +1,5 @@
-//! Asks the lanes' leaders for their present roots, which the metadata does not have. The answers
-//! also bring their alarms, and the progress of their repairs.
+//! Asks the lane leaders for their current roots, which the metadata does not have. The responses also carry their
+//! alarms and their repair progress.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,15 @@ use corelog_protocol::ids::LaneId;
 
 use super::Run;
 
-/// Interval of the questions, and the same while some work waits for an answer.
+/// The polling interval, and the interval used while some work is waiting for a response.
 const INTERVAL: Nanos = Nanos::from_secs(2);
 const HURRIED_INTERVAL: Nanos = Nanos::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Roots {
-    /// The time of the last question. It is also the attempt in its address.
+    /// When the last request was sent. This also serves as the attempt in the request's address.
     asked_at: Monotonic,
-    /// Each lane's last answer, with the time of its question.
+    /// Each lane's last response, with the time of its request.
     reports: BTreeMap<LaneId, (Monotonic, RootReport)>,
 }
 
@@ -49,7 +49,7 @@ impl Roots {
         }
     }
 
-    /// A lane that has answered no question from this time on.
+    /// A lane that has not responded to any request sent since this time.
     pub fn silent_lane(&self, run: &Run<'_, '_>, since: Monotonic) -> Option<LaneId> {
         let mut lanes = run.state.lanes().iter().map(|lane| lane.id);
         lanes.find(|lane| {
@@ -57,7 +57,7 @@ impl Roots {
         })
     }
 
-    /// The roots in the answers to the questions from this time on.
+    /// The roots in the responses to requests sent since this time.
     pub fn since(&self, since: Monotonic) -> BTreeMap<LaneFolder, ObjectRef> {
         let fresh = self.reports.values().filter(|(at, _)| *at >= since);
         fresh.filter_map(|(_, report)| report.root).collect()
@@ -67,7 +67,7 @@ impl Roots {
         self.reports.get(&lane).is_some_and(|(_, report)| report.repaired == round)
     }
 
-    /// A lane repeats its alarm in each answer.
+    /// A lane repeats its alarm in each response.
     pub fn take_alarms(&mut self) -> Vec<(LaneId, Alarm)> {
         self.reports
             .iter_mut()

@@ -1,4 +1,4 @@
-//! The memory of a fetch, which its client's account pays for: the request while it waits, and then its records.
+//! Memory accounting for fetches. The client's account pays for the request while it waits, and then for its records.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, FetchDialect, FetchRound, Refusal};
@@ -19,7 +19,7 @@ fn held_bytes(fetch: &Fetch) -> usize {
 }
 
 impl Fetches {
-    /// Checks that the payer has room for one more fetch.
+    /// Checks that the paying account has capacity for one more fetch.
     pub fn admit(cx: &Cx<'_>, fetch: &Fetch) -> Result<(), Refusal> {
         if cx.can_hold(held_bytes(fetch)) { Ok(()) } else { Err(OVERLOADED) }
     }
@@ -40,7 +40,8 @@ impl Fetches {
         let takes_batches = dialect.round() != FetchRound::Ahead;
         let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
         fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
-        // Batches rarely fill a reply to the last byte. Rounded up, since a fetch of 0 bytes would never wait.
+        // Batches rarely fill a reply to the last byte. Round up, because a fetch with a minimum of 0 bytes would never
+        // wait.
         let limits = fetch.partitions.iter().map(|wanted| wanted.bytes_max);
         let reachable_bytes = limits.fold(0, u32::saturating_add).clamp(1, fetch.bytes_max);
         fetch.bytes_min = fetch.bytes_min.min(reachable_bytes.div_ceil(2));
@@ -84,7 +85,7 @@ impl FetchJob {
         let has_only_reserve = room <= READ_BYTES_MIN.max(cx.small_bytes());
         self.reserve_bytes = has_only_reserve.then_some(room);
 
-        // The size of a batch on the disk shows only when it is read, and one batch can exceed the whole reserve.
+        // The size of a batch on disk is unknown until it is read, and a single batch can exceed the whole reserve.
         if has_only_reserve && is_cold() { 0 } else { room.saturating_sub(self.bytes) }
     }
 
@@ -102,7 +103,8 @@ impl FetchJob {
         cx.release(bytes);
     }
 
-    /// The result for a partition whose records have no room. The fetch answers with the records found so far.
+    /// The result for a partition when there is no memory for its records. The fetch responds with the records found so
+    /// far.
     pub(super) fn without_room(
         &mut self,
         bounds: PartitionBounds,

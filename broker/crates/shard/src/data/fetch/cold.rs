@@ -1,8 +1,9 @@
-//! The *cold* partitions of a fetch: those whose next batch is only on the disk, or only in the bucket.
+//! Handles the cold partitions of a fetch, whose next batch is only on disk or only in the bucket.
 //!
-//! A pass takes the batches that the logs have loaded, and waits for none. At its end each log gets all its cold
-//! partitions at once, and starts *loads* for them. A fetch that has records is answered meanwhile, and its successor finds
-//! the loaded batches. A fetch without records becomes a long poll, which its loads wake as a new record would.
+//! A pass takes the batches that the logs have already loaded, and never waits for one. At the end of the pass, each
+//! log receives all of its cold partitions together and starts loads for them. A fetch that already has records is
+//! answered in the meantime, and the next fetch finds the loaded batches. A fetch without records becomes a long poll,
+//! which its loads wake just as a new record would.
 
 use corelog_api::{FetchDialect, FetchRound};
 use corelog_base::io::jobs::JobId;
@@ -16,19 +17,21 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Attempts after which a fetch reads the disk by itself. Loads fail it so often only if memory is very short.
+/// After this many attempts, a fetch issues its own disk read. Loads fail to serve it this often only when memory is
+/// very short.
 const ATTEMPTS_MAX: u8 = 3;
 
 /// The state of a fetch's cold reads.
 #[derive(Debug, Default)]
 pub(super) struct ColdReads {
-    /// A pass has met a cold partition.
+    /// Whether a pass has encountered a cold partition.
     is_behind: bool,
     /// The loads that wake the fetch.
     awaited: Vec<AwaitedLoad>,
-    /// Passes that were made because loaded batches were expected.
+    /// Number of passes that were run in the expectation of finding loaded batches.
     attempts: u8,
-    /// The fetch waits for no load: another part of its request has records, or the shard needs its memory.
+    /// Whether the fetch skips waiting for loads, because another part of its request has records or the shard needs
+    /// its memory.
     is_hurried: bool,
 }
 
@@ -38,7 +41,7 @@ struct AwaitedLoad {
     load: LoadId,
 }
 
-/// The cold partitions of a fetch that have one lane and one source.
+/// The cold partitions of a fetch that share a lane and a source.
 struct ColdLane {
     lane: LaneIndex,
     source: ColdSource,
@@ -50,11 +53,11 @@ impl ColdReads {
         self.is_hurried = true;
     }
 
-    /// Returns whether the fetch runs again now.
+    /// Returns whether the fetch should run again now.
     pub fn on_loaded(&mut self, lane: LaneIndex, load: LoadId) -> bool {
         self.awaited.retain(|awaited| *awaited != AwaitedLoad { lane, load });
 
-        // Loads from the disk end at about the same time, and one pass then serves them all.
+        // Disk loads finish at about the same time, so wait until one pass can serve them all.
         if self.awaits_disk() {
             return false;
         }
@@ -64,7 +67,7 @@ impl ColdReads {
         true
     }
 
-    /// The loads go on, but no longer wake this fetch.
+    /// Detaches this fetch from its loads. They continue, but no longer wake it.
     #[inline]
     pub fn leave_loads(&mut self, lanes: &mut Lanes, fetch: JobId) {
         while let Some(AwaitedLoad { lane, load }) = self.awaited.pop() {
@@ -78,7 +81,7 @@ impl ColdReads {
 }
 
 impl FetchJob {
-    /// Reads the current partition. `None`: it is cold, and its batches are not loaded yet.
+    /// Reads the current partition. Returns `None` if it is cold and its batches are not loaded yet.
     pub(super) fn read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -101,7 +104,8 @@ impl FetchJob {
             cx.work.add(cost::bucket_read(bytes.into()));
         }
 
-        // A read of its own needs neither the index nor room on the shelf, and only such a read reports damage.
+        // A dedicated read needs neither the index nor space in the read-ahead cache, and it is the only kind of read
+        // that reports damage.
         let needs_own_read = loaded.is_none()
             && source == ColdSource::Disk
             && self.dialect.round() == FetchRound::First
@@ -116,7 +120,7 @@ impl FetchJob {
         loaded
     }
 
-    /// Whether a complete pass is answered, whatever its loads may still bring.
+    /// Whether to reply after a complete pass, regardless of what its loads may still deliver.
     fn has_answer(&self, cx: &Cx<'_>, cold_lanes: &[ColdLane]) -> bool {
         // A client with cold records is behind, so it does not wait for `bytes_min`.
         let mut partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
@@ -131,10 +135,11 @@ impl FetchJob {
             || self.dialect.round() != FetchRound::First
     }
 
-    /// Whether the fetch waits for the bucket although it is due.
+    /// Whether the fetch waits for the bucket even though it is due.
     ///
-    /// A native client that polls would ask again and again until the load has ended. It waits only if it names no other partition,
-    /// and a Kafka client never does: its session may have partitions that this fetch does not name (I29).
+    /// Otherwise a polling native client would ask over and over until the load has finished. Such a client waits only
+    /// if the fetch names no other partition. A Kafka client never waits, because its session may have partitions that
+    /// this fetch does not name (I29).
     fn polls_only_the_bucket(&self, cold_lanes: &[ColdLane]) -> bool {
         let is_polling = self.fetch.wait_max_ms == 0 || self.fetch.bytes_min == 0;
         is_polling
@@ -144,7 +149,8 @@ impl FetchJob {
 }
 
 impl FetchHandler<'_> {
-    /// Starts the loads for a complete pass, and decides how it ends. `None` if the fetch has no cold partition.
+    /// Starts the loads for a complete pass, and decides how the pass ends. Returns `None` if the fetch has no cold
+    /// partition.
     #[inline]
     pub(super) fn end_cold_pass(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<PassEnd> {
         let job = self.fetches.jobs.get(id)?;
@@ -165,19 +171,20 @@ impl FetchHandler<'_> {
             return Some(PassEnd::Answer);
         }
 
-        // A client that has read too much gets a long poll, whose last pass starts the loads if the debt is paid by then.
+        // A client that has exceeded its read quota gets a long poll. Its last pass starts the loads if the debt is
+        // paid by then.
         if let Err(paid_at) = admitted {
             job.deadline = job.deadline.min(paid_at);
             return Some(if job.is_due(cx) { PassEnd::Answer } else { PassEnd::Wait });
         }
 
-        // A load may have ended at once, or between two slices of the pass.
+        // A load may have finished immediately, or between two slices of the pass.
         if loads.is_empty() {
             job.cold.attempts = job.cold.attempts.saturating_add(1);
             return (job.cold.attempts <= ATTEMPTS_MAX).then_some(PassEnd::Repeat);
         }
 
-        // The deadline bounds the wait for new records and for the bucket. As in Kafka, it does not bound a read of the disk.
+        // The deadline bounds the wait for new records and for the bucket. As in Kafka, it does not bound a disk read.
         job.cold.awaited = loads;
         if job.cold.awaits_disk() {
             let bytes = (job.fetch.bytes_max as usize).min(cx.room_for(&job.loan) / 4);
@@ -192,7 +199,7 @@ impl FetchHandler<'_> {
         Some(PassEnd::Wait)
     }
 
-    /// Lists the cold partitions of a complete pass, with those for which the reply had no more room.
+    /// Lists the cold partitions of a complete pass, including those that no longer fit into the reply.
     fn cold_lanes(&self, job: &FetchJob) -> Vec<ColdLane> {
         let mut cold_lanes = Vec::<ColdLane>::new();
         for (wanted, found) in job.fetch.partitions.iter().zip(&job.found) {
@@ -222,9 +229,9 @@ impl FetchHandler<'_> {
     }
 }
 
-/// Tells each log how far the fetch has come. Returns the loads that bring its next batches.
+/// Reports the fetch's progress to each log. Returns the loads that will deliver its next batches.
 ///
-/// Without a `requester` no load begins, because the client has read more than its quota.
+/// If there is no `requester`, the client has exceeded its read quota, so no load is started.
 fn start_loads(
     cx: &mut Cx<'_>,
     lanes: &mut Lanes,
@@ -237,7 +244,7 @@ fn start_loads(
     let partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
     lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
 
-    // A load needs memory for its blocks too, hence the half.
+    // Use only half, because a load also needs memory for its blocks.
     let may_load = job.reserve_bytes.is_none() && requester.is_some();
     let account_room = if may_load { cx.room_for(&job.loan) / 2 } else { 0 };
     let mut room = if round == FetchRound::First { account_room } else { 0 };
@@ -247,7 +254,8 @@ fn start_loads(
         room = room.min(lanes.read_ahead_room(cx).max(READ_BYTES_MIN));
     }
 
-    // A native fetch predicts the next one. The rounds of a Kafka fetch do not, so the last of them names the next one.
+    // A native fetch predicts the next fetch. The sub-fetches of a Kafka fetch do not, so the last sub-fetch describes
+    // the next fetch explicitly.
     let mut ahead_room = 0;
     if job.dialect == FetchDialect::Native || round == FetchRound::Ahead {
         for cold in cold_lanes {

@@ -1,6 +1,6 @@
-//! Read committed: a read ends at the last stable offset, and names the aborted transactions among its batches.
+//! Read committed: a read stops at the last stable offset, and lists the aborted transactions among its batches.
 //!
-//! Clients drop those batches themselves, so a fetch still copies nothing.
+//! Clients drop those batches themselves, so a fetch remains zero-copy.
 
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_log::{Log, PartitionBounds};
@@ -10,10 +10,12 @@ use corelog_protocol::message::AbortedRange;
 
 /// Bytes of an aborted range in a native reply.
 pub const RANGE_BYTES: usize = 32;
-/// A read ends in front of a further range. The ranges of a partition then fit the room that a frame leaves beside its batches.
+/// A read stops before it would exceed this many ranges, so that a partition's ranges fit into the space that its
+/// batches leave in a frame.
 const RANGES_MAX: usize = 1_024;
 
-/// Cuts a completed read, which has `bytes` in the pieces from index `first` on. Returns its remaining bytes and their ranges.
+/// Trims a completed read, which consists of `bytes` bytes in the pieces starting at index `first`. Returns the number
+/// of bytes kept and their aborted ranges.
 pub fn select(
     memory: &mut dyn Memory,
     log: &Log,
@@ -43,7 +45,7 @@ pub fn select(
             rest = rest.get(header.entry_bytes()..).unwrap_or_default();
         }
 
-        // A reply has no holes, so all pieces behind a cut go too.
+        // A reply cannot have holes, so also drop all pieces after the cut.
         let cut_bytes = rest.len() as u32;
         pieces[at].len -= cut_bytes;
         kept_bytes += pieces[at].len;

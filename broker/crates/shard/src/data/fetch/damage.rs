@@ -1,4 +1,4 @@
-//! Answers the partitions of a fetch whose entries are corrupt or lost.
+//! Produces the fetch results for partitions whose entries are corrupt or lost.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use corelog_protocol::ids::Offset;
 use super::{DamagedRead, FetchHandler};
 
 impl FetchHandler<'_> {
-    /// Adds the result of a read that met damage. `is_led_elsewhere`: a replica with the entries intact serves them.
+    /// Adds the result of a read that hit damaged entries. `is_led_elsewhere` means that a replica with intact entries
+    /// serves them.
     pub(crate) fn add_damaged(&mut self, damaged: DamagedRead, is_led_elsewhere: bool) {
         let DamagedRead { fetch, bounds, range, .. } = damaged;
         if !is_led_elsewhere {

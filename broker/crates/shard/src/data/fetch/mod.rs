@@ -1,11 +1,11 @@
-//! Fetch requests: return stored entries from the log, without a copy.
+//! Fetch requests: return stored entries from the log without copying them.
 //!
-//! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` has those whose batches must
-//! be loaded from the disk or the bucket. In the rare case that one needs a read of its own, the pass resumes after that read.
-//! `slices.rs` spreads a pass over thousands of partitions over several turns.
+//! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` handles those whose batches must be
+//! loaded from the disk or the bucket. In the rare case that a partition needs a dedicated read, the pass resumes after
+//! that read. `slices.rs` spreads a pass over thousands of partitions over several turns.
 //!
-//! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter
-//! list of each partition, and costs nothing until one of them grows, a load has batches, or the deadline passes.
+//! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter list of each partition,
+//! and costs nothing until one of them grows, a load has batches, or the deadline passes.
 //!
 //! ```text
 //!       start ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
@@ -46,7 +46,7 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Smallest amount that a read from the disk takes, in bytes.
+/// Minimum size of a disk read, in bytes.
 const READ_BYTES_MIN: usize = 256 << 10;
 
 /// Upper bounds for the control part of a reply, in bytes: for each partition, and for the rest.
@@ -55,11 +55,12 @@ const CONTROL_BYTES: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FetchWait {
-    /// Nothing: runs in this step or the next turn.
+    /// Not waiting. The fetch runs in this step or the next turn.
     No,
-    /// For a read of its own. `None`: the log had too many reads in flight and has to be asked again.
+    /// Waiting for a dedicated read. `None` means that the log had too many reads in flight, so the read must be
+    /// retried.
     Disk(LaneIndex, Option<ReadId>),
-    /// For new or loaded records: a long poll.
+    /// Waiting for new or loaded records (a long poll).
     Records,
 }
 
@@ -80,7 +81,7 @@ struct FetchJob {
     waiting: FetchWait,
     /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
     wait_number: u32,
-    /// Number of partitions, from the first one on, whose waiter lists name the current long poll.
+    /// Number of leading partitions whose waiter lists include the current long poll.
     awaited_count: usize,
     /// Role in which the current partition is read.
     read_role: ReadRole,
@@ -91,7 +92,8 @@ struct FetchJob {
     pieces: Vec<Piece>,
     bytes: usize,
     has_error: bool,
-    /// An entry did not fit into the reply. The remaining partitions are not read, or each could be read in vain.
+    /// Set when an entry did not fit into the reply. The remaining partitions are skipped, because each of those reads
+    /// could be wasted.
     is_full: bool,
     /// The pass waited for the disk, so partitions read earlier may have grown.
     is_stale: bool,
@@ -100,7 +102,7 @@ struct FetchJob {
     is_forced: bool,
     loan: Loan,
     _place: Charge,
-    /// Set while the client has only a reserve left: the most bytes of records that the reply may have.
+    /// The maximum record bytes for the reply. Set only while the client has nothing but a reserve left.
     reserve_bytes: Option<usize>,
     /// Part of the loan: upper bound for the read in flight.
     read_bytes: usize,
@@ -124,13 +126,13 @@ impl FetchJob {
         self.dialect.reply_bytes_max(&self.fetch, cx.config.frame_bytes_max)
     }
 
-    /// Whether the fetch waits for no further commit.
+    /// Whether the fetch has stopped waiting for further commits.
     fn is_due(&self, cx: &Cx<'_>) -> bool {
         self.is_forced || self.deadline <= cx.now.monotonic
     }
 
-    /// Whether this lane's leader sends the reader to a follower in the reader's rack. A reader that a follower refuses
-    /// comes back to the leader, so only a follower that has kept up for a while is named.
+    /// Whether this lane's leader redirects the reader to a follower in the reader's rack. If a follower refuses a
+    /// reader, the reader comes back to the leader, so only a follower that has kept up for a while is chosen.
     fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane, partition: PartitionId) -> bool {
         let FetchDialect::Kafka { rack: Some(rack), .. } = &self.dialect else { return false };
         let follower = cx.view.follower_node_in_rack(partition, rack);
@@ -143,7 +145,7 @@ impl FetchJob {
         self.awaited_count > 0 && self.wait_number == wait
     }
 
-    /// Makes the entries in the waiter lists invalid. They are removed later.
+    /// Invalidates this fetch's entries in the waiter lists. They are removed later.
     fn leave_waiter_lists(&mut self) {
         self.wait_number = self.wait_number.wrapping_add(1);
         self.awaited_count = 0;
@@ -151,7 +153,8 @@ impl FetchJob {
     }
 }
 
-/// Error code for a reader. Where only the leader can know the truth, a follower answers `NotLeader`.
+/// The error code to send to a reader. If only the leader can know the real state, a follower responds with
+/// `NotLeader`.
 fn code_for(role: ReadRole, code: ErrorCode) -> ErrorCode {
     match role {
         ReadRole::Leader => code,
@@ -174,19 +177,20 @@ struct PlannedRead {
     log_index: u32,
     bounds: PartitionBounds,
     bytes_max: u32,
-    /// Upper bound of the memory that a read from the disk takes.
+    /// Upper bound on the memory that a disk read uses.
     buffer_bytes: usize,
 }
 
 enum ReadStep {
-    /// The partition has its result, and the pass goes on.
+    /// The partition has its result, and the pass continues.
     Done,
-    /// The pass goes on when the disk has answered.
+    /// The pass continues when the disk read completes.
     Waiting,
     Damaged(DamagedRead),
 }
 
-/// A read that met a corrupt entry. The caller decides whether another replica can serve it, and repairs this one.
+/// A read that hit a corrupt entry. The caller decides whether another replica can serve the read, and repairs this
+/// replica.
 pub(crate) struct DamagedRead {
     pub fetch: JobId,
     pub lane: LaneIndex,
@@ -205,8 +209,8 @@ pub(crate) struct FetchHandler<'a> {
 }
 
 impl FetchHandler<'_> {
-    /// Runs a fetch until it has to wait, is answered, or meets damage. In the last case the caller passes the damage to
-    /// `add_damaged` and calls again.
+    /// Runs a fetch until it has to wait, is answered, or hits damaged entries. In the last case the caller passes the
+    /// damage to `add_damaged` and calls again.
     pub(crate) fn run_fetch(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
         match job.waiting {
@@ -243,7 +247,7 @@ impl FetchHandler<'_> {
         None
     }
 
-    /// Decides whether and how much to read of the current partition. `None` if the fetch has ended.
+    /// Decides whether and how much to read of the current partition. Returns `None` if the fetch has finished.
     fn plan_read(&mut self, cx: &Cx<'_>, id: JobId, wanted: FetchPartition) -> Option<ReadPlan> {
         let job = self.fetches.jobs.get_mut(id)?;
         let Some(local) = self.partitions.get_mut(wanted.partition) else {
@@ -271,7 +275,7 @@ impl FetchHandler<'_> {
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
 
-        // The control part shares the frame with the records, so its room is set aside first.
+        // The control part shares the frame with the records, so reserve its space first.
         let control = CONTROL_BYTES
             + job.fetch.partitions.len() * CONTROL_BYTES_PER_PARTITION
             + job.range_bytes;
@@ -302,7 +306,8 @@ impl FetchHandler<'_> {
         Some(ReadPlan::Read(PlannedRead { lane, log_index, bounds, bytes_max, buffer_bytes }))
     }
 
-    /// Reads the current partition from the log's memory, or orders a read from the disk. `None` if the fetch has ended.
+    /// Reads the current partition from the log's memory, or submits a disk read. Returns `None` if the fetch has
+    /// finished.
     fn start_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -340,7 +345,7 @@ impl FetchHandler<'_> {
             }
         }
 
-        // Partitions that this pass has read already may grow during the wait. `end_pass` looks for that.
+        // Partitions that this pass has already read may grow during the wait. `end_pass` checks for that.
         job.is_stale = true;
         Some(ReadStep::Waiting)
     }
@@ -494,7 +499,7 @@ impl FetchHandler<'_> {
         });
     }
 
-    /// The pass is complete: answers the client, or starts a long poll.
+    /// Finishes a complete pass by replying to the client or starting a long poll.
     fn end_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let cold_end = self.end_cold_pass(cx, id);
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
@@ -557,14 +562,14 @@ impl FetchHandler<'_> {
             if let Some(partition) = self.partitions.get_mut(wanted.partition) {
                 partition.push_waiter(waiter, waits);
                 let log = self.lanes[partition.lane()].log_mut();
-                // A consumer waits now, so the open commit must not linger.
+                // A consumer is now waiting, so the open write group must not linger.
                 log.flush_now();
                 log.watch_commits();
             }
         }
     }
 
-    /// A read from the disk is complete.
+    /// Called when a disk read completes.
     pub(crate) fn on_fetch_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -632,7 +637,8 @@ impl FetchHandler<'_> {
         self.connections.reply(cx, job.caller, Ok(reply));
     }
 
-    /// Ends the fetches of these callers, whose client has left. Returns the callers, which have no reply yet.
+    /// Cancels the fetches of these callers, whose client has disconnected. Returns the callers that still need a
+    /// reply.
     pub fn abandon(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let ids = self.fetches.by_caller.jobs_of(callers);
         ids.into_iter().filter_map(|id| self.abandon_fetch(cx, id)).collect()

@@ -1,7 +1,7 @@
 //! Spreads a pass over thousands of partitions over several turns.
 //!
-//! A partition may grow between two slices, after the pass has read it. So each slice ends by entering the waiter lists
-//! of its partitions, as a long poll does.
+//! A partition may grow between two slices, after the pass has read it. At the end of each slice, the fetch therefore
+//! joins the waiter lists of the slice's partitions, as a long poll does.
 
 use corelog_base::io::jobs::JobId;
 use corelog_base::limits::SLICE_WORK;
@@ -10,7 +10,7 @@ use super::FetchHandler;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// A pass yields after it has visited so many partitions in one turn.
+/// A pass yields after it has visited this many partitions in one turn.
 pub(super) const SLICE_PARTITIONS: u64 = SLICE_WORK / cost::PARTITION;
 
 impl FetchHandler<'_> {
@@ -18,10 +18,11 @@ impl FetchHandler<'_> {
     pub(super) fn yield_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
 
-        // Other fetches of the account run meanwhile, and must not take the room of the records found so far.
+        // The account's other fetches run in the meantime, and must not take the memory needed for the records found so
+        // far.
         job.reserve_for_read(cx, job.bytes);
 
-        // Even a fetch that is due may come to wait, for a load.
+        // Even a fetch that is due may end up waiting for a load.
         if job.bytes < job.fetch.bytes_min.max(1) as usize {
             let count = job.found.len();
             self.enter_waiter_lists(id, count);

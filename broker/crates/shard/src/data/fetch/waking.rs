@@ -1,4 +1,5 @@
-//! Ends the waits of fetches: when a partition grows, when a load has batches, at a deadline, or when the log can take another read.
+//! Wakes waiting fetches when a partition grows, a load delivers batches, a deadline passes, or the log can accept
+//! another read.
 
 use corelog_api::Callers;
 use corelog_base::io::jobs::JobId;
@@ -19,7 +20,7 @@ impl Fetches {
         self.deadlines.remove(&(job.deadline, id));
     }
 
-    /// Tells the long polls of a partition that `bytes` more have been committed.
+    /// Notifies a partition's long polls that `bytes` more bytes have been committed.
     #[inline]
     pub(crate) fn wake_waiters(
         &mut self,
@@ -42,7 +43,7 @@ impl Fetches {
                 fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
             let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
             job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
-            // A fetch within a pass finds this at the end of the pass.
+            // A fetch that is in the middle of a pass notices this when the pass ends.
             if job.missing_bytes == 0 && job.waiting == FetchWait::Records {
                 ready.push_back(waiter.fetch);
             }
@@ -50,7 +51,7 @@ impl Fetches {
         });
     }
 
-    /// The partition was deleted or moved: its long polls are answered now.
+    /// Completes a partition's long polls now, because the partition was deleted or moved.
     pub(crate) fn force_complete_waiters(&mut self, waiters: Vec<Waiter>) {
         for waiter in waiters {
             if self.jobs.get(waiter.fetch).is_some_and(|job| job.is_in_wait(waiter.wait_number)) {
@@ -59,7 +60,7 @@ impl Fetches {
         }
     }
 
-    /// Makes a fetch answer with the records found so far.
+    /// Forces a fetch to reply with the records found so far.
     fn force_complete_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         job.is_forced = true;
@@ -68,7 +69,7 @@ impl Fetches {
         }
     }
 
-    /// Makes the fetches of these callers answer now.
+    /// Forces the fetches of these callers to reply now.
     pub fn force_complete_for(&mut self, callers: Callers) {
         for id in self.by_caller.jobs_of(callers) {
             if let Some(job) = self.jobs.get_mut(id) {
@@ -90,7 +91,7 @@ impl Fetches {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
-    /// Makes the long polls answer whose deadline has passed.
+    /// Completes the long polls whose deadline has passed.
     pub fn expire(&mut self, now: Monotonic) {
         while let Some(&(deadline, id)) = self.deadlines.first()
             && deadline <= now
@@ -100,7 +101,7 @@ impl Fetches {
         }
     }
 
-    /// The log has capacity for a read that it refused before.
+    /// Called when the log has capacity for a read that it refused earlier.
     pub(crate) fn retry_fetch(&mut self, id: JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if matches!(job.waiting, FetchWait::Disk(_, None)) {
@@ -109,7 +110,7 @@ impl Fetches {
         }
     }
 
-    /// A load for which this fetch waits has batches, or has ended.
+    /// Called when a load that this fetch is waiting for has delivered batches or finished.
     pub(crate) fn on_loaded(&mut self, id: JobId, lane: LaneIndex, load: LoadId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         if job.waiting == FetchWait::Records && job.cold.on_loaded(lane, load) {

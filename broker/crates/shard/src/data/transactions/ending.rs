@@ -35,8 +35,8 @@ impl Participant {
 }
 
 impl ParticipantHandler<'_> {
-    /// Lists the producers of a partition, and asks the coordinator to abort the one in `request.abort`.
-    /// The caller has confirmed the leadership.
+    /// Lists the producers of a partition, and asks the coordinator to abort the transaction in `request.abort`. The
+    /// caller has confirmed the leadership.
     pub fn on_producers(
         &mut self,
         cx: &mut Cx<'_>,
@@ -63,7 +63,7 @@ impl ParticipantHandler<'_> {
             return Err(Refusal::retry_soon(code, "this broker cannot serve the partition now"));
         }
 
-        // Only the coordinator may abort, so that no operator can tear a transaction apart.
+        // Only the coordinator may abort, so that an operator cannot break a transaction's atomicity.
         let open = lane
             .log()
             .transactions()
@@ -87,7 +87,7 @@ impl ParticipantHandler<'_> {
         })
     }
 
-    /// Takes over what an earlier leader, or a write that was given up, has left unfinished.
+    /// Takes over the work that an earlier leader or an abandoned write left unfinished.
     pub(super) fn adopt_unfinished(
         &mut self,
         cx: &mut Cx<'_>,
@@ -150,7 +150,8 @@ impl ParticipantHandler<'_> {
         let is_here = transaction.is_some();
         let has_end = transaction.is_some_and(|found| found.outcome.is_some());
 
-        // Rule 2: a deposed leader may see nothing open although its successor has records. Only a commit shows that it leads.
+        // Rule 2: a deposed leader may see no open transaction even though its successor has records. Only a commit
+        // proves that it is still the leader.
         if !has_end {
             append_entry(
                 cx,
@@ -169,7 +170,8 @@ impl ParticipantHandler<'_> {
         Ok(())
     }
 
-    /// Continues a transaction that has its `End`. It leaves `endings` with its `Done`.
+    /// Continues a transaction whose `End` has been appended. The transaction is removed from `endings` when its `Done`
+    /// is appended.
     pub(super) fn advance_ending(
         &mut self,
         cx: &mut Cx<'_>,
@@ -210,7 +212,7 @@ impl ParticipantHandler<'_> {
             });
             // A deleted partition needs no marker.
             if !matches!(result, Err(AppendError::UnknownPartition)) {
-                // The marker makes the whole transaction readable, so it ends every long poll.
+                // The marker makes the whole transaction readable, so it completes every long poll.
                 lane.push_own_batch(
                     partition,
                     &halt_unless_appended(result)?,
@@ -221,7 +223,7 @@ impl ParticipantHandler<'_> {
             }
         }
 
-        // This function is repeated after each halt. `journals` has those that know the outcome already.
+        // This function is called again after each halt. `journals` lists the journals that already have the outcome.
         for &state in &transaction.states {
             if !journals.0.contains_key(&state)
                 && !cx.view.state().is_deleted(state.without_queue_state())
@@ -244,7 +246,7 @@ impl ParticipantHandler<'_> {
         )
     }
 
-    /// Gives the outcome to the groups or queues of a state partition. Returns the end of its journal.
+    /// Applies the outcome to the groups or queues of a state partition. Returns the end offset of its journal.
     fn end_in_journal(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,6 +1,7 @@
-//! The writes of a producer wait in order until the lane has joined their transaction.
+//! Queues a producer's writes, in order, until the lane has joined their transaction.
 //!
-//! A lane appends nothing before the coordinator has durably listed it (rule 6). So every open transaction gets a decision.
+//! A lane appends nothing until the coordinator has durably listed it (rule 6), so every open transaction eventually
+//! gets a decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,9 +27,9 @@ use crate::step::loan::Loan;
 use crate::wire::{Connections, loans};
 use crate::{Cx, LaneIndex};
 
-/// Pause before the coordinator is asked again.
+/// Backoff before asking the coordinator again.
 const ASK_PAUSE: Nanos = Nanos::from_millis(50);
-/// Estimate of the heap bytes of a waiting write, without its batches and lists.
+/// Estimated heap bytes of a waiting write, excluding its batches and lists.
 const WRITE_BYTES: usize = 512;
 
 const NOT_JOINED: Refusal = Refusal::retry_soon(
@@ -42,11 +43,12 @@ const TOO_MANY_WRITES: Refusal = Refusal {
     ..OVERLOADED
 };
 
-/// A producer id in the hands of one principal. Every reader can learn an id, so its writes must not hold up the owner's.
+/// A producer id as used by one principal. Any reader can learn an id, so another principal's writes must not block the
+/// owner's.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Writer {
     producer: ProducerId,
-    /// Unknown for all clients without a login.
+    /// Unknown for all unauthenticated clients.
     login: Account,
 }
 
@@ -63,15 +65,16 @@ pub(super) struct Joined {
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     writes: VecDeque<WaitingWrite>,
-    /// The question that the coordinator has not answered.
+    /// The outstanding request to the coordinator.
     asked: Option<Question>,
-    /// The oldest write could have begun, but for another principal's atomic write under the same id. It goes next.
+    /// Whether the oldest write was held up only by another principal's atomic write under the same id. If so, it goes
+    /// next.
     is_passed_over: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Question {
-    /// Tells its refusal from that of an earlier question.
+    /// Distinguishes a refusal of this request from a refusal of an earlier one.
     token: u64,
     again_at: Monotonic,
 }
@@ -79,7 +82,7 @@ struct Question {
 #[derive(Debug)]
 pub(super) struct WaitingWrite {
     join_request: JoinRequest,
-    /// The partition that the coordinator names for this lane.
+    /// The partition by which the coordinator refers to this lane.
     partition: PartitionId,
     until: Monotonic,
     held_bytes: usize,
@@ -87,7 +90,7 @@ pub(super) struct WaitingWrite {
     work: Work,
 }
 
-/// The values by which the coordinator decides about a write.
+/// The values that the coordinator uses to accept or refuse a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct JoinRequest {
     pub producer: ProducerEpoch,
@@ -97,7 +100,7 @@ pub(super) struct JoinRequest {
 
 #[derive(Debug)]
 pub(super) enum Work {
-    /// The batch of a produce request. It owns one reference of its slot.
+    /// The batch of a produce request. It owns one reference to its slot.
     Batch(NewBatch),
     Job(Box<WriteJob>),
 }
@@ -132,13 +135,13 @@ impl WaitingWrite {
         Self { join_request, partition, until: cx.now.monotonic + WAIT_MAX, held_bytes, loan, work }
     }
 
-    /// Charges the write to its account. Returns false if that has no room.
+    /// Charges the write to its account. Returns false if the account has no capacity left.
     fn try_charge(&mut self, cx: &Cx<'_>) -> bool {
         let bytes = match &self.work {
             Work::Batch(new) => self.held_bytes + new.batch.len as usize,
             Work::Job(_) => self.held_bytes,
         };
-        // The memory of a job was admitted with its request.
+        // A job's memory was already admitted with its request.
         let has_room = matches!(self.work, Work::Job(_)) || bytes <= cx.room_for(&self.loan);
         if has_room {
             self.loan.set(bytes);
@@ -151,7 +154,7 @@ impl WaitingWrite {
             && matches!(&self.work, Work::Job(job) if !job.has_begun_atomic())
     }
 
-    /// Ends a write. With a refusal, its caller has not been answered yet.
+    /// Finishes a write. If a refusal is given, the caller has not received a reply yet.
     pub fn finish(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Option<Refusal>) {
         cx.release(self.held_bytes);
         let (caller, refusal) = match self.work {
@@ -172,7 +175,7 @@ impl WriteQueue {
         self.writes.into_iter().for_each(|write| write.finish(cx, connections, Some(refusal)));
     }
 
-    /// Whether the oldest write is an atomic one that has begun.
+    /// Whether the oldest write is an atomic write that has started.
     pub fn has_begun_atomic(&self) -> bool {
         self.writes
             .front()
@@ -181,7 +184,7 @@ impl WriteQueue {
 }
 
 impl Participants {
-    /// Whether earlier writes of this producer wait, which its next one must not overtake.
+    /// Whether this producer has earlier writes waiting, which its next write must not overtake.
     pub(in crate::data) fn has_writes_of(
         &self,
         lane: LaneIndex,
@@ -192,7 +195,7 @@ impl Participants {
         self.lanes.get(&lane).is_some_and(|participant| participant.queues.contains_key(&writer))
     }
 
-    /// The helper thread has inspected a batch of this producer.
+    /// Called when the helper thread has inspected one of this producer's batches.
     pub fn on_inspected(&mut self, lane: LaneIndex, producer: ProducerId) {
         if let Some(participant) = self.lanes.get_mut(&lane) {
             let waiting =
@@ -201,7 +204,7 @@ impl Participants {
         }
     }
 
-    /// Queues the transactional batch of a produce request, and takes over the reference of its slot.
+    /// Queues the transactional batch of a produce request, and takes over the reference to its slot.
     pub(in crate::data) fn push_batch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -259,14 +262,15 @@ impl Participants {
 }
 
 impl Participant {
-    /// Takes the writers that may go on, the longest waiting first. By id, low ids would get all the room of a busy log.
+    /// Takes the writers that can proceed, longest-waiting first. If they were ordered by id, low ids would get all the
+    /// capacity of a busy log.
     pub(super) fn take_ready(&mut self) -> Vec<Writer> {
         let mut ready = Vec::from_iter(std::mem::take(&mut self.ready));
         ready.sort_by_cached_key(|writer| Some(self.queues.get(writer)?.writes.front()?.until));
         ready
     }
 
-    /// The coordinator has listed this lane in an open transaction.
+    /// Called when the coordinator has listed this lane in an open transaction.
     pub(super) fn on_joined(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, joined: Joined) {
         let Joined { producer, number, journal_end, remaining_ms, owner } = joined;
         let asker = queues_of(&self.queues, producer.id)
@@ -276,7 +280,7 @@ impl Participant {
         let Some(queue) = self.queues.get_mut(&writer) else { return };
         queue.is_passed_over |= is_passed_over;
 
-        // A decision that has no `End` yet could be that of this very transaction.
+        // A decision whose `End` is not appended yet could belong to this very transaction.
         let transactions = lane.log().transactions();
         let has_pending_decision =
             self.decisions.iter().any(|decision| decision.producer == producer.id);
@@ -284,7 +288,8 @@ impl Participant {
             return;
         }
 
-        // Many joins may be in flight at once, so the room is checked again. The next pass refuses a write without any.
+        // Many joins may be in flight concurrently, so check the capacity again. If there is none, the next pass
+        // refuses the write.
         let Some(write) = queue.writes.front() else { return };
         let owner =
             if is_proved(&writer.login) { owner } else { write.join_request.sender.account() };
@@ -293,7 +298,8 @@ impl Participant {
             return;
         }
 
-        // Rule 1: the transaction may have ended since this answer, and would then never end here.
+        // Rule 1: the transaction may have ended since this reply was sent, in which case it would never end in this
+        // lane.
         let is_current = journal_end >= transactions.decided_end(producer.id);
         let deadline = Wall(cx.now.wall.0.saturating_add(remaining_ms.into()));
         let join = TransactionEntry::Join {
@@ -312,7 +318,7 @@ impl Participant {
         queues_of(&self.queues, producer).any(|(_, queue)| queue.has_begun_atomic())
     }
 
-    /// Refuses the oldest write, and those behind it about which the coordinator would say the same.
+    /// Refuses the oldest write, along with the following writes that the coordinator would also refuse.
     pub(super) fn on_join_refused(
         &mut self,
         cx: &mut Cx<'_>,
@@ -349,14 +355,14 @@ impl ParticipantHandler<'_> {
     ) {
         let Some(mut queue) = participant.queues.remove(&writer) else { return };
         while let Some(write) = queue.writes.front_mut() {
-            // The inspection may take long. So it comes first, while the write has no claim on its id.
+            // The inspection may take a long time, so do it first, before the write holds its producer id.
             let is_new_atomic = write.is_new_atomic();
             let mut may_go = Ok(());
             if is_new_atomic && let Work::Job(job) = &mut write.work {
                 may_go = self.inspect_atomic(cx, lane, &write.join_request.sender, job);
             }
 
-            // A lane has one transaction under an id at a time, so principals with the same id take turns.
+            // A lane allows one transaction per id at a time, so principals that share an id take turns.
             if is_new_atomic && may_go.is_ok() {
                 queue.is_passed_over |= participant.has_atomic_in_progress(writer.producer);
                 let mut others = queues_of(&participant.queues, writer.producer);
@@ -404,7 +410,7 @@ impl ParticipantHandler<'_> {
         }
     }
 
-    /// Appends a batch, or finds that it is stored already. Its caller is then answered like that of any batch.
+    /// Appends a batch, or detects that it is already stored. Its caller then gets a reply as for any other batch.
     pub(super) fn append_waiting(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,16 +1,18 @@
-//! A lane's side of transactions: it joins them, takes their writes, and ends them.
+//! A lane's side of transactions: joining them, accepting their writes, and ending them.
 //!
-//! The durable state is in the log (`corelog_log::Transactions`). A [`Participant`] has only what waits, for one leadership:
+//! The durable state is in the log (`corelog_log::Transactions`). A [`Participant`] holds only the pending work, and
+//! lasts for one leadership:
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `joining` | the writes of each producer, in order, and the question to the coordinator that the first one may need |
-//! | `write` | a native write or a commit of offsets, step by step; atomic writes |
+//! | `joining` | each producer's writes, in order, and the request to the coordinator that the first write may need |
+//! | `write` | a native write or an offset commit, step by step; atomic writes |
 //! | `ending` | a decision, from `End` to `Done` and its confirmation |
-//! | `room` | the share of each account in the lane's table of transactions |
+//! | `room` | each account's share of the lane's transaction table |
 //!
-//! The log may refuse any append for the moment, and a new leader may have any prefix of the entries. So each step looks at the
-//! log to see what is left, and can be repeated. The rules are numbered as in `broker/testing/model/TRANSACTIONS.md`.
+//! The log may temporarily refuse any append, and a new leader may have any prefix of the entries. Each step therefore
+//! checks the log to see what is left to do, and is safe to repeat. The rules are numbered as in
+//! `broker/testing/model/TRANSACTIONS.md`.
 
 mod ending;
 mod joining;
@@ -46,13 +48,13 @@ use crate::observe::recorder::Recorder;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Interval at which questions are repeated, and waiting writes time out.
+/// Interval at which requests to coordinators are retried and waiting writes are timed out.
 const TICK: Nanos = Nanos::from_millis(50);
-/// Time for which a write waits for its transaction, and an answer for its commit.
+/// How long a write waits for its transaction, and how long a reply waits for its commit.
 const WAIT_MAX: Nanos = Nanos::from_secs(3);
-/// A transaction is a fault once it is open for so long after its deadline, in ms.
+/// A transaction is reported as a fault once it has stayed open this long past its deadline, in ms.
 const OVERDUE_MS: i64 = 60_000;
-/// Such faults that one shard reports.
+/// Maximum number of such faults that one shard reports.
 const FAULTS_MAX: usize = 8;
 
 const NOT_COMMITTED: Refusal = Refusal::new(
@@ -60,34 +62,34 @@ const NOT_COMMITTED: Refusal = Refusal::new(
     "the lane could not commit the write: repeat the request to learn its result",
 );
 
-/// The lanes that this shard leads, and that have had a transaction in this leadership.
+/// The lanes that this shard leads and that have seen a transaction during the current leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Participants {
     lanes: BTreeMap<LaneIndex, Participant>,
-    /// `None` while no lane has anything to repeat or to expire.
+    /// `None` while no lane has anything to retry or expire.
     tick_at: Option<Monotonic>,
 }
 
 #[derive(Debug)]
 struct Participant {
-    /// The epoch of the leadership.
+    /// The leader epoch.
     epoch: Epoch,
     queues: BTreeMap<Writer, WriteQueue>,
-    /// The producers whose oldest write may be able to go on.
+    /// The producers whose oldest write may be able to proceed.
     ready: BTreeSet<Writer>,
     /// Decisions whose `End` is not appended yet.
     decisions: VecDeque<Decision>,
-    /// The transactions between `End` and `Done`, each with the journals that have its outcome so far.
+    /// The transactions between `End` and `Done`, each with the journals that have received its outcome so far.
     endings: BTreeMap<ProducerId, Journals>,
     /// Oldest first.
     held: VecDeque<Held>,
 }
 
-/// Partitions of groups and queues, each with the offset up to which its journal must reach the log.
+/// Group and queue partitions, each with the offset up to which its journal must be appended to the log.
 #[derive(Debug, Default)]
 struct Journals(BTreeMap<PartitionId, Offset>);
 
-/// An answer that waits until the lane is committed up to `end`.
+/// A reply that is held until the lane is committed up to `end`.
 #[derive(Debug)]
 struct Held {
     end: Lsn,
@@ -101,12 +103,12 @@ enum Answer {
     Reply(Caller, Result<Reply, Refusal>),
 }
 
-/// Why a step was not done.
+/// Why a step could not be completed.
 #[derive(Clone, Copy, Debug)]
 enum Halt {
-    /// The log or a journal has no room, or a state partition is loading.
+    /// The log or a journal is full, or a state partition is still loading.
     Blocked,
-    /// The helper thread inspects the next batch.
+    /// The helper thread is inspecting the next batch.
     Inspection,
     /// The transaction is not open in the lane.
     NeedsJoin,
@@ -119,7 +121,7 @@ impl From<Refusal> for Halt {
     }
 }
 
-/// The producer's transaction, if it takes writes of this epoch, sender and kind.
+/// The producer's transaction, if it accepts writes with this epoch, sender and kind.
 pub(super) fn open_transaction<'a>(
     log: &'a Log,
     producer: ProducerEpoch,
@@ -158,7 +160,7 @@ impl Participant {
             || !self.held.is_empty()
     }
 
-    /// Holds an answer until everything that the lane has appended so far is committed.
+    /// Holds a reply until everything that the lane has appended so far is committed.
     fn hold(&mut self, cx: &Cx<'_>, lane: &Lane, answer: Answer) {
         self.held.push_back(Held {
             end: lane.log().next_lsn(),
@@ -167,7 +169,7 @@ impl Participant {
         });
     }
 
-    /// The leadership has ended: fails everything that waits.
+    /// Fails everything that is waiting, because the leadership has ended.
     fn close(self, cx: &mut Cx<'_>, connections: &mut Connections) {
         self.queues.into_values().for_each(|queue| queue.fail(cx, connections, NOT_LEADER));
         for held in self.held {
@@ -179,7 +181,7 @@ impl Participant {
 }
 
 impl Participants {
-    /// Whether the end of this step has anything to do. A new leader finds its work in the log.
+    /// Whether there is any work to do at the end of this step. A new leader finds its work in the log.
     #[inline]
     pub fn has_work(&self, now: Monotonic, lanes: &Lanes) -> bool {
         match self.tick_at {
@@ -192,14 +194,14 @@ impl Participants {
         self.tick_at
     }
 
-    /// Whether no request waits here.
+    /// Whether no requests are waiting here.
     pub fn is_idle(&self) -> bool {
         self.lanes
             .values()
             .all(|participant| participant.queues.is_empty() && participant.held.is_empty())
     }
 
-    /// Returns the participant of the lane's present leadership, and ends that of an earlier one.
+    /// Returns the participant for the lane's current leadership, and closes the participant of an earlier one.
     fn follow_leadership(
         &mut self,
         cx: &mut Cx<'_>,
@@ -221,7 +223,7 @@ impl Participants {
         }))
     }
 
-    /// The shard stops: fails everything that waits.
+    /// Fails everything that is waiting, because the shard is shutting down.
     pub fn close_all(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
         std::mem::take(&mut self.lanes)
             .into_values()
@@ -229,7 +231,7 @@ impl Participants {
     }
 }
 
-/// The problems of transactions in the lanes that this shard leads, for the health.
+/// Transaction problems in the lanes that this shard leads, for the health check.
 pub(crate) fn faults(cx: &Cx<'_>, lanes: &Lanes) -> Vec<Fault> {
     let mut faults = Vec::new();
     for lane in
@@ -272,7 +274,8 @@ pub(crate) struct ParticipantHandler<'a> {
 }
 
 impl ParticipantHandler<'_> {
-    /// Handles a message of a coordinator. It is dropped unless this shard leads the lane, and its sender repeats it.
+    /// Handles a message from a coordinator. If this shard does not lead the lane, the message is dropped and the
+    /// sender retries it.
     pub fn on_message(&mut self, cx: &mut Cx<'_>, lane: LaneId, message: CommitMessage) {
         let Some(lane) = self.lanes.index_of(lane) else { return };
         let Some(participant) =
@@ -299,7 +302,7 @@ impl ParticipantHandler<'_> {
         }
     }
 
-    /// Does everything that has become possible.
+    /// Runs all work that is no longer blocked.
     pub fn advance(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
         let is_tick = self.participants.tick_at.is_none_or(|at| at <= now);
@@ -311,13 +314,13 @@ impl ParticipantHandler<'_> {
                 continue;
             }
             self.participants.follow_leadership(cx, self.connections, self.lanes, lane);
-            // The participant is taken out, since its work borrows all others.
+            // Take the participant out of the map, because advancing it borrows everything else.
             if let Some(mut participant) = self.participants.lanes.remove(&lane) {
                 self.advance_lane(cx, lane, &mut participant, is_tick);
                 needs_tick |= participant.has_work() || !participant.queues.is_empty();
                 self.participants.lanes.insert(lane, participant);
             }
-            // A follower looks at each tick whether it has become the leader.
+            // A follower checks on each tick whether it has become the leader.
             needs_tick |= self.lanes[lane].log().transactions().has_unfinished();
         }
         if is_tick {
@@ -336,14 +339,15 @@ impl ParticipantHandler<'_> {
             participant.ready.extend(participant.queues.keys().cloned());
             self.adopt_unfinished(cx, lane, participant);
         }
-        // An ending lets the producer's next writes go on, and an atomic write begins an ending.
+        // Ending a transaction unblocks the producer's next writes, and an atomic write in turn starts ending a
+        // transaction.
         self.advance_endings(cx, lane, participant);
         for writer in participant.take_ready() {
             self.advance_writes(cx, lane, participant, writer);
         }
 
-        // The answers are held in the order of the log. An overdue confirmation is dropped, since the coordinator
-        // repeats its decision.
+        // Replies are held in log order. An overdue confirmation is dropped, because the coordinator resends its
+        // decision.
         let committed_end = self.lanes[lane].log().committed_end();
         let is_committed = |held: &Held| held.end <= committed_end;
         while let Some(held) = participant

@@ -1,4 +1,4 @@
-//! The room of an account in a lane's table of transactions, and the health's report when it runs out.
+//! An account's capacity in a lane's transaction table, and the health report when it runs out.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ const NO_ROOM: Refusal = Refusal::retry_soon(
      cluster status` names the topic and the cause",
 );
 
-/// Checks whether `owner` may add so many items for a write to this partition.
+/// Checks whether `owner` may add this many items for a write to this partition.
 pub(in crate::data) fn require_room(
     cx: &Cx<'_>,
     log: &Log,
@@ -39,7 +39,7 @@ pub(in crate::data) fn require_room(
     }
 }
 
-/// Names the account that has nearly used its share of a lane, with its largest topic.
+/// Reports the account that has nearly used up its share of a lane, along with its largest topic.
 pub(super) fn fault(cx: &Cx<'_>, lane: &Lane) -> Option<Fault> {
     let log = lane.log();
     let (owner, held) = log.transactions().crowding_owner(log.config())?;

@@ -1,10 +1,10 @@
-//! A write with several parts: acceptances of jobs, offsets of a group, and batches.
+//! A write with several parts: job acceptances, group offsets, and batches.
 //!
-//! An *atomic* write is a whole transaction. The lane appends its `Join`, its parts and its `End` at once, normally into one commit.
-//! That `End` is the decision, so a leader that finds the `Join` without it aborts (`ending.rs`).
+//! An atomic write is a whole transaction. The lane appends its `Join`, its parts and its `End` together, normally in
+//! one write group. That `End` is the decision, so a leader that finds the `Join` without it aborts (`ending.rs`).
 //!
-//! The records of an atomic write are checked before its `Join`. From there on the write holds its producer id, which
-//! another principal may be waiting for.
+//! The records of an atomic write are checked before its `Join`, because from then on the write holds its producer id,
+//! which another principal may be waiting for.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
@@ -60,16 +60,16 @@ const FORGOTTEN: Refusal = Refusal::new(
 #[derive(Debug)]
 pub(super) struct WriteJob {
     caller: Caller,
-    /// The parts that are not in the log or in a journal yet. Its lists are taken from their ends.
+    /// The parts that are not yet in the log or in a journal. The lists are consumed from the back.
     rest: Write,
-    /// The home of the group whose offsets the write has.
+    /// The coordinator partition of the group whose offsets this write commits.
     home: Option<PartitionId>,
     journals: Journals,
     stage: Stage,
     inspection: Inspection,
 }
 
-/// The check of the records of an atomic write.
+/// The progress of the record check for an atomic write.
 #[derive(Clone, Copy, Debug)]
 enum Inspection {
     /// Number of batches that have passed, counted from the end of the write's list.
@@ -101,7 +101,8 @@ impl WriteJob {
         !matches!(self.stage, Stage::New)
     }
 
-    /// The result for a job that is dropped. Only a later request can learn what becomes of an atomic write that has begun.
+    /// The result for a job that is dropped. If an atomic write has already started, only a later request can learn its
+    /// outcome.
     pub fn refusal_when_given_up(&self, refusal: Refusal) -> Refusal {
         if self.has_begun_atomic() { NOT_COMMITTED } else { refusal }
     }
@@ -160,7 +161,7 @@ impl ParticipantHandler<'_> {
             }
         }
 
-        // A commit has a copy of each batch, and the job another one until then.
+        // The write group holds a copy of each batch, and the job holds another until the batch is appended.
         if !cx.can_hold(2 * write.heap_bytes()) {
             return Err(OVERLOADED);
         }
@@ -180,7 +181,7 @@ impl ParticipantHandler<'_> {
         Ok((lane, first))
     }
 
-    /// Continues the check of an atomic write that has not begun. After `Ok`, the job has the result.
+    /// Continues checking an atomic write that has not started yet. After `Ok`, the job has the result.
     pub(super) fn inspect_atomic(
         &mut self,
         cx: &mut Cx<'_>,
@@ -219,7 +220,7 @@ impl ParticipantHandler<'_> {
         Ok(())
     }
 
-    /// Continues a write. After `Ok`, its answer is held.
+    /// Continues a write. After `Ok`, its reply is held.
     pub(super) fn advance_job(
         &mut self,
         cx: &mut Cx<'_>,
@@ -245,7 +246,8 @@ impl ParticipantHandler<'_> {
             epoch: join_request.producer.epoch,
             aborted: false,
         };
-        // A refusal waits too, for the `Enlist` of its part: a deposed leader may be wrong about members and leases.
+        // A refusal is held too, until the `Enlist` of its part commits, because a deposed leader may be wrong about
+        // members and leases.
         let result = result.map(|()| TransactionReply::Changed(changed).into());
         participant.hold(cx, &self.lanes[lane], Answer::Reply(job.caller, result));
         Ok(())
@@ -336,7 +338,7 @@ impl ParticipantHandler<'_> {
                     if participant.endings.contains_key(&producer.id) {
                         return Err(Halt::Blocked);
                     }
-                    // A retry would get `ABORTED`. So a retriable refusal is reported as `ABORTED` now.
+                    // A retry would get `ABORTED`, so report a retriable refusal as `ABORTED` right away.
                     return Ok(result.map_err(|refusal| {
                         if refusal.code.may_retry() {
                             Refusal { message: refusal.message, ..ABORTED }
@@ -359,7 +361,7 @@ impl ParticipantHandler<'_> {
     ) -> Result<(), Halt> {
         let producer = join_request.producer.id;
 
-        // Each part leaves `job.rest` when it is done, so a call after a halt goes on with the next one.
+        // Each part is removed from `job.rest` when it is done, so a call after a halt resumes with the next part.
         while let Some(&TransactionAcceptance { partition, .. }) = job.rest.acceptances.last() {
             let first =
                 job.rest.acceptances.partition_point(|acceptance| acceptance.partition < partition);
@@ -419,7 +421,7 @@ impl ParticipantHandler<'_> {
         if job.journals.are_appended(self.lanes[lane].log()) { Ok(()) } else { Err(Halt::Blocked) }
     }
 
-    /// Lets the producer's transaction stage offsets or acceptances in a partition of groups or queues.
+    /// Lets the producer's transaction stage offsets or acceptances in a group or queue partition.
     fn enlist(
         &mut self,
         cx: &mut Cx<'_>,
@@ -477,7 +479,7 @@ fn batch_of_part(
     })
 }
 
-/// Separates a refusal, which ends a write, from the reasons for which it has to wait.
+/// Separates a refusal, which ends a write, from the reasons why a write has to wait.
 fn refusal_as_result(result: Result<(), Halt>) -> Result<Result<(), Refusal>, Halt> {
     match result {
         Err(Halt::Refused(refusal)) => Ok(Err(refusal)),

@@ -1,4 +1,4 @@
-//! For each connection with watches: the changes that it has not been told yet, and its waiting request.
+//! Tracks, for each connection with watches, the changes not yet reported to it and its waiting request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use crate::step::loan::Loan;
 const INBOX_BYTES: usize = 512;
 const CHANGE_BYTES: usize = 12;
 
-/// Changes that a connection may collect even if its account has no room.
+/// Number of changes that a connection may accumulate even if its account has no capacity left.
 const CHANGES_MIN: usize = 64;
 
-/// The deadline of a request whose answer is ready.
+/// The deadline of a request whose reply is ready.
 const AT_ONCE: Monotonic = Monotonic(0);
 
 #[derive(Debug, Default)]
@@ -32,15 +32,15 @@ pub(super) struct Inboxes {
 
 #[derive(Debug)]
 struct Inbox {
-    /// The watches were allowed to this subject, under this version of the rules.
+    /// The watches were authorized for this subject, under this version of the ACL rules.
     subject: Subject,
     security_version: u64,
-    /// The shards whose tables may name the connection.
+    /// The shards whose tables may refer to the connection.
     shards: BTreeSet<ShardId>,
     changed: BTreeSet<PartitionId>,
-    /// The next reply continues here, so that each partition gets its turn if a reply cannot name them all.
+    /// The next reply continues from here, so that no partition is starved when a reply cannot list them all.
     last_reported: PartitionId,
-    /// Set if a change may go unreported. The client learns that from a refusal.
+    /// Set if a change may go unreported. The client is informed through a refusal.
     failure: Option<Refusal>,
     waiting: Option<Waiting>,
     loan: Loan,
@@ -53,7 +53,8 @@ struct Waiting {
 }
 
 impl Inboxes {
-    /// Creates the connection's inbox if it has none. Returns whether its rights are still those of the first request.
+    /// Creates the connection's inbox if it has none. Returns whether its permissions are unchanged since the first
+    /// request.
     pub fn open(&mut self, cx: &mut Cx<'_>, conn: Conn, subject: Subject) -> bool {
         let security_version = cx.view.security_version();
         if let Some(inbox) = self.by_conn.get(&conn) {
@@ -81,7 +82,7 @@ impl Inboxes {
         }
     }
 
-    /// Returns the shards that may have watches of the connection, and forgets them.
+    /// Returns the shards that may hold watches for the connection, and forgets them.
     pub fn take_shards(&mut self, conn: Conn) -> BTreeSet<ShardId> {
         self.by_conn
             .get_mut(&conn)
@@ -89,7 +90,7 @@ impl Inboxes {
             .unwrap_or_default()
     }
 
-    /// Lets a request wait at an open inbox that has none.
+    /// Parks a request at an open inbox that has no waiting request yet.
     pub fn wait(&mut self, conn: Conn, caller: Caller, until: Monotonic) {
         let inbox = self.by_conn.get_mut(&conn).expect("the inbox is open");
         assert!(inbox.waiting.is_none());
@@ -162,7 +163,7 @@ impl Inboxes {
         taken
     }
 
-    /// Drops an inbox with its request. Returns the shards that may have watches of the connection.
+    /// Drops an inbox and its request. Returns the shards that may hold watches for the connection.
     pub fn remove(&mut self, cx: &mut Cx<'_>, conn: Conn) -> BTreeSet<ShardId> {
         self.take_caller(conn);
         let Some(inbox) = self.by_conn.remove(&conn) else { return BTreeSet::new() };

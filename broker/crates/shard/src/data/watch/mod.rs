@@ -1,13 +1,13 @@
-//! Watches: a connection names its quiet partitions once, and learns which of them change. Kafka's fetch sessions and
-//! the native consumer both fetch only those. A watch reads no records.
+//! Watches: a connection registers its idle partitions once, and is notified when they change. Kafka fetch sessions and
+//! the native consumer both fetch only the changed partitions. A watch reads no records.
 //!
 //! ```text
 //! the shard with the connection                      the shard with the partition
 //! Watch request ───────────── Add ─────────────────▶ table: partition ─▶ watchers
 //! reply ◀── inbox ◀────────── Changed ────────────── commit, end of a role, deletion, sweep
 //! ```
-//! A partition is reported once, and is then no longer watched. A needless report costs only a fetch, so a client never
-//! removes a watch. The request waits at the *inbox*, so an idle consumer causes no message between shards.
+//! A partition is reported once, and is then no longer watched. A spurious report costs only a fetch, so a client never
+//! removes a watch. The request waits at the connection's inbox, so an idle consumer causes no cross-shard messages.
 
 mod inboxes;
 mod table;
@@ -55,7 +55,7 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// The time at which [`WatchHandler::run`] has work, unless a partition changes before.
+    /// The time at which [`WatchHandler::run`] has work, unless a partition changes first.
     #[inline]
     pub fn next_run(&self) -> Monotonic {
         self.table.next_sweep().min(self.inboxes.next_reply())
@@ -75,13 +75,14 @@ pub(crate) struct WatchHandler<'a> {
     pub watches: &'a mut Watches,
 }
 
-/// The side of the connection.
+/// The connection side.
 impl WatchHandler<'_> {
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, watch: Watch) {
         let conn = caller.conn().expect("a watch is never forwarded");
         cx.counters.watches += 1;
 
-        // Rights are checked when a partition is added. Under other rules the client must add them all again (I21).
+        // Permissions are checked when a partition is added, so if the ACL rules change, the client must add all
+        // partitions again (I21).
         let subject = rights::subject_of(self.connections.sessions(), caller);
         let account = subject.account();
         if !self.watches.inboxes.open(cx, conn, subject) {
@@ -92,7 +93,7 @@ impl WatchHandler<'_> {
             return self.connections.refuse(cx, caller, refusal);
         }
 
-        // A connection has one waiting request, so this one ends the previous one.
+        // A connection can have only one waiting request, so this one completes the previous one.
         self.answer(cx, conn);
         let wait = Nanos::from_millis(watch.wait_max_ms.min(FETCH_WAIT_MS_MAX).into());
         self.watches.inboxes.wait(conn, caller, cx.now.monotonic + wait);
@@ -130,14 +131,14 @@ impl WatchHandler<'_> {
         }
     }
 
-    /// Answers all waiting requests, since the shard stops.
+    /// Replies to all waiting requests, because the shard is shutting down.
     pub fn answer_all(&mut self, cx: &mut Cx<'_>) {
         while let Some(conn) = self.watches.inboxes.first_due(Monotonic::NEVER) {
             self.answer(cx, conn);
         }
     }
 
-    /// Ends all watches of a connection, and refuses its waiting request.
+    /// Cancels all watches of a connection, and refuses its waiting request.
     fn close(&mut self, cx: &mut Cx<'_>, conn: Conn, refusal: Refusal) {
         cx.counters.watch_resets += 1;
         if let Some(caller) = self.watches.inboxes.take_caller(conn) {
@@ -146,7 +147,7 @@ impl WatchHandler<'_> {
         self.forget(cx, conn);
     }
 
-    /// Frees the watches of a connection. Its inbox stays until a refusal has told the client.
+    /// Frees a connection's watches. Its inbox stays until the client has been informed through a refusal.
     pub fn recall(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         self.watches.inboxes.fail(conn, NO_ROOM);
         for shard in self.watches.inboxes.take_shards(conn) {
@@ -154,7 +155,7 @@ impl WatchHandler<'_> {
         }
     }
 
-    /// Ends all watches of a connection, without a reply.
+    /// Cancels all watches of a connection without sending a reply.
     pub fn forget(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         for shard in self.watches.inboxes.remove(cx, conn) {
             self.send(cx, shard, WatchMessage::RemoveAll { conn });
@@ -213,9 +214,9 @@ impl WatchHandler<'_> {
     }
 }
 
-/// The side of the partition.
+/// The partition side.
 impl WatchHandler<'_> {
-    /// Watches the partitions at which a fetch would wait, and reports the others at once.
+    /// Watches the partitions on which a fetch would wait, and reports the others immediately.
     fn add(&mut self, cx: &mut Cx<'_>, watcher: Watcher, loan: &Loan, watch: &Watch) {
         if !self.watches.table.has_room(cx, loan, &watch.partitions) {
             return self.send(cx, watcher.shard, WatchMessage::NoRoom { conn: watcher.conn });
@@ -231,7 +232,7 @@ impl WatchHandler<'_> {
             self.watches.table.insert(cx, watcher, loan, partition, state);
             self.partitions.set_watched(partition, true);
 
-            // A consumer waits now, so the open commit must not linger.
+            // A consumer is now waiting, so the open write group must not linger.
             let log = self.lanes[state.lane].log_mut();
             log.flush_now();
             log.watch_commits();
@@ -241,7 +242,8 @@ impl WatchHandler<'_> {
         }
     }
 
-    /// Compares partitions with the state in which their watches began: first the touched ones, then those of the sweep.
+    /// Compares partitions with their state when their watches started: first the touched partitions, then those in the
+    /// sweep.
     fn report_changes(&mut self, cx: &mut Cx<'_>) {
         let mut by_shard = BTreeMap::<ShardId, Vec<(Conn, PartitionId)>>::new();
         let mut checks = 0;
@@ -268,7 +270,7 @@ impl WatchHandler<'_> {
         }
     }
 
-    /// `None` if this shard would refuse every fetch of the partition.
+    /// Returns `None` if this shard would refuse every fetch from the partition.
     fn read_state(&self, cx: &Cx<'_>, partition: PartitionId) -> Option<ReadState> {
         let local = self.partitions.get(partition)?;
         let lane = &self.lanes[local.lane()];
@@ -284,7 +286,7 @@ impl WatchHandler<'_> {
     }
 }
 
-/// Heap bytes of added partitions on their way to another shard. They count against the sender's budget.
+/// Heap bytes of added partitions in transit to another shard. They count against the sender's budget.
 fn transit_bytes(watch: &Watch) -> usize {
     size_of::<ShardMessage>() + watch.partitions.capacity() * size_of::<WatchedPartition>()
 }

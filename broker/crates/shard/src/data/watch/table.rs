@@ -1,7 +1,8 @@
-//! The watched partitions of this shard, each with its watchers.
+//! This shard's watched partitions, each with its watchers.
 //!
-//! A commit, the end of a role and a deletion *touch* a partition, which is then checked in the same step. A *sweep*
-//! checks all watched partitions besides, so no kind of change can be missed. Its cost does not grow with the watchers.
+//! A commit, the end of a role or a deletion marks a partition as touched, and it is then checked in the same step. In
+//! addition, a periodic sweep checks all watched partitions, so no kind of change can be missed. The cost of a sweep
+//! does not depend on the number of watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,10 +17,11 @@ use crate::lanes::lane::ReadRole;
 use crate::step::loan::Loan;
 use crate::{Cx, LaneIndex};
 
-/// The usual wait of a long poll, after which it would have noticed the same changes.
+/// The typical wait of a long poll, which would have noticed the same changes after this time.
 const SWEEP_INTERVAL: Nanos = Nanos::from_millis(500);
 
-/// Heap bytes with half-empty nodes: of one watch in both maps, and of a partition or watcher with its first node.
+/// Heap bytes, assuming half-empty nodes: for one watch in both maps, and for a partition or watcher with its first
+/// node.
 const WATCH_BYTES: usize = 40;
 const KEY_BYTES: usize = 288;
 
@@ -30,7 +32,7 @@ pub(super) struct Watcher {
     pub conn: Conn,
 }
 
-/// The facts that decide the answer to a fetch at the end of a partition.
+/// The state that determines the reply to a fetch at the end of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ReadState {
     pub lane: LaneIndex,
@@ -46,7 +48,7 @@ impl ReadState {
         let end = if watch.read_committed { self.stable_end } else { self.committed_end };
         match self.role {
             ReadRole::Leader => (end..=self.committed_end).contains(&offset),
-            // The client may have read further at the leader.
+            // The client may have read further from the leader.
             ReadRole::Follower => watch.any_replica && offset >= end,
         }
     }
@@ -136,7 +138,7 @@ impl Table {
         self.swept
     }
 
-    /// Ends the watches of a partition, and returns their watchers.
+    /// Removes the watches on a partition, and returns their watchers.
     pub fn remove_partition(
         &mut self,
         cx: &mut Cx<'_>,
@@ -153,7 +155,7 @@ impl Table {
         watched.watchers
     }
 
-    /// Ends the watches of a watcher. Returns the partitions that are no longer watched at all.
+    /// Removes a watcher's watches. Returns the partitions that are no longer watched at all.
     pub fn remove_watcher(&mut self, cx: &mut Cx<'_>, watcher: Watcher) -> Vec<PartitionId> {
         let mut unwatched = Vec::new();
         let Some(watching) = self.by_watcher.remove(&watcher) else { return unwatched };

@@ -1,4 +1,4 @@
-//! The group coordinator of one home as a hosted state machine, and the rules by which it admits requests.
+//! The group coordinator of one coordinator partition as a hosted state machine, and its admission rules for requests.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ const NOT_COMMITTED: Refusal = Refusal::new(
 
 pub type Home = Host<Coordinator>;
 
-/// The callers of the parked requests that still need a result. A coordinator's answer to any other caller is dropped.
+/// The callers of the parked requests that still need a result. A coordinator's reply to any other caller is dropped.
 pub type Parked = BTreeSet<Caller>;
 
 impl StateMachine for Coordinator {
@@ -63,7 +63,7 @@ impl StateMachine for Coordinator {
     }
 }
 
-/// Continues the replay of a home. At its end, starts the sessions of all members.
+/// Continues replaying a coordinator partition. When the replay completes, starts the sessions of all members.
 pub fn continue_load(home: &mut Home, cx: &mut Cx<'_>, lane: &mut Lane, context: &Context<'_>) {
     let Some(replayed) = home.continue_replay(cx, lane) else { return };
     let Serving { machine: coordinator, journal, .. } =
@@ -79,7 +79,7 @@ pub fn continue_load(home: &mut Home, cx: &mut Cx<'_>, lane: &mut Lane, context:
     }
 }
 
-/// Why this account must not add to the journal now, if so.
+/// The reason why this account must not add to the journal right now, if any.
 pub fn journal_refusal(
     coordinator: &Coordinator,
     journal: &Journal,
@@ -89,7 +89,7 @@ pub fn journal_refusal(
     appender.failure().or((!coordinator.admits(journal, account)).then_some(OVERLOADED))
 }
 
-/// Executes a request. Returns its reply if that needs no commit, and `None` if the home holds it.
+/// Executes a request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute(
     home: &mut Home,
     cx: &mut Cx<'_>,
@@ -109,8 +109,8 @@ pub fn execute(
         if renewed_epoch.is_none() {
             return Err(refusal);
         }
-        // Such members gain no partitions, since a new epoch that cannot be committed would end the session. So these heartbeats
-        // add only a bounded number of records.
+        // Such members get no new partitions, because a new epoch that cannot be committed would end the session. These
+        // heartbeats therefore add only a bounded number of records.
         context.may_grow = false;
     }
 
@@ -118,7 +118,7 @@ pub fn execute(
         cx.work.add(commit.offsets.len() as u64 * cost::COMMITTED_OFFSET);
     }
     let result = coordinator.handle(&context, journal, request);
-    // The same epoch without an assignment repeats a committed reply.
+    // A reply with the same epoch and no assignment only repeats a committed reply.
     if let Ok(GroupReply::Heartbeat(reply)) = &result
         && reply.epoch > 0
         && Some(reply.epoch) == renewed_epoch
@@ -129,7 +129,7 @@ pub fn execute(
     hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
 }
 
-/// Executes a request of Kafka's protocol. Returns its reply if that needs no commit, and `None` if the home holds it.
+/// Executes a Kafka protocol request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute_kafka(
     home: &mut Home,
     parked: &mut Parked,
@@ -145,7 +145,8 @@ pub fn execute_kafka(
         home.serving().ok_or(LOADING)?;
     let account = context.subject.account();
 
-    // The epoch of a member that stays, and whether its heartbeat has values that must become durable.
+    // The epoch of a member that is staying in the group, and whether its heartbeat carries values that must be
+    // persisted.
     let mut renewed_epoch = None;
     let mut has_settings = false;
     if let Some(heartbeat) = request.heartbeat() {
@@ -164,14 +165,14 @@ pub fn execute_kafka(
     let mut context = context.clone();
     match shortage {
         Some(refusal) if renewed_epoch.is_none() => return Err(refusal),
-        // Like native members, those of KIP-848 keep their sessions, and gain nothing.
+        // Like native members, KIP-848 members keep their sessions but get no new partitions.
         Some(_) => context.may_grow = false,
         None => {}
     }
 
     let result = coordinator.handle_kafka(&context, journal, request);
     match (&result, shortage) {
-        // The same epoch without an assignment repeats a committed reply.
+        // A reply with the same epoch and no assignment only repeats a committed reply.
         (Ok(KafkaGroupReply::Consumer(ConsumerReply::Heartbeat(reply))), _)
             if Some(reply.epoch) == renewed_epoch
                 && reply.assignment.is_none()
@@ -179,7 +180,7 @@ pub fn execute_kafka(
         {
             return Ok(result.ok().map(Reply::from));
         }
-        // A Kafka client gives up at a limit, but this shortage will pass.
+        // A Kafka client gives up when it hits a limit, but this shortage is temporary.
         (Err(error), Some(refusal)) if error.code == ErrorCode::LimitReached => {
             return Err(refusal);
         }
@@ -188,7 +189,7 @@ pub fn execute_kafka(
     hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
 }
 
-/// Returns `None` also if the coordinator has parked the request.
+/// Also returns `None` if the coordinator has parked the request.
 fn execute_classic(
     home: &mut Home,
     parked: &mut Parked,
@@ -216,7 +217,7 @@ fn execute_classic(
         return Ok(None);
     };
 
-    // These two only confirm a generation that the member knows from a committed answer.
+    // These two only confirm a generation that the member knows from a committed reply.
     let needs_no_commit = matches!(
         reply,
         ClassicReply::Alive | ClassicReply::Failed(ClassicError::RebalanceInProgress)
@@ -227,7 +228,8 @@ fn execute_classic(
     hold(cx, replies, journal, caller, Ok(KafkaGroupReply::Classic(reply).into())).map(|()| None)
 }
 
-/// Holds the answers to parked requests until their commit. Must follow each call that may change a group.
+/// Holds the replies to parked requests until they are committed. Must be called after every call that may change a
+/// group.
 pub fn hold_answers(
     home: &mut Home,
     parked: &mut Parked,
@@ -248,7 +250,8 @@ pub fn hold_answers(
     }
 }
 
-/// Ends a home. Its held replies fail, and the members with a parked request look for the next coordinator.
+/// Closes a coordinator partition. Its held replies fail, and members with a parked request have to find the next
+/// coordinator.
 pub fn close(home: Home, parked: &mut Parked, cx: &mut Cx<'_>, connections: &mut Connections) {
     for caller in home.close(cx, connections).into_parked() {
         if parked.remove(&caller) {
@@ -257,7 +260,7 @@ pub fn close(home: Home, parked: &mut Parked, cx: &mut Cx<'_>, connections: &mut
     }
 }
 
-/// Holds a result until the journal is committed up to its present end.
+/// Holds a result until the journal is committed up to its current end.
 fn hold(
     cx: &mut Cx<'_>,
     replies: &mut HeldReplies<Reply>,

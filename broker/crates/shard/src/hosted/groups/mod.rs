@@ -1,8 +1,9 @@
-//! Runs a group coordinator for each home partition that this shard leads. The rules of a group are in
+//! Runs a group coordinator for each coordinator partition that this shard leads. The group logic is in
 //! `corelog_coordinator::group`.
 //!
-//! A *home* is a partition of the internal topic `__groups`. Its host is created as soon as the shard leads it, since
-//! sessions must expire without a request. This file runs the hosts, and `home` executes a request.
+//! The coordinator partitions are those of the internal topic `__groups`. A partition's host is created as soon as the
+//! shard becomes its leader, because sessions must expire even if no request arrives. This file runs the hosts, and
+//! `home` executes requests.
 
 mod home;
 
@@ -35,13 +36,13 @@ use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Interval at which new homes are loaded, idle groups are swept, and overdue replies fail.
+/// Interval at which new coordinator partitions are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
-/// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance writes
-/// them all, and must be committed within the time for which a reply is held.
+/// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance
+/// writes them all, and must be committed before a held reply times out.
 const CLASSIC_BYTES_MIN: usize = 4 << 20;
 const CLASSIC_BYTES_MAX: usize = 32 << 20;
-/// A step begins no further home once it has replayed or appended so many bytes.
+/// Once a step has replayed or appended this many bytes, it does not start on another coordinator partition.
 const STEP_BYTES: usize = 64 << 10;
 
 /// The coordinators of this shard.
@@ -49,32 +50,33 @@ const STEP_BYTES: usize = 64 << 10;
 pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
-    /// The ids of the partitions of `__transactions`, which are as closed to clients.
+    /// The partition ids of `__transactions`, which are likewise closed to clients.
     transaction_homes: Option<RangeInclusive<PartitionId>>,
     homes: BTreeMap<PartitionId, Home>,
     parked: Parked,
-    /// Whether a home is loading, or has records or replies that wait. If not, a step has nothing to do here.
+    /// Whether any coordinator partition is loading, or has pending records or replies. If not, a step has nothing to
+    /// do here.
     is_busy: bool,
     tick_at: Monotonic,
-    /// Number of the first home for which the last step had no time. The next step begins there.
+    /// Number of the first coordinator partition that the last step had no time for. The next step starts there.
     deferred_home: Option<usize>,
-    /// When a replay or a deferred home has to continue, if that is before the next tick.
+    /// When a replay or a deferred coordinator partition has to continue, if that is before the next tick.
     continue_at: Option<Monotonic>,
-    /// Total time by which ticks were late. Sessions do not run while the process is paused.
+    /// Total time by which ticks were late. Session timers do not advance while the process is paused.
     paused: Nanos,
     wall: WallWatch,
     budget: WorkBudget,
-    /// The home that has got the last slice. The homes take turns.
+    /// The coordinator partition that got the last time slice. The partitions are served round-robin.
     last_served: PartitionId,
-    /// Open connections, also of other shards, on which a heartbeat has arrived.
+    /// Open connections, including those of other shards, on which a heartbeat has arrived.
     member_connections: BTreeSet<ConnectionId>,
-    /// Connections of members that have closed since the last tick. One walk over the members serves them all.
+    /// Member connections that have closed since the last tick. A single scan over the members handles them all.
     closed_connections: BTreeSet<ConnectionId>,
-    /// Bytes that count against the shard's budget for the state of groups.
+    /// Bytes of group state that count against the shard's budget.
     held_bytes: usize,
 }
 
-/// Some groups, by name, and their problems for the health.
+/// A list of groups, by name, and their problems for the health check.
 #[derive(Debug, Default)]
 pub(crate) struct GroupsReport {
     pub summaries: Vec<GroupSummary>,
@@ -87,7 +89,7 @@ impl Groups {
         self.held_bytes
     }
 
-    /// Learns the homes when the internal topic has been created.
+    /// Picks up the coordinator partitions once the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
         if self.transaction_homes.is_none()
             && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
@@ -103,12 +105,13 @@ impl Groups {
         }
     }
 
-    /// The partition of the home with this number. `None` until the internal topic exists.
+    /// The coordinator partition with this number. Returns `None` until the internal topic exists.
     pub fn home(&self, number: u32) -> Option<PartitionId> {
         self.partitions.get(number as usize).copied()
     }
 
-    /// Whether a partition is a home of groups or of transactional ids. The ids of each kind are consecutive.
+    /// Whether this is a coordinator partition for groups or for transactional ids. The partition ids of each kind are
+    /// consecutive.
     #[inline]
     pub fn is_home(&self, partition: PartitionId) -> bool {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
@@ -127,7 +130,8 @@ impl Groups {
         self.budget.has_backlog() || self.budget.is_spent()
     }
 
-    /// Gives one slice of work to the groups that wait. The requests until the next turn then get a budget of their own.
+    /// Gives one time slice to the waiting groups. Requests that arrive before the next turn then get a separate
+    /// budget.
     pub fn on_turn(&mut self, cx: &mut Cx<'_>) {
         self.budget.refill();
         let view = Arc::clone(cx.view);
@@ -143,7 +147,7 @@ impl Groups {
             });
             self.last_served = id;
             cx.counters.group_slices += 1;
-            // The end of this step then counts the memory that the groups have taken.
+            // This makes the end of the step account for the memory that the groups have allocated.
             self.is_busy = true;
         }
 
@@ -152,7 +156,7 @@ impl Groups {
         self.budget.set_backlog(self.homes.values().any(|home| home.machine().has_waiting()));
     }
 
-    /// Counts the patterns and assignments that a request has caused.
+    /// Accounts for the pattern matching and assignment work that a request caused.
     fn count_request(&self, cx: &mut Cx<'_>, caller: Caller, sender: &Subject) {
         let units = self.count_work(cx);
 
@@ -181,7 +185,8 @@ impl Groups {
         sum
     }
 
-    /// Reports the next groups of the home with this number, if this shard coordinates them. They follow the name `after`.
+    /// Reports the groups after the name `after` in the coordinator partition with this number, if this shard
+    /// coordinates them.
     pub fn report(&self, cx: &Cx<'_>, home: u32, after: &str, count_max: usize) -> GroupsReport {
         let mut report = GroupsReport::default();
         let Some(coordinator) = self.coordinator(home) else { return report };
@@ -197,19 +202,19 @@ impl Groups {
         report
     }
 
-    /// A client's connection to this shard or to another one has closed.
+    /// Called when a client's connection to this or another shard has closed.
     pub fn on_connection_closed(&mut self, connection: ConnectionId) {
         if self.member_connections.remove(&connection) {
             self.closed_connections.insert(connection);
         }
     }
 
-    /// The coordinator of the home with this number, once it is replayed.
+    /// The coordinator for the coordinator partition with this number, once it has been replayed.
     fn coordinator(&self, number: u32) -> Option<&Coordinator> {
         self.homes.get(&self.home(number)?).filter(|home| home.is_replayed()).map(Home::machine)
     }
 
-    /// A read from the disk for a loading home is complete.
+    /// Called when a disk read for a loading coordinator partition completes.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -225,7 +230,7 @@ impl Groups {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Returns a lane in which a loading home has met a corrupt entry since the last call.
+    /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
         let mut homes = self.homes.values_mut();
         homes.find_map(|home| home.take_damage(now).then(|| home.leadership().lane))
@@ -233,7 +238,7 @@ impl Groups {
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
         let (usage, settings) = (self.usage(), cx.config.groups);
-        // The clock of sessions stops at an overdue tick: members could not reach a paused process.
+        // The session clock stops at an overdue tick, because members cannot reach a paused process.
         let monotonic = Monotonic(cx.now.monotonic.min(self.tick_at).0 - self.paused.0);
         Context {
             now: Now { monotonic, ..cx.now },
@@ -301,7 +306,7 @@ impl GroupsHandler<'_> {
         }
     }
 
-    /// Returns the reply if it needs no commit, and `None` if the home holds it.
+    /// Returns the reply if it needs no commit, or `None` if the host holds it.
     fn execute(
         &mut self,
         cx: &mut Cx<'_>,
@@ -327,7 +332,7 @@ impl GroupsHandler<'_> {
         result
     }
 
-    /// A closed connection says nothing about a Kafka member, so the context of these requests has none.
+    /// A closed connection says nothing about a Kafka member, so the context for these requests has no connection.
     pub fn on_kafka_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -342,7 +347,7 @@ impl GroupsHandler<'_> {
         }
     }
 
-    /// Returns the reply if it needs no commit, and `None` if the home holds it.
+    /// Returns the reply if it needs no commit, or `None` if the host holds it.
     fn execute_kafka(
         &mut self,
         cx: &mut Cx<'_>,
@@ -362,8 +367,9 @@ impl GroupsHandler<'_> {
         result
     }
 
-    /// Lets a transaction change the coordinator of a home, and appends the change if the log has room. Returns the end of the
-    /// journal. `is_required`: the change ends a transaction, and so cannot be refused for a shortage.
+    /// Lets a transaction change the state of a coordinator partition, and appends the change if the log has space.
+    /// Returns the end offset of the journal. `is_required` means that the change ends a transaction, so it cannot be
+    /// refused for lack of resources.
     pub fn change_for_transaction(
         &mut self,
         cx: &mut Cx<'_>,
@@ -394,26 +400,26 @@ impl GroupsHandler<'_> {
         result.map_err(|error| Refusal::new(error.code, error.message))
     }
 
-    /// Ends the waiting requests of these callers. Their changes stay in the journal, and a member whose request
-    /// was parked still counts as joined.
+    /// Cancels the waiting requests of these callers. Their changes stay in the journal, and a member whose request was
+    /// parked still counts as joined.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
-        // A rebalance may last for days, and the shard that has forwarded a request keeps it until its result.
+        // A rebalance may last for days, and the shard that forwarded a request keeps it until it gets a result.
         while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
             self.groups.parked.remove(&caller);
             self.connections.refuse(cx, caller, CANCELED);
         }
     }
 
-    /// The shard stops: ends all homes, and fails their held replies and parked requests.
+    /// Called at shutdown. Closes all coordinator partitions, and fails their held replies and parked requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         for home in std::mem::take(&mut self.groups.homes).into_values() {
             home::close(home, &mut self.groups.parked, cx, self.connections);
         }
     }
 
-    /// At the end of a step: loads homes, appends journals, and sends the replies that are committed. Returns whether
-    /// there was anything to do.
+    /// Called at the end of a step. Loads coordinator partitions, appends journals, and sends the replies that are
+    /// committed. Returns whether there was anything to do.
     #[inline]
     pub fn finish_step(&mut self, cx: &mut Cx<'_>) -> bool {
         let is_tick = !self.groups.partitions.is_empty() && self.groups.tick_at <= cx.now.monotonic;
@@ -442,7 +448,7 @@ impl GroupsHandler<'_> {
             BTreeSet::new()
         };
 
-        // Only a tick visits idle homes, so that they cost nothing in an ordinary step.
+        // Only a tick visits idle coordinator partitions, so that they cost nothing in an ordinary step.
         let first = self.groups.deferred_home.take().unwrap_or(0);
         let mut step_bytes = 0;
         for number in (first..self.groups.partitions.len()).chain(0..first) {
@@ -473,7 +479,7 @@ impl GroupsHandler<'_> {
         }
         self.groups.count_work(cx);
 
-        // A spent budget stays so until the next turn, so that the shard first serves its other clients.
+        // An exhausted budget is not refilled until the next turn, so that the shard serves its other clients first.
         if !self.groups.budget.is_spent() {
             self.groups.budget.refill();
         }
@@ -484,15 +490,15 @@ impl GroupsHandler<'_> {
         self.groups.continue_at = deadlines.chain(is_deferred.then_some(cx.now.monotonic)).min();
         self.groups.is_busy = is_deferred || self.groups.homes.values().any(Home::is_busy);
 
-        // A failover or a smaller budget can bring more groups than the ledger has room for. That excess must not stop
-        // the shard's requests, among which are those that delete groups.
+        // After a failover or with a smaller budget, there can be more groups than the ledger has capacity for. The
+        // excess must not block the shard's requests, which include those that delete groups.
         let backlog_bytes: usize = self.groups.homes.values().map(Home::backlog_bytes).sum();
         let bytes = self.groups.usage().bytes.min(cx.ledgers.stored.capacity()) + backlog_bytes;
         cx.hold(bytes);
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
     }
 
-    /// Drops the coordinator of a leadership that has ended, and creates the one of a new leadership.
+    /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
         let homes = &mut self.groups.homes;

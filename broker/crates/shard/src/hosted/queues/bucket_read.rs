@@ -1,7 +1,7 @@
-//! A queue's read of records that only the bucket has. It runs beside the reads from the disks.
+//! A queue's read of records that exist only in the bucket. It runs alongside the disk reads.
 //!
-//! A bucket that answers changes no order of delivery. If a read takes too long, or keeps failing,
-//! the queue goes on with the records on the disks (I29). The read is repeated until it succeeds.
+//! As long as the bucket responds, the delivery order is unaffected. If a read takes too long or keeps failing, the
+//! queue continues with the records on disk (I29). The read is retried until it succeeds.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_coordinator::queue::WantedRead;
@@ -12,7 +12,7 @@ use crate::Cx;
 use crate::hosted::reader::Reader;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-/// A first read needs about ten requests in a row, each of some tens of milliseconds.
+/// A first read needs about ten sequential requests, each taking tens of milliseconds.
 const SLOW_AFTER: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl BucketRead {
         self.begun_at + SLOW_AFTER <= now
     }
 
-    /// Asks the log, unless it has just done so. Returns a reader with the result, once there is one.
+    /// Polls the log, unless it was polled just now. Returns a reader with the result once there is one.
     pub fn poll(
         &mut self,
         cx: &mut Cx<'_>,

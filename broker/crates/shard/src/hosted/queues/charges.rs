@@ -1,9 +1,10 @@
 //! Charges each queue to an account, and divides that account's share among its queues.
 //!
-//! A queue takes memory only while its partition is loaded. At a load, it counts for the owner that its records name. The
-//! first worker then takes it over, since workers cause its retries and an admin may have created the queues of all teams.
+//! A queue uses memory only while its partition is loaded. On loading, the queue is charged to the owner named in its
+//! records. The first worker then takes over the charge, because workers cause the retries, and because an admin may
+//! have created the queues for all teams.
 //!
-//! A queue may have as much as its account still has free. So the largest queue of an account stops first.
+//! A queue may use as much as its account still has free, so an account's largest queue stops first.
 
 use corelog_api::Subject;
 use corelog_base::account::{Account, Charge, Use, share};
@@ -38,7 +39,8 @@ impl QueueCharges {
         }
     }
 
-    /// A worker asks for jobs. The reserve takes no queue over, since no share would limit the other workers then.
+    /// Called when a worker asks for jobs. The superuser, which uses the reserve, never takes over a queue, because no
+    /// share would then limit the other workers.
     pub fn on_worker(&mut self, worker: &Subject) {
         if self.payer == Payer::FirstWorker || *worker == Subject::Superuser {
             return;
@@ -71,24 +73,24 @@ impl QueueCharges {
         let spare = room_beyond(cx, &self.cache, 2);
         let bytes = self.cache.amount().midpoint(spare).max(WINDOW_BYTES_MIN);
 
-        // A limit that followed every request of the account would evict records, and read them again.
+        // A limit that changed with every request from the account would keep evicting and rereading records.
         1 << bytes.ilog2()
     }
 
-    /// Whether the queue may read further records. Large ones reach beyond the limit of their window.
+    /// Whether the queue may read more records. Large records can exceed the window's limit.
     pub fn may_read(&self, cx: &Cx<'_>) -> bool {
         let is_modest = self.cache.held_by_account() <= cx.ledgers.borrowed.capacity() / 32;
         is_modest || room_beyond(cx, &self.cache, 8) > 0
     }
 }
 
-/// Opens the charge for a watch that has to wait. `None` if the account has too many.
+/// Opens the charge for a watch that has to wait. Returns `None` if the account has too many watches.
 pub fn admit_watch(cx: &Cx<'_>, worker: &Subject) -> Option<Charge> {
     let charge = cx.ledgers.borrowed.charge(&worker.account(), Use::Sessions);
     (room_beyond(cx, &charge, 4) > 0).then_some(charge)
 }
 
-/// The memory that an account may still borrow, if one of so many equal parts of its share is to stay free.
+/// The memory that an account may still borrow while keeping 1/`parts` of its share free.
 fn room_beyond(cx: &Cx<'_>, charge: &Charge, parts: usize) -> usize {
     let held = charge.held_by_account();
     let ceiling =

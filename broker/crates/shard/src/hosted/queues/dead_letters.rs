@@ -1,15 +1,15 @@
 //! Copies rejected records to their dead-letter topic.
 //!
-//! The copy goes to a partition in the queue's own lane, ahead of the journal's record that finishes the original. So one
+//! The copy goes to a partition in the queue's own lane, before the journal record that finishes the original. So one
 //! commit covers both, and no crash leaves a finished record without its copy (decision 11).
 //!
 //! | The dead-letter topic | The queue |
 //! | --- | --- |
-//! | is forbidden to the queue's owner, the subject that has configured it | refuses it |
-//! | is compacted | refuses it: produce demands keys there, and compaction would delete letters with equal keys |
+//! | is forbidden to the queue's owner, the subject that configured the queue | refuses it |
+//! | is compacted | refuses it: produce requires keys there, and compaction would delete letters with equal keys |
 //! | has a partition in the lane | appends to that partition |
-//! | does not exist, or opts in by the suffix `.dead` or by `errors.deadletterqueue.group.enable=true`, and has no queue with order by key | asks the controller for a partition |
-//! | is any other topic | refuses it: a further partition would move its keys |
+//! | does not exist, or opts in by the suffix `.dead` or by `errors.deadletterqueue.group.enable=true`, and has no key-ordered queue | asks the controller for a partition |
+//! | is any other topic | refuses it: adding a partition would move its keys |
 //!
 //! A configuration with such a topic is refused. If the topic changes later, the rejected records stay unfinished, and
 //! the queue reports a [`Stall`] until the topic or the queue is altered.
@@ -34,10 +34,10 @@ use crate::lanes::inspection::storable_bytes_max;
 use crate::lanes::lane::Lane;
 use crate::lanes::own_batch::{self, Contents};
 
-/// Pause between two requests for a partition of a dead-letter topic.
+/// Interval between requests to add a partition to a dead-letter topic.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
 
-/// Time in which the controller normally adds a partition, even after an election.
+/// Time within which the controller normally adds a partition, even after an election.
 const STALLED_AFTER: Nanos = Nanos::from_secs(5);
 
 const COMPACTED: Refusal = Refusal::new(
@@ -67,14 +67,14 @@ const DISK_FULL: &str = "the disk is full, and dead letters are new records: fre
 const FORBIDDEN: &str = "the user that has configured the queue in this partition may not read its topic, or write or \
      create the dead-letter topic: alter the queue as a user that may";
 
-/// Checks that a topic can take the dead letters of all partitions of `partition`'s topic.
+/// Checks that a topic can accept the dead letters of all partitions of `partition`'s topic.
 pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
     let Some(source) = metadata.topic_of(partition) else { return Ok(()) };
     let lanes: BTreeSet<_> = source.assignments.iter().map(|assignment| assignment.lane).collect();
     lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
 }
 
-/// Checks new configs of a share group. They hold on all topics, so a dead-letter topic must be fit for every lane.
+/// Checks a share group's new configs. They apply to all topics, so a dead-letter topic must be usable from every lane.
 pub fn check_group_configs(
     metadata: &State,
     group: &str,
@@ -95,7 +95,7 @@ pub fn check_group_configs(
     Ok(())
 }
 
-/// Returns the partition for the dead letters of a lane. `Ok(None)`: the controller has to add it.
+/// Returns the partition for a lane's dead letters, or `Ok(None)` if the controller has to add one.
 fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<PartitionId>, Refusal> {
     let Some(topic) = metadata.topic(name) else { return Ok(None) };
     match topic.partition_in(lane) {
@@ -106,18 +106,18 @@ fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<Part
     }
 }
 
-/// Tracks whether the dead letters of one queue have no partition to go to, or no room there.
+/// Tracks whether a queue's dead letters are stuck because their partition is missing or has no space.
 #[derive(Debug, Default)]
 pub struct Stall {
-    /// When the current wait began. `None`: no dead letter waits for a partition.
+    /// When the current wait started, or `None` if no dead letter is waiting for a partition.
     since: Option<Monotonic>,
-    /// The wait has lasted so long that the operator has to act.
+    /// Whether the wait has lasted so long that the operator has to act.
     is_reported: bool,
     warning: OncePerMinute,
 }
 
 impl Stall {
-    /// A dead letter waits for this cause. Logs the cause once a minute, if the wait is long.
+    /// Called when a dead letter is blocked by `cause`. During a long wait, logs the cause once a minute.
     fn on_wait(&mut self, now: Monotonic, topic: &str, queue: &Queue, cause: &str) {
         self.is_reported = *self.since.get_or_insert(now) + STALLED_AFTER <= now;
         if self.is_reported && self.warning.is_due(now) {
@@ -142,7 +142,7 @@ impl Stall {
 /// Writes the dead letters of the queues of one partition.
 #[derive(Debug, Default)]
 pub struct DeadLetters {
-    /// Changes of the metadata that dead letters wait for. The shard takes them after each run, and proposes them.
+    /// Metadata changes that dead letters are waiting for. The shard takes and proposes them after each run.
     pub changes: Vec<Change>,
     asked_at: Option<Monotonic>,
 }
@@ -167,7 +167,7 @@ impl DeadLetters {
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
 
-        // The rights to the dead-letter topic of a share group were checked when its config was set.
+        // The permissions on a share group's dead-letter topic were checked when its config was set.
         let configs = view.state().group_configs(queue.name());
         let is_of_group =
             configs.and_then(|configs| configs.get(GroupConfigKey::DeadLetterTopic)) == Some(name);
@@ -203,9 +203,9 @@ impl DeadLetters {
         let index = source.index_of(context.partition).unwrap_or_default();
         let mut bytes = 0;
         queue.finish_rejections(context, |letter| {
-            // A queue without a dead-letter topic makes no letters, and never gets here.
+            // A queue without a dead-letter topic produces no dead letters, and never gets here.
             let Some(target) = target else { return false };
-            // The commit of these letters brings the run for the next ones.
+            // Committing these dead letters triggers the run that writes the next ones.
             if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {
                 return false;
             }

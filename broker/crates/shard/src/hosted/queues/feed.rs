@@ -1,6 +1,8 @@
-//! Passes the entries of a read to a queue, as far as one step may open them. The queue asks for the rest again.
+//! Passes the entries of a read to a queue, up to the amount that one step may unpack. The queue requests the rest
+//! again.
 //!
-//! The helper thread cuts an excerpt out of a costly batch. To the queue that looks as if the log had several short batches.
+//! For a costly batch, the helper thread extracts an excerpt. To the queue, this looks as if the log contained several
+//! short batches.
 
 use std::ops::Range;
 
@@ -17,7 +19,7 @@ use corelog_protocol::message::QueueRecord;
 use crate::Cx;
 use crate::hosted::reader::EntryNote;
 
-/// Why a queue has not got the next batch.
+/// Why a queue did not receive the next batch.
 pub enum NotFed {
     /// These offsets cannot be decoded.
     Unreadable(Range<Offset>),
@@ -45,9 +47,9 @@ pub struct BatchPart {
 enum Contents {
     Records {
         batch: Vec<u8>,
-        /// Where the first of these records lies in its segment.
+        /// Position of the first of these records in its segment.
         position: Option<u32>,
-        /// The work of copying the records: their size in memory.
+        /// The cost of copying the records, which is their size in memory.
         work: u64,
     },
     /// The part's only record is too large for a queue.
@@ -68,7 +70,7 @@ pub fn feed(
     let mut effort = cx.batch_effort().with_copies();
     let mut next = from;
     for ((entry, body), note) in Entries::new(entries).map_while(Result::ok).zip(notes) {
-        // A read of the log goes on behind the last stable offset.
+        // A log read can extend past the last stable offset.
         if entry.base_offset >= context.readable.end {
             break;
         }
@@ -79,7 +81,7 @@ pub fn feed(
             note.is_aborted
                 || log.aborted_range(context.partition, entry.base_offset, body).is_some()
         };
-        // The offsets that a restore has skipped are no lost jobs.
+        // Offsets skipped by a restore are not lost jobs.
         let is_empty = body.len() == BATCH_HEADER_BYTES;
         if is_empty || BatchFlags::of(body).is_control() || is_aborted() {
             queue.on_void_batch(context, covered, entry.base_offset, Wall(entry.append_time));
@@ -107,7 +109,7 @@ pub fn feed(
     Ok(())
 }
 
-/// Where the first record of a batch lies in its segment. A compressed record has no position.
+/// Position of a batch's first record in its segment. A compressed record has no position.
 fn records_position(note: &EntryNote, body: &[u8]) -> Option<u32> {
     let is_plain = BatchView::check_header(body).ok()?.header().compression == Compression::None;
     is_plain.then_some(note.position? + (ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES) as u32)

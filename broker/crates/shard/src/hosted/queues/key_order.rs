@@ -1,18 +1,18 @@
-//! Maintains the flag `Topic::has_ordered_queue` in the metadata. While a topic has a queue with order by key, the
-//! controller refuses changes that move keys to other partitions.
+//! Maintains the `Topic::has_ordered_queue` flag in the metadata. While a topic has a key-ordered queue, the controller
+//! refuses changes that move keys to other partitions.
 //!
-//! The leader of partition 0 maintains the flag: clients configure that partition first, so it has every queue. The flag is
-//! set before an ordered queue is created, and cleared when the end of the last one is committed. If the leader crashes in
-//! between, the flag stays set. The operator then has to force such a change.
+//! The leader of partition 0 maintains the flag, because clients configure that partition first, so it has every queue.
+//! The flag is set before an ordered queue is created, and cleared once the removal of the last one is committed. If
+//! the leader crashes in between, the flag stays set, and the operator has to force such a change.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::{Change, Topic};
 
-/// Pause between two requests to the controller.
+/// Interval between requests to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
-/// Time for which a client may repeat its configuration. Afterwards the flag is cleared again.
+/// How long a client has to retry its configuration request. After that, the flag is cleared again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
 const NOT_MARKED_YET: Refusal = Refusal {
@@ -26,20 +26,21 @@ pub struct KeyOrder {
     asked_at: Option<Monotonic>,
 }
 
-/// Why this leader has wanted the flag.
+/// Why this leader wanted the flag set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Need {
-    /// This leader has seen no ordered queue. A set flag stays: this leader may be deposed, and may have missed a new queue.
+    /// This leader has seen no ordered queue. If the flag is set, it stays set, because this leader may have been
+    /// deposed and missed a new queue.
     #[default]
     None,
-    /// A client waits for the flag to create its queue.
+    /// A client is waiting for the flag so that it can create its queue.
     Creation { until: Monotonic },
-    /// A queue has, or has had, order by key.
+    /// A queue is, or was, ordered by key.
     Queue,
 }
 
 impl KeyOrder {
-    /// Checks that a queue may get order by key now. Otherwise the next run asks for the flag.
+    /// Checks that a queue may enable key ordering now. If not, the next run requests the flag.
     pub fn admit(&mut self, topic: &Topic, now: Monotonic) -> Result<(), Refusal> {
         if topic.has_ordered_queue {
             return Ok(());
@@ -48,14 +49,15 @@ impl KeyOrder {
         Err(NOT_MARKED_YET)
     }
 
-    /// Notes whether a queue has order by key, so that the flag is cleared after its end.
+    /// Records whether any queue is ordered by key, so that the flag is cleared once none is.
     pub fn note(&mut self, has_ordered_queue: bool) {
         if has_ordered_queue {
             self.need = Need::Queue;
         }
     }
 
-    /// Returns the change that corrects the flag, if one is due. `is_committed`: the queues' whole state is committed.
+    /// Returns the change that corrects the flag, if one is due. `is_committed` means that the queues' whole state is
+    /// committed.
     pub fn next_change(
         &mut self,
         topic: &Topic,
@@ -82,7 +84,7 @@ impl KeyOrder {
         Some(Change::TopicSetOrdered { topic: topic.id, is_ordered })
     }
 
-    /// True if there is no flag to set or to clear, unless a queue has order by key.
+    /// Whether there is no flag to set or clear, provided that no queue is ordered by key.
     pub fn is_idle(&self) -> bool {
         self.need == Need::None
     }

@@ -1,15 +1,14 @@
-//! Runs the work queues of the partitions that this shard leads. The rules of a queue are in `corelog_coordinator::queue`.
+//! Runs the work queues of the partitions that this shard leads. The queue logic is in `corelog_coordinator::queue`.
 //!
-//! The first request about a partition creates its host, which replays the state partition. The host ends with the
-//! leadership, or when it has been unused for a while.
+//! The first request for a partition creates its host, which replays the state partition. The host is dropped when the
+//! leadership ends, or after it has been unused for a while.
 //!
-//! | Word | Meaning |
-//! | --- | --- |
-//! | run | One round of work for the queues of a partition. It follows a request, a commit, a read or a deadline, and serves all requests since the last run with one batch of the journal. |
-//! | watch | A request that waits until a record is available, and leases nothing. |
-//! | waiter | A watch, or a fetch or description that waits for the next run or for a read of the log. |
+//! A partition's queues do their work in runs. A run is triggered by a request, a commit, a read or a deadline, and
+//! serves all requests since the previous run with one journal batch. Fetches and describe requests wait for the next
+//! run or for a log read. A watch waits until a record is available, and leases nothing.
 //!
-//! This file schedules the runs. `requests` executes a request, and `partition` a run. `charges` divides the memory.
+//! This file schedules the runs. `requests` executes a request, `partition` executes a run, and `charges` divides up
+//! the memory.
 
 mod bucket_read;
 mod charges;
@@ -53,20 +52,20 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// A partition runs at least this often: for retention, refills, overdue replies and the end of its leadership.
+/// A partition runs at least this often, to handle retention, refills, overdue replies and the end of its leadership.
 const TICK: Nanos = Nanos::from_millis(200);
-/// Replaces the tick while the journal waits for room in the log.
+/// The tick interval while the journal is waiting for space in the log.
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
 /// A host without requests and leases is dropped after this time.
 const UNUSED: Nanos = Nanos::from_secs(60);
-/// Replaces `UNUSED` for a large index of due times, which only a read of all its records brings
-/// back. A worker may come by only once a day.
+/// Replaces `UNUSED` when there is a large due-time index, which can only be rebuilt by reading all its records. A
+/// worker may connect only once a day.
 const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
 /// About 650 records.
 const LARGE_INDEX_BYTES: usize = 16 << 10;
-/// Replaces `UNUSED` for queues beyond their account's share, which a tool of another account may have loaded.
+/// Replaces `UNUSED` for queues that exceed their account's share. Another account's tool may have loaded them.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
-/// Partitions that one turn takes from the schedule. The ticks of thousands can be due at once.
+/// Maximum number of partitions that one turn takes from the schedule. Thousands of ticks can be due at the same time.
 const DUE_PER_TURN: usize = 1_024;
 
 const LOADING: Refusal =
@@ -84,7 +83,8 @@ pub(crate) struct Queues {
     /// The next run of each hosted partition that is not in `due`, earliest first.
     schedule: BTreeSet<Run>,
     due: Turns<PartitionId>,
-    /// The open connections on which workers have fetched. Other connections close without a search of the queues.
+    /// The open connections on which workers have fetched. Closing any other connection needs no search through the
+    /// queues.
     worker_connections: BTreeSet<ConnectionId>,
     /// Sum over all hosted partitions.
     usage: Usage,
@@ -106,21 +106,22 @@ struct HostedPartition {
     used_at: Monotonic,
     /// This partition's part of the shard's usage.
     usage: Usage,
-    /// The state that belongs to no single queue. The account whose request has loaded the partition pays for it.
+    /// The charge for state that belongs to no single queue. It is paid by the account whose request loaded the
+    /// partition.
     charge: Charge,
 }
 
 /// Work that runs leave to other parts of the shard.
 #[derive(Debug, Default)]
 pub(crate) struct FollowUp {
-    /// Lanes in which a read has met a corrupt entry.
+    /// Lanes in which a read has hit a corrupt entry.
     pub damaged_lanes: Vec<LaneIndex>,
-    /// Changes of the metadata that dead letters, ordered queues and the removal of finished jobs wait for.
+    /// Metadata changes that dead letters, ordered queues and the removal of finished jobs are waiting for.
     pub changes: Vec<Change>,
 }
 
 impl Queues {
-    /// Lets the queues of a partition or state partition run in the next turn, if they are in memory.
+    /// Schedules the queues of a partition or state partition to run in the next turn, if they are in memory.
     #[inline]
     pub fn wake(&mut self, partition: PartitionId, now: Monotonic) {
         if let Some(hosted) = self.hosted.get_mut(&partition.without_queue_state())
@@ -130,7 +131,7 @@ impl Queues {
         }
     }
 
-    /// A read from the disk is complete: of the state partition for the replay, or of the records for a queue.
+    /// Called when a disk read completes, either from the state partition for the replay, or of records for a queue.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -158,7 +159,7 @@ impl Queues {
         self.wake(partition, cx.now.monotonic);
     }
 
-    /// A client's connection to this shard or to another one has closed.
+    /// Called when a client's connection to this or another shard has closed.
     pub fn on_connection_closed(&mut self, now: Monotonic, connection: ConnectionId) {
         if !self.worker_connections.remove(&connection) {
             return;
@@ -176,7 +177,8 @@ impl Queues {
         self.hosted.range(first..).map(|(partition, _)| *partition)
     }
 
-    /// The problems of a partition's queues, for the health. `None` if they are not in memory, or their topic is deleted.
+    /// The problems of a partition's queues, for the health check. Returns `None` if the queues are not in memory or
+    /// their topic was deleted.
     pub fn faults(&self, cx: &Cx<'_>, partition: PartitionId) -> Option<Vec<Fault>> {
         let queues = self.hosted.get(&partition)?.host.machine();
         let topic = cx.view.state().topic_of(partition)?;
@@ -212,7 +214,7 @@ impl HostedPartition {
         self.handler(cx, lane).expect("the replay is complete").resume(cx);
     }
 
-    /// `None` during the replay.
+    /// Returns `None` during the replay.
     fn handler(&mut self, cx: &Cx<'_>, lane: &Lane) -> Option<PartitionQueuesHandler<'_>> {
         let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
@@ -251,10 +253,10 @@ impl HostedPartition {
         schedule.insert(self.next_run);
     }
 
-    /// Measures this partition again, and corrects the shard's total and its held bytes.
+    /// Remeasures this partition, and updates the shard's total and its held bytes.
     fn update_usage(&mut self, cx: &mut Cx<'_>, total: &mut Usage) {
         let mut usage = self.host.machine().usage();
-        // The factor allows for the nodes of the maps.
+        // The factor accounts for the map nodes.
         usage.state_bytes += 2 * size_of::<Host<PartitionQueues>>();
         usage.cached_bytes += self.host.read_bytes();
         total.update(cx, &mut self.usage, usage);
@@ -274,7 +276,7 @@ impl HostedPartition {
     }
 }
 
-/// Returns the host of a partition, which is created if there is none.
+/// Returns a partition's host, creating it if necessary.
 fn load<'a>(
     hosted: &'a mut BTreeMap<PartitionId, HostedPartition>,
     schedule: &mut BTreeSet<Run>,
@@ -295,7 +297,7 @@ fn load<'a>(
         HostedPartition { host, next_run, used_at: now, usage: Usage::default(), charge }
     });
     hosted.used_at = now;
-    // A short state is replayed at once, so that the first request need not be repeated.
+    // Replay a short state immediately, so that the first request does not have to be retried.
     hosted.continue_load(cx, lane);
     hosted
 }
@@ -349,14 +351,15 @@ impl QueuesHandler<'_> {
             return Err(OVERLOADED);
         }
 
-        // A full share stops only new queues and further hosts. Workers must go on, since finished jobs free memory.
+        // A full share blocks only new queues and additional hosts. Workers must be able to continue, because finished
+        // jobs free memory.
         let account = subject.account();
         let needs_room = match (hosted.get(&partition), &request) {
             (Some(loaded), QueueRequest::Configure(configure)) => {
                 !loaded.host.machine().queues.contains_key(&*configure.queue)
             }
             (Some(_), _) | (None, QueueRequest::Delete(_)) => false,
-            // Groups may have taken all room, and existing queues must still return after a failover.
+            // Groups may have used up all the capacity, but existing queues must still come back after a failover.
             (None, _) => usage.state_bytes >= cx.ledgers.stored.capacity() / 8,
         };
         if needs_room && cx.ledgers.stored.room(&account) == 0 {
@@ -376,8 +379,9 @@ impl QueuesHandler<'_> {
         result
     }
 
-    /// Lets a transaction change each queue of a partition, and appends the changes if the log has room. Returns the end of the
-    /// journal. `is_required`: the change ends a transaction, and so cannot be refused for a shortage.
+    /// Lets a transaction change each queue of a partition, and appends the changes if the log has space. Returns the
+    /// end offset of the journal. `is_required` means that the change ends a transaction, so it cannot be refused for
+    /// lack of resources.
     pub fn change_for_transaction(
         &mut self,
         cx: &mut Cx<'_>,
@@ -407,7 +411,8 @@ impl QueuesHandler<'_> {
         Ok(journal_end)
     }
 
-    /// Ends the waiting requests of these callers. Their acknowledgments stay applied, and their leases are given back.
+    /// Cancels the waiting requests of these callers. Their acknowledgments stay applied, and their leases are
+    /// released.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
         for hosted in hosted.values_mut() {
@@ -419,14 +424,14 @@ impl QueuesHandler<'_> {
                 }
             }
             hosted.update_usage(cx, usage);
-            // Records that were given back are in the journal, and other workers may wait for them.
+            // The released records are in the journal, and other workers may be waiting for them.
             if hosted.host.has_backlog() {
                 hosted.reschedule(schedule, cx.now.monotonic);
             }
         }
     }
 
-    /// Runs some of the partitions that are due, each once. The rest waits for the next turn.
+    /// Runs some of the partitions that are due, each once. The rest wait for the next turn.
     pub fn run_due(&mut self, cx: &mut Cx<'_>) -> FollowUp {
         let Queues { schedule, due, .. } = &mut *self.queues;
         for _ in 0..DUE_PER_TURN {
@@ -457,7 +462,7 @@ impl QueuesHandler<'_> {
         let lane = &mut self.lanes[lane_index];
         hosted.continue_load(cx, lane);
         let mut is_damaged = hosted.host.take_damage(now);
-        // A reply that cannot be sent gives its records back, and the fetches of this run should get them.
+        // A reply that cannot be sent releases its records, and the fetches in this run should get them.
         hosted.host.send_replies(cx, self.connections, lane);
         if let Some(mut handler) = hosted.handler(cx, lane) {
             handler.run(cx, self.connections, lane);
@@ -465,7 +470,7 @@ impl QueuesHandler<'_> {
             follow_up.changes.extend(handler.key_order_change(cx));
             is_damaged |= handler.state.reader.take_damage(now);
         }
-        // The journal is appended last: one batch then has the acknowledgments and the new leases.
+        // Append the journal last, so that one batch holds both the acknowledgments and the new leases.
         hosted.host.advance(cx, self.connections, lane);
         if let Some(mut handler) = hosted.handler(cx, lane) {
             follow_up.changes.extend(handler.free_finished(cx, lane));
@@ -489,7 +494,7 @@ impl QueuesHandler<'_> {
         leadership
     }
 
-    /// The shard stops: ends all hosts, and fails their waiting requests.
+    /// Called at shutdown. Closes all hosts and fails their waiting requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
         while let Some((_, ended)) = self.queues.hosted.pop_first() {
             self.close(cx, ended);

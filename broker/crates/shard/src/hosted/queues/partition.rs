@@ -41,9 +41,10 @@ use crate::step::loan::Loan;
 use crate::step::offload::TaskOwner;
 use crate::wire::Connections;
 
-/// Lower bound of one read of a queue's records.
+/// Minimum size of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// Runs are 200 ms apart at most. A longer pause means that the process was stopped, or that the journal took no changes.
+/// Runs are at most 200 ms apart. A longer pause means that the process was stopped, or that the journal accepted no
+/// changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
 #[derive(Debug, Default)]
@@ -54,15 +55,15 @@ pub struct PartitionQueues {
     pub deleted: DeletedQueues,
     pub removal: Removal,
     pub storage: Storage,
-    /// When the leases were last checked for their deadlines. `None` during the replay.
+    /// When the lease deadlines were last checked. `None` during the replay.
     refreshed_at: Option<Monotonic>,
-    /// Every creation and deletion of a queue is durable once the state partition is committed up to here.
+    /// Every queue creation and deletion is durable once the state partition is committed up to this offset.
     pub queues_changed_end: Offset,
     /// Reads the records of the partition, for one queue at a time.
     pub reader: Reader,
     /// Name of the queue that started the latest read.
     reading: Arc<str>,
-    /// That read has met a costly batch, which the helper thread opens.
+    /// Set while the helper thread unpacks a costly batch that the latest read returned.
     opening: Option<Pending<BatchPart>>,
     /// The account of the latest request. It pays for the runs.
     pub payer: Account,
@@ -79,7 +80,7 @@ pub struct ActiveQueue {
     bucket_read: Option<BucketRead>,
     stall: Stall,
     problems: Problems,
-    /// Version of the metadata whose group configs the queue has. `None`: they must be applied again.
+    /// The metadata version from which the queue got its group configs. `None` means that they must be reapplied.
     configs_version: Option<u64>,
 }
 
@@ -98,7 +99,7 @@ impl ActiveQueue {
         }
     }
 
-    /// Estimate of the heap bytes, without records and requests.
+    /// Estimated heap bytes, excluding records and requests.
     fn state_bytes(&self) -> usize {
         self.queue.charged_bytes() + self.workers.bytes() + self.queue.roster().bytes()
     }
@@ -121,7 +122,7 @@ impl ActiveQueue {
         self.configs_version = None;
     }
 
-    /// Lets the queue pass the records in the bucket while its read of them is slow.
+    /// Lets the queue skip ahead of the records in the bucket while reading them is slow.
     fn follow_bucket(&mut self, context: &Context<'_>, lane: &Lane) {
         // An operator may have canceled the record whose object is missing.
         self.bucket_read.take_if(|read| self.queue.is_finished(read.offset()));
@@ -133,7 +134,7 @@ impl ActiveQueue {
         self.queue.set_reachable_start(if is_slow { disk_start } else { Offset(0) });
     }
 
-    /// Returns the reader of the queue's next read. `None`: it needs none, or waits for the bucket.
+    /// Returns the reader for the queue's next read, or `None` if the queue needs no read or is waiting for the bucket.
     fn start_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -141,7 +142,7 @@ impl ActiveQueue {
         lane: &mut Lane,
         connections: &mut Connections,
     ) -> Option<Reader> {
-        // Reads end with their client. Only the move of failed jobs to the dead letters is the broker's own work.
+        // Reads stop when their client disconnects. Only dead-lettering failed jobs is the broker's own work.
         let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
         let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
         if wanted.is_none() && self.bucket_read.is_none() {
@@ -155,7 +156,8 @@ impl ActiveQueue {
             return Some(reader);
         }
 
-        // A client in debt must not pause the reader, which the other queues share. A later run tries again.
+        // A client that is over its quota must not pause the reader, which the other queues share. A later run tries
+        // again.
         let is_cold = wanted.as_ref().is_some_and(|read| {
             lane.log().cold_source((context.partition, 0), read.from).is_some()
         });
@@ -212,7 +214,7 @@ impl ActiveQueue {
 /// A reply while it is held.
 #[derive(Debug)]
 pub enum PendingReply {
-    /// The time of the lease starts when the reply is sent.
+    /// The lease timer starts when the reply is sent.
     Lease {
         queue: Arc<str>,
         grant: Grant,
@@ -305,21 +307,21 @@ impl PartitionQueues {
         deadlines.flatten().filter(|at| *at > now.monotonic).min()
     }
 
-    /// Whether dropping the queues from memory would delay no expiry or dead letter, and hide no problem.
+    /// Whether the queues can be dropped from memory without delaying an expiry or a dead letter, or hiding a problem.
     pub fn is_at_rest(&self) -> bool {
         self.queues.values().all(|ActiveQueue { queue, problems, .. }| {
             queue.leased_count() == 0 && !queue.is_rejecting() && !problems.has_any()
         })
     }
 
-    /// Whether no queue has workers, and the account of a queue or of the `host` has no room.
+    /// Whether no queue has workers, and the account of some queue or of the `host` is out of capacity.
     pub fn is_idle_beyond_share(&self, now: Monotonic, host: &Charge) -> bool {
         self.queues.values().all(|active| !active.waiters.interest(now).has_workers)
             && (host.room() == 0
                 || self.queues.values().any(|active| active.charges.is_share_full()))
     }
 
-    /// Charges each queue with its present size. Returns the sum of their states.
+    /// Charges each queue for its current size. Returns the total size of their state.
     pub fn update_charges(&mut self) -> usize {
         let mut sum = 0;
         for active in self.queues.values_mut() {
@@ -330,7 +332,7 @@ impl PartitionQueues {
         sum
     }
 
-    /// Estimate of the heap bytes of all indexes of due times.
+    /// Estimated heap bytes of all due-time indexes.
     pub fn index_bytes(&self) -> usize {
         self.queues.values().map(|active| active.queue.index_bytes()).sum()
     }
@@ -339,7 +341,7 @@ impl PartitionQueues {
         self.queues.values().any(|active| active.problems.has_any())
     }
 
-    /// The problems of the queues, for the health. `index` is the number of their partition in its topic.
+    /// The problems of the queues, for the health check. `index` is the number of their partition in its topic.
     pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32) -> Vec<Fault> {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
@@ -384,7 +386,7 @@ impl PartitionQueues {
 }
 
 impl PendingReply {
-    /// Estimate of heap bytes.
+    /// Estimated heap bytes.
     fn bytes(&self) -> usize {
         match self {
             Self::Lease { grant, refused, .. } => {
@@ -405,7 +407,7 @@ pub struct PartitionQueuesHandler<'a> {
 }
 
 impl PartitionQueuesHandler<'_> {
-    /// The replay is complete: turns the durable states into queues.
+    /// Turns the durable states into queues once the replay is complete.
     pub fn resume(&mut self, cx: &Cx<'_>) {
         let Replay { queues, removal } = std::mem::take(&mut self.state.replayed);
         self.state.removal = removal;
@@ -427,13 +429,14 @@ impl PartitionQueuesHandler<'_> {
             active.waiters.follow_reader(cx, connections);
         }
 
-        // A journal that cannot be appended must not grow. A completed read is dropped then, and repeated later.
+        // A journal that cannot be appended must not grow. In that case, a completed read is dropped and retried later.
         let is_writable = self.appender.refusal(self.context.journal).is_none();
         let found = self.state.reader.take();
         let part = self.state.opening.as_mut().and_then(Pending::take);
         self.state.opening.take_if(|_| part.is_some());
 
-        // Expired leases, the completed read and finished rejections can all make records available. So they go first.
+        // Expired leases, the completed read and finished rejections can all make records available, so handle them
+        // first.
         if is_writable {
             self.refresh(cx);
             for active in self.state.queues.values_mut() {
@@ -458,7 +461,7 @@ impl PartitionQueuesHandler<'_> {
             problems.observe(&self.context, queue);
         }
 
-        // The next read comes last, since the new leases have made room in the windows.
+        // Start the next read last, because the new leases have freed space in the windows.
         if is_writable
             && self.state.opening.is_none()
             && self.state.reader.is_free(cx.now.monotonic)
@@ -467,7 +470,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Returns the change that tells the controller of a new or ended order by key, if one is due.
+    /// Returns the change that tells the controller that key ordering was enabled or disabled, if one is due.
     pub fn key_order_change(&mut self, cx: &Cx<'_>) -> Option<Change> {
         let PartitionQueues { queues, key_order, .. } = &mut *self.state;
         let is_ordered = queues.values().any(|active| active.queue.settings().order_by_key);
@@ -529,7 +532,7 @@ impl PartitionQueuesHandler<'_> {
         let offsets = match fed {
             Ok(()) => return,
             Err(NotFed::Unreadable(offsets)) => offsets,
-            // The copy takes the room of the read, which is dropped here.
+            // The copy reuses the memory budget of the read, which is dropped here.
             Err(NotFed::Costly(batch)) => {
                 let bytes = batch.bytes();
                 let (task, opening) =
@@ -571,7 +574,7 @@ impl PartitionQueuesHandler<'_> {
                 let reply = PendingReply::Lease { queue, grant, refused, has_more, arrived_at };
                 let bytes = reply.bytes();
 
-                // The records leave the window, and count for its account until they are sent.
+                // The records are removed from the window, but are charged to its account until they are sent.
                 let payer = Loan::of_account(&cx.ledgers.borrowed, charges.account(), Use::Replies);
                 cx.set_payer(Some(payer));
                 self.replies.hold(cx, context.journal.end(), writer_of(caller), Ok(reply), bytes);
@@ -595,7 +598,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Starts the read of the next queue that needs one. Queues take turns in the order of their names.
+    /// Starts a read for the next queue that needs one. Queues are served round-robin, in name order.
     fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, connections: &mut Connections) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
 
@@ -613,7 +616,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Holds a reply without a lease until the journal is committed as far as it reaches now.
+    /// Holds a reply that carries no lease until the journal is committed up to its current end.
     pub fn hold(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,4 +1,4 @@
-//! Watches one queue for the problems that the health reports.
+//! Monitors one queue for the problems that the health check reports.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::CLUSTER_VERSION_0_5;
@@ -10,7 +10,7 @@ use crate::Cx;
 
 /// A queue is often out of memory for a moment, until its workers have finished a few jobs.
 const OUT_OF_MEMORY_AFTER: Nanos = Nanos::from_secs(10);
-/// Time for which the health reports lost jobs.
+/// How long the health check reports lost jobs.
 const LOSS_REPORTED_FOR: Nanos = Nanos::from_secs(600);
 
 #[derive(Debug)]
@@ -21,10 +21,10 @@ pub struct Problems {
     unreadable: Losses,
 }
 
-/// Follows one of the queue's totals of lost jobs.
+/// Tracks one of the queue's lost-job totals.
 #[derive(Debug)]
 struct Losses {
-    /// The total at the last look.
+    /// The total at the last check.
     total: u64,
     recent: u64,
     reported_until: Monotonic,
@@ -54,19 +54,19 @@ impl Problems {
         if self.out_of_memory_since.is_some() { self.unread_count } else { 0 }
     }
 
-    /// Whether dropping the queue from memory would end a finding early.
+    /// Whether dropping the queue from memory would clear a reported problem prematurely.
     pub fn has_any(&self) -> bool {
         self.out_of_memory_since.is_some() || self.expired.recent + self.unreadable.recent > 0
     }
 
-    /// `index`: the number of the partition in its topic.
+    /// `index` is the partition's number within its topic.
     pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32, name: &str) -> Vec<Fault> {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
         if self.out_of_memory_since.is_some_and(|since| since + OUT_OF_MEMORY_AFTER <= now) {
             let (name, topic) = (name.into(), topic.name.clone());
             let records = self.unread_count;
-            // A broker of release 0.4.0 would drop a whole report that has the number.
+            // A 0.4.0 broker would drop the whole report if it included the record count.
             if records > 0 && cx.view.state().settings().version >= CLUSTER_VERSION_0_5 {
                 faults.push(Fault::QueueHoldsBack { name, topic, index, records });
             } else {

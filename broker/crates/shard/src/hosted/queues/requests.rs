@@ -1,4 +1,4 @@
-//! Executes the requests about the queues of one partition.
+//! Executes queue requests for one partition.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,7 +63,7 @@ const TOO_MANY_WATCHES: Refusal = Refusal {
     ..OVERLOADED
 };
 
-/// The result of a request. `Ok(None)`: the request has joined the waiters of its queue.
+/// The result of a request. `Ok(None)` means that the request is now waiting at its queue.
 type Executed = Result<Option<QueueReply>, Refusal>;
 
 impl PartitionQueuesHandler<'_> {
@@ -124,7 +124,7 @@ impl PartitionQueuesHandler<'_> {
         Ok(())
     }
 
-    /// Applies the acknowledgments at once. The records are leased in the next run.
+    /// Applies the acknowledgments immediately. The records are leased in the next run.
     fn fetch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -147,7 +147,7 @@ impl PartitionQueuesHandler<'_> {
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
             queue.on_replies_lost(&mut self.context, worker, lost);
-            // The reply confirms the report, which a deposed leader must not do.
+            // The reply confirms the worker's report of lost replies, which a deposed leader must not do.
             if fetch.acks.is_empty() && fetch.records_max == 0 {
                 self.context.write_barrier();
             }
@@ -160,7 +160,8 @@ impl PartitionQueuesHandler<'_> {
         }
 
         if fetch.records_max == 0 {
-            // A quota may have cut the fetch down to its acknowledgments. The client must not take the queue for empty.
+            // A quota may have reduced the fetch to just its acknowledgments. The client must not conclude that the
+            // queue is empty.
             let more = queue.availability(&self.context) != Availability::Empty;
             let Refused { positions: refused, causes } = refused;
             let reply = QueueFetchReply { refused, causes, more, ..Default::default() };
@@ -220,10 +221,11 @@ impl PartitionQueuesHandler<'_> {
             return Err(OWN_TOPIC);
         }
 
-        // Each worker sends its settings when it starts. Those that an existing queue ignores must not keep the worker out.
+        // Each worker sends its settings when it starts. Settings that an existing queue ignores must not lock the
+        // worker out.
         let applies_settings = request.replace || !queues.contains_key(&*request.queue);
-        // Clients configure partition 0 first, and copy its settings to the other partitions. A queue that exists must reach a new
-        // partition of its topic, even if its dead letters then have to wait for the operator.
+        // Clients configure partition 0 first, and copy its settings to the other partitions. An existing queue must be
+        // able to spread to a new partition of its topic, even if its dead letters then have to wait for the operator.
         let is_first_partition =
             topic.is_some_and(|topic| topic.index_of(context.partition) == Some(0));
         let is_copy = !request.replace && !is_first_partition;
@@ -316,7 +318,8 @@ impl PartitionQueuesHandler<'_> {
         changed(status)
     }
 
-    /// Deletes a queue, and replies with its last status. Its waiters learn of the deletion when that is committed.
+    /// Deletes a queue, and replies with its last status. Its waiting requests are notified once the deletion is
+    /// committed.
     fn delete(&mut self, cx: &mut Cx<'_>, request: &QueueDelete) -> Executed {
         let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(&*request.queue)
         else {
@@ -369,7 +372,7 @@ impl PartitionQueuesHandler<'_> {
     }
 }
 
-/// Whether a partition takes one more queue of this subject. The readers of a topic share its places.
+/// Whether a partition accepts one more queue from this subject. A topic's readers share its queue limit.
 fn has_place_for_queue(
     queues: &BTreeMap<Arc<str>, ActiveQueue>,
     subject: &Subject,
@@ -379,7 +382,8 @@ fn has_place_for_queue(
     let own = queues.values().filter(|active| *active.charges.account() == account).count();
     let own_max = match subject {
         Subject::Superuser => QUEUES_PER_TOPIC_MAX,
-        // Existing queues must reach a new partition in any order. But a user could call any queue a copy.
+        // Existing queues must be able to spread to a new partition in any order, but a user could claim that any queue
+        // is a copy.
         Subject::Unsecured(_) if is_copy => QUEUES_PER_TOPIC_MAX,
         _ if is_copy => QUEUES_PER_TOPIC_MAX - QUEUES_PER_TOPIC_MAX / 8,
         _ => share::ceiling(QUEUES_PER_TOPIC_MAX, queues.len() - own),

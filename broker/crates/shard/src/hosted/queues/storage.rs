@@ -1,10 +1,13 @@
-//! Frees the space of finished jobs, in a topic with the policy `queue`. `corelog_coordinator::queue::Removal` has the rules.
+//! Frees the space of finished jobs in a topic with the `queue` policy. The rules are in
+//! `corelog_coordinator::queue::Removal`.
 //!
-//! A new partition gets each queue only when a worker of that queue comes by, and must keep its records until then. So the leader
-//! of partition 0, which has every queue, keeps a digest of their names in the metadata. Another partition frees space only
-//! while its own queues have that digest. The digest is cleared before a queue is created.
+//! A new partition gets each queue only when one of that queue's workers contacts it, and must keep its records until
+//! then. The leader of partition 0, which has every queue, therefore keeps a digest of the queue names in the metadata.
+//! Any other partition frees space only while its own queues match that digest. The digest is cleared before a queue is
+//! created.
 //!
-//! With a cluster key the metadata also has a *mark* of each name. By these, a partition tells a copy from a reader's own queue.
+//! With a cluster key, the metadata also stores a keyed hash (a mark) of each name. A partition uses the marks to
+//! distinguish a copied queue from one that a reader made up.
 
 use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
 use corelog_api::{Refusal, Rights, Subject};
@@ -18,13 +21,13 @@ use super::partition::{PartitionQueues, PartitionQueuesHandler};
 use crate::Cx;
 use crate::lanes::lane::Lane;
 
-/// Ticks of the log between two searches for holes: 10 s.
+/// Log ticks between searches for holes (10 s).
 const SEARCH_TICKS: u64 = 10;
-/// Pause before a request to the controller is repeated.
+/// Backoff before retrying a request to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
-/// Pause before marks are sent again that the metadata had no room for.
+/// Backoff before resending marks that did not fit into the metadata.
 const MARKS_PAUSE: Nanos = Nanos::from_secs(10);
-/// Time for which a client may repeat its creation of a queue. Afterwards the digest is set again.
+/// How long a client has to retry creating its queue. After that, the digest is set again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
 const NOT_CLEARED_YET: Refusal = Refusal {
@@ -32,16 +35,16 @@ const NOT_CLEARED_YET: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// Not final: the digest of a queue that was just created may still be on its way.
+/// Retriable, because the digest for a newly created queue may not have arrived yet.
 const NO_ORIGINAL: Refusal = Refusal {
     message: "partition 0 is not known to have this queue, and creating one needs Delete on the topic",
     ..RECOVERING
 };
 
-/// Checks the right to create a queue in a partition that has the `existing` ones.
+/// Checks the permission to create a queue in a partition that has the `existing` queues.
 ///
-/// Under this policy the queues decide when records are deleted, so a new one needs Delete on the topic. A worker without
-/// that right may only copy a queue from partition 0 to a partition that lacks some.
+/// Under this policy the queues decide when records are deleted, so creating one requires Delete on the topic. A worker
+/// without that permission may only copy a queue from partition 0 to a partition that is missing queues.
 pub fn check_creator<'a>(
     cx: &Cx<'_>,
     subject: &Subject,
@@ -63,10 +66,10 @@ pub fn check_creator<'a>(
     if lacks_queues && is_original { Ok(()) } else { Err(NO_ORIGINAL) }
 }
 
-/// Never 0, which stands for no digest.
+/// Never returns 0, which means no digest.
 ///
-/// With a cluster key, a reader cannot compute it. It could otherwise give a new partition a queue whose name has the
-/// digest of the real ones, and so delete the jobs there.
+/// With a cluster key, a reader cannot compute the digest. Otherwise it could give a new partition a queue whose name
+/// has the same digest as the real queues, and thereby delete the jobs in that partition.
 fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
     let names = sorted_names.join("/");
     let digest = match keyed_hash(cx, b"queues", &names) {
@@ -80,7 +83,7 @@ fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
     keyed_hash(cx, b"queue", name)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
-/// `None` without a cluster key.
+/// Returns `None` if there is no cluster key.
 fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
     let security = cx.config.security.as_ref()?;
     Some(security.cluster_secret.derive(&[purpose, text.as_bytes()]))
@@ -89,23 +92,25 @@ fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
 /// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
 #[derive(Debug, Default)]
 pub struct Storage {
-    /// Records in the latest holes. The log hears of them when they are appended, so that its scan finds them.
+    /// Number of records in the latest holes. The log is notified only once the holes are appended, so that its scan
+    /// finds them.
     removed_jobs: u64,
-    /// A client wants to create a queue until then.
+    /// Until this time, a client is assumed to be trying to create a queue.
     creation_until: Monotonic,
     /// The digest in the latest request to the controller, and the time of that request.
     asked: Option<(u32, Monotonic)>,
 }
 
 impl Storage {
-    /// Checks that partition 0 may get a further queue now. Otherwise the next run has the digest cleared.
+    /// Checks that partition 0 may get another queue now. If not, the next run requests that the digest be cleared.
     pub fn admit_queue(&mut self, topic: &Topic, now: Monotonic) -> Result<(), Refusal> {
         let must_wait = topic.queues_digest != 0;
         self.creation_until = if must_wait { now + CREATION_WAIT } else { now };
         if must_wait { Err(NOT_CLEARED_YET) } else { Ok(()) }
     }
 
-    /// Returns the change that makes the metadata right, if one is due. `digest` is that of `names`, the committed queues.
+    /// Returns the change that corrects the metadata, if one is due. `digest` is the digest of `names`, the committed
+    /// queues.
     fn next_change(
         &mut self,
         cx: &Cx<'_>,
@@ -146,8 +151,8 @@ impl Storage {
 }
 
 impl PartitionQueuesHandler<'_> {
-    /// Lets the log remove the records that all queues have finished. Call it after the journal was appended.
-    /// Returns a change of the metadata, if the digest of the topic's queues is out of date.
+    /// Lets the log remove the records that all queues have finished. Call this after appending the journal. Returns a
+    /// metadata change if the digest of the topic's queues is out of date.
     pub fn free_finished(&mut self, cx: &Cx<'_>, lane: &mut Lane) -> Option<Change> {
         let partition = self.context.partition;
         let topic = cx.view.state().topic_of(partition)?;

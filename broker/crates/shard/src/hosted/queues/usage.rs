@@ -1,27 +1,29 @@
-//! The memory that queues use in all.
+//! The total memory used by queues.
 
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_coordinator::queue::Budget;
 
 use crate::Cx;
 
-/// A copy of a record counts more bytes than its batch has. This covers the largest batch with one record and 256 headers.
+/// A copied record is counted as more bytes than its batch has. This allowance covers the largest batch with one record
+/// and 256 headers.
 const RECORD_OVERHEAD_BYTES: usize = 16 << 10;
-/// The state of one queue in one partition. A snapshot takes it in one step, so it must not grow with the shard's memory.
+/// Size limit for the state of one queue in one partition. A snapshot captures that state in one step, so the limit
+/// must not scale with the shard's memory.
 const STATE_BYTES_MAX: usize = 32 << 20;
 
-/// The number of loaded queues, and estimates of their heap bytes. For one partition, or for the whole shard.
+/// The number of loaded queues and their estimated heap bytes, either for one partition or for the whole shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub queues: usize,
-    /// Queues whose dead letters have waited long for a partition.
+    /// Queues whose dead letters have been waiting a long time for a partition.
     pub stalled_queues: usize,
     /// Records that their queues have not read, for lack of memory.
     pub held_back_records: u64,
     pub state_bytes: usize,
     /// Records that could be read again.
     pub cached_bytes: usize,
-    /// Fetches and watches that wait.
+    /// Bytes held by waiting fetches and watches.
     pub request_bytes: usize,
 }
 

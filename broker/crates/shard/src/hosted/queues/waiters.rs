@@ -1,4 +1,5 @@
-//! The requests that wait at one queue: fetches and descriptions for a read of the log, watches for a due record.
+//! The requests waiting at one queue. Fetches and describe requests wait for a log read, and watches wait for a record
+//! to become due.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,15 +22,16 @@ use crate::wire::Connections;
 const WATCH_MS_MAX: u32 = 60_000;
 /// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
 const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
-/// Time that woken workers have to fetch, before further workers are woken.
+/// How long woken workers have to fetch before more workers are woken.
 const WAKE_PAUSE: Nanos = Nanos::from_millis(2);
-/// A queue counts as without workers after this time without a request.
+/// A queue is considered to have no workers after this long without a request.
 const IDLE: Nanos = Nanos::from_secs(10);
-/// A queue goes on counting its delayed records for this time after a description. It outlasts the pause between two scrapes.
+/// A queue keeps counting its delayed records for this long after a describe request. This is longer than the interval
+/// between two scrapes.
 const OBSERVED: Nanos = Nanos::from_secs(60);
 /// A reply with several records has at most this size.
 const REPLY_BYTES_MAX: usize = 1 << 20;
-/// Estimate of the heap bytes of a waiting request.
+/// Estimated heap bytes of a waiting request.
 const WAITER_BYTES: usize = 128;
 
 const NOT_COMMITTED: Refusal = Refusal::new(
@@ -42,7 +44,7 @@ pub fn writer_of(caller: Caller) -> Recipient {
     Recipient { caller, if_uncommitted: &NOT_COMMITTED }
 }
 
-/// The recipient for a request that only reads. Its client repeats it after `NotLeader`.
+/// The recipient for a read-only request. Its client retries after `NotLeader`.
 pub fn reader_of(caller: Caller) -> Recipient {
     Recipient { caller, if_uncommitted: &NOT_LEADER }
 }
@@ -56,16 +58,18 @@ pub struct Waiters {
     /// Oldest first.
     descriptions: VecDeque<Description>,
     watches: BTreeMap<WatchKey, Watch>,
-    /// The keys of `watches`, by their numbers. Waits differ, so the latest deadline need not be the newest watch.
+    /// The keys of `watches`, by arrival number. Wait times differ, so the newest watch need not have the latest
+    /// deadline.
     arrivals: BTreeMap<u64, WatchKey>,
     /// Number of watches so far.
     watch_count: u64,
     /// No watch is woken before this time.
     wake_at: Monotonic,
-    /// The queue counts as without workers from this time on.
+    /// From this time on, the queue is considered to have no workers.
     idle_at: Monotonic,
     observed_until: Monotonic,
-    /// The client that pays for the queue's reads: its latest worker, or without workers the latest one to describe it.
+    /// The client that pays for the queue's reads. This is its latest worker or, if there are no workers, the latest
+    /// client to describe it.
     reader: Option<(Caller, Requester)>,
 }
 
@@ -77,7 +81,7 @@ pub struct Fetch {
     pub fetcher: Fetcher,
     pub refused: Refused,
     pub records_max: u32,
-    /// 0: no limit of the client.
+    /// 0 means that the client set no limit.
     pub bytes_max: u32,
     pub arrived_at: Monotonic,
 }
@@ -92,7 +96,7 @@ impl Fetch {
     }
 }
 
-/// A request for the status, which waits until the queue has read the due times of its records.
+/// A status request, which waits until the queue has read the due times of its records.
 #[derive(Debug)]
 pub struct Description {
     pub caller: Caller,
@@ -122,7 +126,7 @@ impl Waiters {
         self.fetches.push_back(fetch);
     }
 
-    /// A worker has given these fetches up. If they still wait, they must lease nothing.
+    /// Called when a worker has abandoned these fetches. If they are still waiting, they must not lease anything.
     pub fn on_replies_lost(&mut self, worker: u64, numbers: &Range<u64>) {
         for fetch in &mut self.fetches {
             if fetch.fetcher.worker == Some(worker) && numbers.contains(&fetch.fetcher.number) {
@@ -135,7 +139,7 @@ impl Waiters {
     pub fn follow_reader(&mut self, cx: &Cx<'_>, connections: &mut Connections) {
         self.reader.take_if(|(_, requester)| requester.has_left());
 
-        // A description must not take over the reads of a worker that is busy between two fetches.
+        // A describe request must not take over the reads of a worker that is busy between two fetches.
         let has_worker = self.reader.is_some() && self.interest(cx.now.monotonic).has_workers;
         let description = self.descriptions.back().filter(|_| !has_worker);
         let fetch = self.fetches.back().map(|fetch| fetch.caller);
@@ -151,8 +155,8 @@ impl Waiters {
         self.reader.as_ref().is_some_and(|(_, requester)| !requester.has_left())
     }
 
-    /// Returns the requester of the queue's next read, or `None` while all clients that wait for it are in debt.
-    /// `is_cold`: the read needs the disk or the bucket.
+    /// Returns the requester for the queue's next read, or `None` while all clients waiting for it are over their
+    /// quota. `is_cold` means that the read needs the disk or the bucket.
     pub fn admit_read(
         &self,
         cx: &mut Cx<'_>,
@@ -164,8 +168,8 @@ impl Waiters {
         let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
 
-        // The console and the metrics describe every queue, and have no quota. So anyone who can create a queue could
-        // have its backlog read for free, if its owner did not pay for that.
+        // The console and the metrics describe every queue, and have no quota. If the queue's owner did not pay for
+        // those reads, anyone who can create a queue could have its backlog read for free.
         let sponsor = (!self.interest(cx.now.monotonic).has_workers).then(|| queue.owner());
         if !is_cold {
             return Some(connections.metering().continue_read_for(cx, reader, sponsor));
@@ -181,7 +185,7 @@ impl Waiters {
         self.descriptions.push_back(description);
     }
 
-    /// Takes the oldest description, unless it has to wait.
+    /// Takes the oldest describe request, unless it has to wait.
     pub fn pop_description(&mut self, context: &Context<'_>, queue: &Queue) -> Option<Description> {
         self.descriptions.pop_front_if(|description| {
             description.arrived_at + READ_WAIT_MAX <= context.now.monotonic
@@ -220,13 +224,13 @@ impl Waiters {
         let bytes_max = asked.min(REPLY_BYTES_MAX).min(context.budget.record_bytes / 8);
         let grant = queue.lease(context, fetch.fetcher, records_max, bytes_max);
         if !grant.records.is_empty() {
-            // A worker has come for its records, so the records that are left may wake other workers at once.
+            // A worker has fetched its records, so the remaining records may wake other workers immediately.
             self.wake_at = now;
         }
         Some((fetch, grant))
     }
 
-    /// Ends the watches that have expired, and wakes workers for the available records.
+    /// Completes the watches that have expired, and wakes workers for the available records.
     pub fn serve_watches(
         &mut self,
         context: &Context<'_>,
@@ -306,7 +310,7 @@ impl Waiters {
         [fetch, description, watch, pause_end].into_iter().flatten().min()
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap bytes.
     pub fn bytes(&self) -> usize {
         WAITER_BYTES * (self.fetches.len() + self.descriptions.len() + self.watches.len())
             + self.refused_bytes

@@ -1,8 +1,8 @@
-//! The connections of the workers that hold leases of one queue.
+//! Tracks the connections of the workers that hold leases on one queue.
 //!
-//! A worker that dies closes its connection, and its leases end soon after, however long they are. A worker that is only
-//! slow or stopped keeps its connection, and so keeps its leases until their deadlines. A new leader knows no connections
-//! until the workers renew their leases.
+//! When a worker dies, its connection closes and its leases end soon after, however long they were. A worker that is
+//! merely slow or stopped keeps its connection, so it keeps its leases until their deadlines. A new leader knows of no
+//! connections until the workers renew their leases.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use corelog_coordinator::group::ConnectionId;
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_protocol::message::WORKER_GRACE_MS;
 
-/// Estimate of the heap bytes of one worker.
+/// Estimated heap bytes of one worker.
 const WORKER_BYTES: usize = 48;
 
 #[derive(Debug, Default)]
 pub struct Workers {
     /// The connection of each worker's latest request. Includes workers whose leases have expired since.
     connected: BTreeMap<u64, ConnectionId>,
-    /// The workers whose connection has closed, with the end of their grace.
+    /// The workers whose connection has closed, each with the end of its grace period.
     absent: BTreeMap<u64, Monotonic>,
 }
 
 impl Workers {
-    /// A request of this worker has changed or renewed its leases.
+    /// Called when a request from this worker has changed or renewed its leases.
     pub fn on_contact(&mut self, queue: &Queue, worker: u64, connection: ConnectionId) {
         self.absent.remove(&worker);
         if !queue.is_holder(worker) {
@@ -42,7 +42,7 @@ impl Workers {
         self.absent.extend(workers.map(|(worker, _)| (worker, grace_end)));
     }
 
-    /// Ends the leases of the workers whose grace is over.
+    /// Ends the leases of the workers whose grace period is over.
     pub fn end_graces(&mut self, context: &mut Context<'_>, queue: &mut Queue) {
         let now = context.now.monotonic;
         for (worker, _) in self.absent.extract_if(.., |_, grace_end| *grace_end <= now) {
@@ -50,12 +50,12 @@ impl Workers {
         }
     }
 
-    /// Postpones the ends of all graces by a time in which the leader could take no requests.
+    /// Extends all grace periods by a time during which the leader could not accept requests.
     pub fn prolong_graces(&mut self, time: Nanos) {
         self.absent.values_mut().for_each(|grace_end| *grace_end = *grace_end + time);
     }
 
-    /// Estimate of heap bytes.
+    /// Estimated heap bytes.
     pub fn bytes(&self) -> usize {
         WORKER_BYTES * (self.connected.len() + self.absent.len())
     }

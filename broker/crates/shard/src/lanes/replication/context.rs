@@ -1,4 +1,4 @@
-//! The state of one replicated lane on this shard, besides its log.
+//! The state of one replicated lane on this shard, other than its log.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
@@ -17,13 +17,13 @@ use crate::Cx;
 pub(crate) struct ReplicaContext {
     pub(super) member: Member,
     pub(super) vote: VoteFile,
-    /// Set while the log stops in order to be opened again.
+    /// Set while the log is stopping so that it can be reopened.
     pub(super) reopen: Option<Reopen>,
-    /// The leader's snapshot, from its acceptance until the replica's order to install it.
+    /// The leader's snapshot, held from when it is accepted until the replica emits the action to install it.
     pub(super) accepted_snapshot: Option<Box<LaneSnapshot>>,
     /// End of the log before it was last reopened after a repair.
     pub(super) end_before_reopen: Option<Lsn>,
-    /// Epoch whose start entry waits for room in the log.
+    /// The epoch whose start entry is waiting for space in the log.
     pub(super) pending_epoch_start: Option<Epoch>,
     pub(super) inbox: Inbox,
     /// Disk reads for followers that are behind.
@@ -49,15 +49,15 @@ pub(super) enum Member {
 pub(crate) enum StoredVote {
     /// The file is being read or created.
     Pending,
-    /// The vote counts once the recovered log confirms that it is no old copy.
+    /// The vote counts only once the recovered log confirms that it is not a stale copy.
     Read(Vote),
     /// There is no vote file. If the log is new, too, nothing was promised.
     Missing,
-    /// The vote file cannot be read, or is an old copy.
+    /// The vote file is unreadable or a stale copy.
     Unusable,
 }
 
-/// How the log is opened again.
+/// How the log is reopened.
 pub(crate) enum Reopen {
     /// Truncated, from the given position on.
     Truncated(Resume),
@@ -112,20 +112,20 @@ impl ReplicaContext {
         self.replica().is_some_and(|replica| replica.serves_as_follower(now))
     }
 
-    /// Whether this follower has stopped to serve consumers since the last call.
+    /// Whether this follower has stopped serving consumers since the last call.
     pub(super) fn take_end_of_service(&mut self, now: Monotonic) -> bool {
         let serves = self.serves_as_follower(now);
         std::mem::replace(&mut self.served_as_follower, serves) && !serves
     }
 
-    /// The lane leaves this broker: discards everything that waits for its log.
+    /// Discards everything that is waiting for the log, because the lane is being removed from this broker.
     pub fn discard_pending(&mut self, memory: &mut dyn Memory) {
         self.reopen = None;
         self.pending_epoch_start = None;
         self.inbox.clear(memory);
     }
 
-    /// Closes the vote file, if no write to it is in flight. True if it is closed.
+    /// Closes the vote file, unless a write to it is in flight. Returns true if it is closed.
     pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
         self.vote.close(cx)
     }

@@ -1,6 +1,6 @@
-//! The entries of a leader, on their way into the log of its follower.
+//! Appends a leader's entries to its follower's log.
 //!
-//! If the log has no room, a bounded part of the entries is held and appended later. The rest is dropped, and requested
+//! If the log has no space, a bounded amount of entries is held and appended later. The rest are dropped and requested
 //! again.
 
 use std::collections::VecDeque;
@@ -15,17 +15,17 @@ use crate::Cx;
 use crate::lanes::lane::Lane;
 use crate::wire::LinkSender;
 
-/// Entries that wait for room in the log.
+/// Entries waiting for space in the log.
 #[derive(Default)]
 pub(super) struct Inbox {
     held: VecDeque<ReceivedEntries>,
-    /// Further entries were dropped. The leader is asked for them when there is room.
+    /// Whether additional entries were dropped. They are requested from the leader once there is space.
     has_dropped: bool,
-    /// The leader allows the use of reserved disk space: its next entries lead to space being freed.
+    /// Whether the leader allows using the disk reserve, because its next entries will cause space to be freed.
     may_use_reserve: bool,
 }
 
-/// An `Append` message of a leader, whose entries are not in the log yet.
+/// An `Append` message from a leader, whose entries are not in the log yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceivedEntries {
     pub from: BrokerId,
@@ -39,9 +39,9 @@ pub(crate) struct ReceivedEntries {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AppendOutcome {
     All,
-    /// This many bytes were appended. The rest waits for room.
+    /// This many bytes were appended. The rest is waiting for space.
     Part(u32),
-    /// The entries do not fit this log: another leader or epoch, or a gap before them.
+    /// The entries do not match this log, because they come from another leader or epoch, or would leave a gap.
     Rejected,
 }
 
@@ -56,15 +56,15 @@ impl Inbox {
         }
     }
 
-    /// Whether entries were dropped since the last call. False while held entries are left, which have to be appended
-    /// first.
+    /// Whether entries were dropped since the last call. Returns false while held entries remain, because those have to
+    /// be appended first.
     pub fn take_dropped(&mut self) -> bool {
         self.held.is_empty() && std::mem::take(&mut self.has_dropped)
     }
 }
 
 impl ReceivedEntries {
-    /// The rest after `used` bytes were appended to a log whose next entry is `next` now.
+    /// What remains after `used` bytes were appended to a log whose next entry is now `next`.
     fn after(self, used: u32, next: Lsn) -> Self {
         let Piece { start, len, slot } = self.piece;
         let piece = Piece { start: start + used, len: len - used, slot };
@@ -74,8 +74,8 @@ impl ReceivedEntries {
 }
 
 impl Lane {
-    /// Notes whether the leader allows the use of reserved disk space. True if it does now and did not before, so that
-    /// entries which wait for room may be tried again.
+    /// Records whether the leader allows using the disk reserve. Returns true if it has just started to allow it, in
+    /// which case entries that are waiting for space may be retried.
     pub fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let follower = context.replica().and_then(Replica::follower);
@@ -90,7 +90,7 @@ impl Lane {
         may_use_reserve
     }
 
-    /// Appends entries of the leader, as far as the log has room.
+    /// Appends as many of the leader's entries as the log has space for.
     pub fn append_received(&mut self, cx: &mut Cx<'_>, entries: &ReceivedEntries) -> AppendOutcome {
         let ReceivedEntries { from, epoch, append, piece } = *entries;
         let Some(context) = &mut self.replica_context else { return AppendOutcome::Rejected };
@@ -116,7 +116,7 @@ impl Lane {
                 Err(CopyError::Refused(AppendError::Busy | AppendError::Full)) => {
                     return AppendOutcome::Part(used);
                 }
-                // The leader goes on sending until it learns that this broker has stopped.
+                // The leader keeps sending until it learns that this broker has stopped.
                 Err(CopyError::Refused(AppendError::Stopping)) => break,
                 Err(error) => {
                     cx.counters.copies_refused += 1;
@@ -138,14 +138,14 @@ impl Lane {
             self.log.follow_leader_clock(is_fresh.then_some(cx.now));
         }
 
-        // A message without entries may still bring a higher committed LSN.
+        // A message without entries may still carry a higher commit index.
         let committed = replica.committed(&self.log);
         self.log.set_committed(committed);
         AppendOutcome::All
     }
 
-    /// Holds a copy of the entries after the first `used` bytes, for which the log has no room, up to a limit. With a
-    /// full disk the limit is one message, since the wait may take days.
+    /// Holds a copy of the entries after the first `used` bytes, which the log has no space for, up to a limit. If the
+    /// disk is full, the limit is one message, because the wait may take days.
     pub fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
         if let Some(replica) = self.replica_mut() {
             replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
@@ -167,7 +167,7 @@ impl Lane {
         inbox.held.push_back(ReceivedEntries { piece: Piece::new(slot, 0, len), ..rest });
     }
 
-    /// Appends the entries that have waited longest. `None` if none wait.
+    /// Appends the entries that have waited longest. Returns `None` if none are waiting.
     pub fn append_held(&mut self, cx: &mut Cx<'_>) -> Option<AppendOutcome> {
         let entries = self.replica_context.as_mut()?.inbox.held.pop_front()?;
         let outcome = self.append_received(cx, &entries);
@@ -195,7 +195,7 @@ impl Lane {
         }
     }
 
-    /// The leader has sent its log starts, since this follower's disk is full.
+    /// Handles the log start offsets that the leader sent because this follower's disk is full.
     pub fn on_log_starts(&mut self, from: BrokerId, epoch: Epoch, cleanable_end: Lsn, body: &[u8]) {
         let Some(replica) = self.replica_context.as_ref().and_then(|context| context.replica())
         else {
@@ -211,7 +211,8 @@ impl Lane {
         }
     }
 
-    /// While tombstones wait for it, a follower reports how far it has compacted, and the leader collects the reports.
+    /// While tombstones are waiting on compaction progress, a follower reports how far it has compacted, and the leader
+    /// collects the reports.
     pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let Some(round) = self.log.purged_round() else { return };
         if let Some(leader) = self.leader() {
@@ -223,8 +224,8 @@ impl Lane {
         }
     }
 
-    /// The leader's log starts above this log's end: accepts the leader's snapshot in place of this log, if it fits.
-    /// `payload`: the checkpoint at the start of the leader's log. `end`: the end of that log.
+    /// Called when the leader's log starts beyond this log's end. Accepts the leader's snapshot in place of this log,
+    /// if it fits. `payload` is the checkpoint at the start of the leader's log, and `end` is the end of that log.
     pub fn accept_snapshot(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,17 +1,19 @@
-//! Recovery of a replica whose vote is lost, unreadable or an old copy. With an older vote it might obey a leader that a later one
-//! has replaced. So it takes part in no epoch until it can promise at least as much as before.
+//! Recovers a replica whose vote is lost, unreadable or a stale copy. With an older vote, it might follow a leader that
+//! has since been replaced. It therefore participates in no epoch until it can promise at least as much as before.
 //!
-//! The lost promise has an upper bound: a replica promises only epochs that the metadata has entered. A view that
-//! includes this process's own registration also includes every earlier epoch. So the lane's epoch in that view is at
-//! least as high as the lost promise, and the replica promises that epoch.
+//! The lost promise has an upper bound, because a replica promises only epochs that are recorded in the metadata. A
+//! view that includes this process's own registration also includes every earlier epoch. So the lane's epoch in that
+//! view is at least as high as the lost promise, and the replica promises that epoch.
 //!
-//! It also records the epoch as accepted, since it may have been. Then it keeps the entries that it took in that epoch,
-//! reports its unreadable entries with it, and does not begin to lead it a second time.
+//! The replica also records the epoch as accepted, since it may have been. As a result, it keeps the entries that it
+//! received in that epoch, reports its unreadable entries with that epoch, and does not start leading that epoch a
+//! second time.
 //!
-//! A replica on empty data directories that have replaced lost ones is in the same position.
+//! A replica on empty data directories that replaced lost ones is in the same position.
 //!
-//! Two kinds of logs get a vote this way without having lost one. A log that has come from another disk has made its last
-//! promise before the metadata switched to it. A log that had one copy has numbered its epochs itself, perhaps beyond the metadata.
+//! Two kinds of logs get a vote this way without having lost one. A log that was moved from another disk made its last
+//! promise before the metadata switched to it. A formerly single-replica log numbered its epochs itself, possibly
+//! beyond the epoch in the metadata.
 
 use corelog_controller::LaneRecord;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -22,8 +24,8 @@ use crate::Cx;
 use crate::lanes::lane::{Lane, LaneState};
 
 impl Lane {
-    /// Creates the replica once its log is open and its vote is known, and returns true then. Replaces a lost vote if
-    /// its upper bound is known. Called again whenever any of that may have changed.
+    /// Creates the replica once its log is open and its vote is known, and returns true when it does. Replaces a lost
+    /// vote if its upper bound is known. Called again whenever any of these conditions may have changed.
     pub fn create_replica(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let Member::AwaitingVote { is_log_open: true, stored } = &mut context.member else {
@@ -49,7 +51,8 @@ impl Lane {
                 context.member = Member::Ready(Replica::new(self.id, cx.config.broker, vote));
                 return true;
             }
-            // A new replica has promised nothing. Its manifest comes first, so that a vote without one proves a loss.
+            // A new replica has promised nothing. Its manifest is written first, so that a vote without a manifest
+            // proves that files were lost.
             StoredVote::Missing if is_new => {
                 if self.log.ensure_manifest(&mut cx.io()) {
                     *stored = StoredVote::Pending;

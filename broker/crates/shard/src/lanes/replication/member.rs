@@ -1,4 +1,5 @@
-//! A lane's replica as the shard drives it: creates it once its vote is known, and keeps the state between its orders.
+//! Drives a lane's replica on behalf of the shard: creates it once its vote is known, and keeps the state between its
+//! actions.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::time::Monotonic;
@@ -14,10 +15,11 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leaderless::Leaderless;
 use crate::{Cx, LaneIndex};
 
-/// Flag in the owner of a disk order: the order is for a vote file. The other bits are the lane's index.
+/// A flag in a disk request's owner field that marks the request as being for a vote file. The other bits are the lane
+/// index.
 const VOTE_OWNER: u16 = 0x8000;
 
-/// The lane whose vote file a disk order with this owner is for, if it is for one.
+/// If a disk request with this owner is for a vote file, returns that file's lane.
 pub(crate) fn lane_of_vote(owner: u16) -> Option<LaneIndex> {
     (owner & VOTE_OWNER != 0).then_some(LaneIndex(owner & !VOTE_OWNER))
 }
@@ -25,7 +27,7 @@ pub(crate) fn lane_of_vote(owner: u16) -> Option<LaneIndex> {
 /// Result of an attempt to append the entry that starts an epoch.
 pub(crate) enum EpochStart {
     Appended(Lsn),
-    /// The entry is not needed any more, or waits for room in the log.
+    /// The entry is no longer needed, or is waiting for space in the log.
     NotNow,
     Failed,
 }
@@ -42,7 +44,7 @@ impl Lane {
         self.replica_context = Some(Box::new(ReplicaContext::new(vote)));
     }
 
-    /// A disk order for the vote file is complete.
+    /// Called when a disk request for the vote file completes.
     pub fn on_vote_disk(&mut self, cx: &mut Cx<'_>, done: DiskDone) -> VoteEvent {
         self.replica_context
             .as_mut()
@@ -64,7 +66,7 @@ impl Lane {
         }
     }
 
-    /// The replica and the log that it asks. `None` for a lane with a single replica, and until the vote is known.
+    /// The replica and the log that it queries. Returns `None` for a single-replica lane, and until the vote is known.
     #[inline]
     pub fn replica_with_log(&mut self) -> Option<(&mut Replica, &Log)> {
         Some((self.replica_context.as_mut()?.replica_mut()?, &self.log))
@@ -75,7 +77,8 @@ impl Lane {
         self.is_replicated() && peer_shard(cx, broker, self.id) == Some(shard)
     }
 
-    /// The log is recovered, or was reopened as ordered. Returns whether the replica still waits for its vote.
+    /// Called when the log has been recovered, or reopened as requested. Returns whether the replica is still waiting
+    /// for its vote.
     pub fn on_log_open(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         if context.end_before_reopen.take() == Some(self.log.next_lsn()) {
@@ -109,7 +112,7 @@ impl Lane {
         }
     }
 
-    /// The epoch whose start entry waits for room in the log.
+    /// The epoch whose start entry is waiting for space in the log.
     pub fn pending_epoch_start(&self) -> Option<Epoch> {
         self.replica_context.as_ref()?.pending_epoch_start
     }
@@ -143,17 +146,17 @@ impl Lane {
         Reopen::FromSnapshot(resume, snapshot.expect("kept when the replica accepted it"))
     }
 
-    /// Whether entries of the leader wait for room in the log.
+    /// Whether entries from the leader are waiting for space in the log.
     pub fn has_held_entries(&self) -> bool {
         self.replica_context.as_ref().is_some_and(|context| !context.inbox.is_empty())
     }
 
-    /// Whether entries of the leader were dropped for lack of room since the last call.
+    /// Whether entries from the leader were dropped for lack of space since the last call.
     pub fn take_entries_dropped(&mut self) -> bool {
         self.replica_context.as_mut().is_some_and(|context| context.inbox.take_dropped())
     }
 
-    /// Whether this follower has stopped to serve consumers since the last call.
+    /// Whether this follower has stopped serving consumers since the last call.
     pub fn take_end_of_service(&mut self, now: Monotonic) -> bool {
         self.replica_context.as_mut().is_some_and(|context| context.take_end_of_service(now))
     }
@@ -163,7 +166,7 @@ impl Lane {
         self.replica_context.as_ref().is_some_and(|context| context.repair.may_succeed_soon(now))
     }
 
-    /// The broker stops: closes the vote file, and drops the entries that wait. True once the file is closed.
+    /// Called at shutdown. Closes the vote file and drops the waiting entries. Returns true once the file is closed.
     pub fn close_vote(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(context) = &mut self.replica_context else { return true };
         let is_closed = context.close(cx);

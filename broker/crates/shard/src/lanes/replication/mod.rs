@@ -1,8 +1,8 @@
 //! Replicated lanes on this shard.
 //!
-//! Each has a [`ReplicaContext`] beside its log: the [`Replica`](corelog_replica::Replica) that decides, the file with its vote, and the work
-//! that waits for the log. The steps of a single lane are methods of `Lane` in the files of this folder. They may
-//! send messages, and know nothing else of the shard:
+//! Each has a [`ReplicaContext`] alongside its log: the [`Replica`](corelog_replica::Replica) that makes the decisions,
+//! its vote file, and the work that is waiting for the log. The steps of a single lane are methods of `Lane` in the
+//! files of this folder. They may send messages, but know nothing else about the shard:
 //!
 //! | file | steps |
 //! | --- | --- |
@@ -13,8 +13,8 @@
 //! | `repair` | exchange unreadable entries with other replicas |
 //! | `reopen` | truncate a log, or recover it a second time |
 //!
-//! `parts/replication.rs` connects them with the rest of the shard. A lane with a single copy has no `ReplicaContext`,
-//! and passes through none of this.
+//! `parts/replication.rs` connects them with the rest of the shard. A single-replica lane has no `ReplicaContext`, and
+//! bypasses all of this.
 
 mod context;
 mod incoming;

@@ -1,5 +1,5 @@
-//! Stops a lane's log at run time and opens it again: truncated, or unchanged after a repair. Needed only for a replica
-//! with entries that no quorum had, or with damage on its disk.
+//! Stops a lane's log at runtime and reopens it, either truncated or, after a repair, unchanged. This is needed only
+//! for a replica that has entries that never reached a quorum, or that has disk damage.
 
 use corelog_base::io::random::Random;
 use corelog_log::Log;
@@ -10,7 +10,7 @@ use crate::lanes::lane::{Lane, LaneState, ReadOwner};
 use crate::lanes::partitions::open_in_log;
 
 impl Lane {
-    /// Stops the log in order to open it again.
+    /// Stops the log so that it can be reopened.
     pub fn stop_to_reopen(&mut self, cx: &mut Cx<'_>, reopen: Reopen) {
         let Some(context) = &mut self.replica_context else { return };
         match reopen {
@@ -32,7 +32,8 @@ impl Lane {
         self.log.stop(&mut cx.io());
     }
 
-    /// The log has stopped. Opens it again if that was the purpose, and returns the requests whose reads are lost.
+    /// Called when the log has stopped. Reopens it if that was why it was stopped, and returns the requests whose reads
+    /// were lost.
     pub fn reopen(&mut self, cx: &mut Cx<'_>) -> Option<Vec<ReadOwner>> {
         let context = self.replica_context.as_mut()?;
         let reopen = context.reopen.take()?;

@@ -4,9 +4,9 @@
 //! A: RepairRequest 43 ──► B: RepairData 43, the entry      equal byte for byte: A writes it to its old place
 //!                    └──► C: RepairMiss 43, its header     if B misses it, too, A marks the entry as lost
 //! ```
-//! Roles do not matter, and there need not be a leader. An entry is identified by its header, or by epoch and LSN, and
-//! the repair restores exactly the former bytes. A replica that does not answer may have the entry. So an entry is
-//! marked as lost only after every other replica has answered.
+//! Repair works in any role, and even without a leader. An entry is identified by its header, or by epoch and LSN, and
+//! the repair restores exactly the original bytes. A replica that does not respond may have the entry, so an entry is
+//! marked as lost only after every other replica has responded.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -20,7 +20,7 @@ use crate::Cx;
 use crate::lanes::lane::Lane;
 use crate::wire::LinkSender;
 
-/// The repair of this replica's log, and the repair requests of other replicas that wait for a disk read.
+/// The repair state of this replica's log, and other replicas' repair requests that are waiting for a disk read.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
     /// The entry of this log that is being requested from the other replicas.
@@ -36,15 +36,17 @@ struct MissingEntry {
     since: Monotonic,
     /// Replicas that do not have the entry either.
     misses: Vec<Miss>,
-    /// Every other replica has missed the entry and is asked a second time, since one may have got it in the meantime.
+    /// Set when every other replica has reported a miss and is being asked a second time, because one may have obtained
+    /// the entry in the meantime.
     is_confirming: bool,
-    /// Another replica has the entry in a version that does not fit its place here: a cleaner has changed one of them.
+    /// Set when another replica has a version of the entry that does not fit its position here, because a cleaner has
+    /// changed one of the two.
     has_other_version: bool,
     /// The entry's header, as found on another replica.
     header: Option<EntryHeader>,
 }
 
-/// The answer of a replica that does not have the entry.
+/// The reply from a replica that does not have the entry.
 #[derive(Clone, Copy, Debug)]
 struct Miss {
     broker: BrokerId,
@@ -52,23 +54,23 @@ struct Miss {
     received_at: Monotonic,
 }
 
-/// A disk read for the repair request of another replica.
+/// A disk read for another replica's repair request.
 #[derive(Clone, Copy, Debug)]
 struct RepairRead {
     read: ReadId,
     to: BrokerId,
     lsn: Lsn,
-    /// If the read fails, the other replica is told that the entry is missing here too.
+    /// Whether to report the entry as missing here too if the read fails.
     is_miss_final: bool,
 }
 
 impl Repair {
-    /// The log stops: the missing entry is no longer requested.
+    /// Stops requesting the missing entry, because the log is stopping.
     pub fn abandon(&mut self) {
         self.missing = None;
     }
 
-    /// The log was replaced, and with it the reads in flight.
+    /// Forgets the in-flight reads, because the log was replaced.
     pub fn forget_reads(&mut self) {
         self.reads.clear();
     }
@@ -92,7 +94,7 @@ impl Lane {
         self.replica_context.as_mut().map(|context| &mut context.repair)
     }
 
-    /// The log needs a copy of this entry: starts to request it.
+    /// Starts requesting a copy of an entry that the log needs.
     pub(crate) fn on_missing_entry(
         &mut self,
         cx: &mut Cx<'_>,
@@ -112,8 +114,8 @@ impl Lane {
         self.request_missing_entry(cx, links);
     }
 
-    /// Requests the missing entry from the replicas that have not answered. Repeated with each tick, since messages may
-    /// be lost. Gives the entry up after the second round of misses.
+    /// Requests the missing entry from the replicas that have not responded. Retried on each tick, because messages may
+    /// be lost. Gives up on the entry after the second round of misses.
     pub fn request_missing_entry(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         if self.repair().is_none_or(|repair| repair.missing.is_none()) {
             return;
@@ -161,7 +163,7 @@ impl Lane {
         others
     }
 
-    /// Whether `brokers` and this one are a quorum of the lane's replicas, or of the previous replica set.
+    /// Whether `brokers` and this broker form a quorum of the lane's replicas, or of the previous replica set.
     fn is_quorum(&self, cx: &Cx<'_>, brokers: &[BrokerId]) -> bool {
         let Some(record) = cx.view.lane(self.id) else { return false };
         let sets = std::iter::once(&record.replicas[..]).chain(record.previous_replicas.as_deref());
@@ -172,8 +174,8 @@ impl Lane {
         })
     }
 
-    /// All other replicas have missed the entry twice. It is lost if a quorum once had it, and was never committed
-    /// otherwise.
+    /// Called when all other replicas have reported a miss twice. If a quorum once had the entry, it is lost. Otherwise
+    /// it was never committed.
     fn give_up_entry(&mut self, cx: &mut Cx<'_>) {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =
@@ -182,7 +184,8 @@ impl Lane {
         if was_committed && !missing.has_other_version {
             self.mark_entry_lost(cx, &missing);
         } else {
-            // The log rewrites the segment with the other version if it can. Otherwise it is truncated at the entry.
+            // The log rewrites the segment with the other version if it can. Otherwise the log is truncated at the
+            // entry.
             self.log.give_up_missing(&mut cx.io());
         }
     }
@@ -214,7 +217,7 @@ impl Lane {
         }
     }
 
-    /// Another replica has sent a copy of the missing entry.
+    /// Called when another replica has sent a copy of the missing entry.
     pub fn on_repair_data(
         &mut self,
         cx: &mut Cx<'_>,
@@ -234,7 +237,8 @@ impl Lane {
                 repair.abandon();
             }
         } else {
-            // With another epoch at this LSN the logs diverge. With the same one a cleaner was at work.
+            // A different epoch at this LSN means that the logs diverge. The same epoch means that a cleaner changed
+            // the entry.
             let known = self.log.missing_entry().and_then(|(_, header)| header);
             let epoch = known.map(|header| header.epoch).or(self.log.epoch_of(lsn));
             let is_version = EntryHeader::decode(cx.memory.piece(entry))
@@ -249,7 +253,8 @@ impl Lane {
         }
     }
 
-    /// Another replica does not have the missing entry either. `header`: the entry's header, if it is left there.
+    /// Called when another replica does not have the missing entry either. `header` is the entry's header, if that
+    /// replica still has it.
     pub fn on_repair_miss(
         &mut self,
         cx: &mut Cx<'_>,
@@ -275,8 +280,8 @@ impl Lane {
         }
     }
 
-    /// Another replica requests this entry. If it is not known yet whether the entry is here, there is no answer, and
-    /// the other replica asks again.
+    /// Handles another replica's request for this entry. If it is not yet known whether the entry is here, no reply is
+    /// sent, and the other replica asks again.
     pub fn on_repair_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -295,8 +300,9 @@ impl Lane {
             None => {}
         }
 
-        // A damaged header hides the rest of its commit, so an unreadable entry may reappear when this log has repaired
-        // an earlier one. No miss is reported until then. Replicas wait only for lower LSNs, and so never for each other.
+        // A damaged header hides the rest of its write group, so an unreadable entry may reappear once this log has
+        // repaired an earlier one. No miss is reported until then. Replicas wait only for lower LSNs, so they cannot
+        // deadlock.
         let is_miss_final = match self.log.corruption_at(lsn) {
             None => false,
             Some(false) => true,
@@ -320,7 +326,7 @@ impl Lane {
         }
     }
 
-    /// A disk read is complete. Returns its pieces if it was not for a repair request.
+    /// Called when a disk read completes. Returns its pieces if the read was not for a repair request.
     pub fn on_repair_read(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,8 +1,8 @@
-//! Sends entries to followers, in the bytes in which they were written. They come from the log's tail in memory, or
-//! from the disk for a follower that is behind.
+//! Sends entries to followers, byte for byte as they were written. They come from the log's in-memory tail, or from
+//! disk for a follower that is behind.
 //!
-//! The bytes in flight are limited for each follower. So a slow follower costs bounded memory and does not delay
-//! another one.
+//! The bytes in flight are limited per follower, so a slow follower uses a bounded amount of memory and does not delay
+//! the others.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) struct FollowerRead {
     epoch: Epoch,
 }
 
-/// Whether a leader can go on.
+/// Whether a leader can continue leading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub(crate) enum LeaderState {
@@ -34,22 +34,22 @@ pub(crate) enum LeaderState {
     MustStepDown,
 }
 
-/// How sending to a follower goes on after one message.
+/// What to do after sending one message to a follower.
 enum Next {
-    /// More entries can be sent at once.
+    /// More entries can be sent immediately.
     Entries,
-    /// Sending goes on with the follower's next message, a completed disk read, or new entries.
+    /// Sending resumes on the follower's next message, a completed disk read, or new entries.
     Wait,
     StepDown,
 }
 
-/// Shard of another broker that has this lane.
+/// The shard that hosts this lane on another broker.
 pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<ShardId> {
     cx.view.shard_on(lane, broker)
 }
 
 impl Lane {
-    /// Sends a message to the lane's shard on broker `to`. False if it could not be sent.
+    /// Sends a message to the lane's shard on broker `to`. Returns false if it could not be sent.
     pub fn send_message(
         &self,
         cx: &mut Cx<'_>,
@@ -86,7 +86,7 @@ impl Lane {
         LeaderState::Fit
     }
 
-    /// Sends the next entries to the follower with index `at`, or has them read from the disk.
+    /// Sends the next entries to the follower with index `at`, or starts reading them from disk.
     fn send_next_entries(
         &mut self,
         cx: &mut Cx<'_>,
@@ -111,7 +111,7 @@ impl Lane {
             return Next::Wait;
         }
         if self.log.corruption_at(from) == Some(true) {
-            // The entry is being repaired. Sending goes on after that.
+            // The entry is being repaired. Sending resumes afterwards.
             return Next::Wait;
         }
 
@@ -137,7 +137,7 @@ impl Lane {
                     LaneRead::Waiting(read) => {
                         self.add_follower_read(FollowerRead { read, to, epoch });
                     }
-                    // The follower announces its position again, which leads to the next attempt.
+                    // The follower will announce its position again, which triggers a retry.
                     _ => self.change_follower(to, Progress::become_probing),
                 }
             }
@@ -145,7 +145,7 @@ impl Lane {
                 self.change_follower(to, Progress::require_snapshot);
                 return Next::StepDown;
             }
-            // If the log is busy, it will say when it has room. If it is stopping or has failed, the shard knows.
+            // A busy log will report when it has capacity. If it is stopping or has failed, the shard already knows.
             LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed | LaneRead::Unreadable { .. } => {}
         }
         Next::Wait
@@ -173,7 +173,8 @@ impl Lane {
         }
     }
 
-    /// A disk read for a follower is complete: sends the entries or the snapshot. `first`: LSN of the first entry read.
+    /// Sends the entries or the snapshot when a disk read for a follower completes. `first` is the LSN of the first
+    /// entry read.
     pub fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -208,7 +209,7 @@ impl Lane {
                 self.change_follower(to, Progress::require_snapshot);
                 return LeaderState::MustStepDown;
             }
-            // The follower announces its position again, which leads to the next attempt.
+            // The follower will announce its position again, which triggers a retry.
             (Some((to, _, ExpectedRead::Snapshot)), _) => {
                 self.change_follower(to, Progress::become_probing);
             }
@@ -243,7 +244,7 @@ impl Lane {
         pieces.iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Sends the entries from `first` up to `end`, and releases their pieces. True if they were sent.
+    /// Sends the entries from `first` up to `end`, and releases their pieces. Returns true if they were sent.
     fn send_entries(
         &mut self,
         cx: &mut Cx<'_>,
@@ -283,7 +284,7 @@ impl Lane {
         }
     }
 
-    /// Sends the committed LSN to followers that are due it.
+    /// Sends the commit index to the followers that are due for an update.
     pub fn send_commit_updates(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let now = cx.now.monotonic;
         let Some(leader) = self.leader() else { return };

@@ -1,7 +1,7 @@
-//! The file with a replica's vote. It is opened or created at the start. After that, each vote costs one write and one
-//! flush, to the two blocks of the file in turn.
+//! The file that stores a replica's vote. It is opened or created at startup. After that, each vote costs one write and
+//! one fsync, alternating between the file's two blocks.
 //!
-//! A new file gets its final name only when it is durable. So a missing file never existed, and an unreadable one is
+//! A new file gets its final name only once it is durable, so a missing file never existed, and an unreadable one is
 //! damaged. In the latter case the promise is unknown, and the file is replaced once the replica can promise again
 //! (`lost_vote.rs`).
 
@@ -28,9 +28,9 @@ enum Step {
     Reading,
     /// Closing a file that cannot be read.
     ClosingUnreadable,
-    /// There is no usable file: [`VoteFile::create`] is awaited.
+    /// There is no usable file. Waiting for a call to [`VoteFile::create`].
     None,
-    /// The disk had no space for a new file: [`VoteFile::retry_creation`] is awaited.
+    /// The disk had no space for a new file. Waiting for a call to [`VoteFile::retry_creation`].
     AwaitingSpace,
     MakingFolder,
     /// Removing the remains of an earlier creation that was interrupted.
@@ -48,7 +48,7 @@ enum Step {
     Failed,
 }
 
-/// Result of a completed disk order.
+/// Result of a completed disk request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VoteEvent {
     /// The file is not ready yet, or nothing has changed.
@@ -59,13 +59,13 @@ pub enum VoteEvent {
     Stored { vote: Vote },
     /// There is no vote file.
     Missing,
-    /// The file cannot be read, or not all of it: the last promise is unknown.
+    /// The file is partly or wholly unreadable, so the last promise is unknown.
     Unreadable,
     /// The data directory has failed.
     Failed,
 }
 
-/// The vote file of one replica, as a state machine. It submits disk orders and is told of their completion.
+/// One replica's vote file, as a state machine. It submits disk requests and is notified when they complete.
 #[derive(Debug)]
 pub struct VoteFile {
     lane: LaneId,
@@ -108,7 +108,7 @@ impl VoteFile {
         cx.effects.push(Effect::Disk { op, order });
     }
 
-    /// Opens the file. `on_done` returns the vote, or that there is none.
+    /// Opens the file. `on_done` then returns the vote, or reports that there is none.
     pub fn start(&mut self, cx: &mut Cx<'_>) {
         assert_eq!(self.step, Step::New);
         let file = cx.ops.next_file(self.owner);
@@ -133,7 +133,7 @@ impl VoteFile {
         }
     }
 
-    /// Tries again to create the file, if the disk was full. The replica takes no part until that succeeds.
+    /// Retries creating the file if the disk was full. The replica does not participate until that succeeds.
     pub fn retry_creation(&mut self, cx: &mut Cx<'_>) {
         if self.step == Step::AwaitingSpace {
             self.step = Step::None;
@@ -147,7 +147,7 @@ impl VoteFile {
         self.submit(cx, Step::Reading, order);
     }
 
-    /// Writes a vote. The write before it must be complete.
+    /// Writes a vote. The previous write must have completed.
     pub fn store(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         if matches!(self.step, Step::Failed | Step::Closing | Step::Closed) {
             // The file is closing. A vote that is not stored was never promised.
@@ -163,12 +163,12 @@ impl VoteFile {
     }
 
     fn write(&mut self, cx: &mut Cx<'_>, step: Step, slot: Slot, position: u64, len: usize) {
-        // The disk order owns the slot.
+        // The disk request owns the slot.
         let Some(file) = self.file else { return };
         self.submit(cx, step, DiskOrder::Write { file, position, slot, len: len as u32 });
     }
 
-    /// Handles the completion of the disk order in flight, and submits the next one.
+    /// Handles the completion of the in-flight disk request, and submits the next one.
     pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone) -> VoteEvent {
         let Some(file) = self.file else { return VoteEvent::None };
         let error = match done {
@@ -177,7 +177,7 @@ impl VoteFile {
         };
 
         match (self.step, error) {
-            // The start reads the file.
+            // At startup, read the file.
             (Step::Opening, None) => self.read(cx, file),
             (Step::Opening, Some(DiskError::Missing)) => {
                 self.step = Step::None;
@@ -205,7 +205,7 @@ impl VoteFile {
                 return VoteEvent::Unreadable;
             }
 
-            // A new file is filled and flushed under a temporary name, so that a crash leaves no half-written vote.
+            // A new file is written and fsynced under a temporary name, so that a crash leaves no half-written vote.
             (Step::MakingFolder, None) => {
                 let place = self.place("new");
                 self.submit(cx, Step::RemovingLeftover, DiskOrder::Remove { place });
@@ -242,7 +242,7 @@ impl VoteFile {
                 return VoteEvent::Loaded { vote: self.stored.vote };
             }
 
-            // A later vote counts as stored only after its flush.
+            // A later vote counts as stored only after its fsync.
             (Step::Writing, None) => {
                 self.submit(cx, Step::Flushing, DiskOrder::Flush { file });
             }
@@ -274,7 +274,7 @@ impl VoteFile {
         VoteEvent::Failed
     }
 
-    /// No disk order is in flight, and none will follow.
+    /// Whether no disk request is in flight and none will follow.
     pub fn is_closed(&self) -> bool {
         matches!(
             self.step,
@@ -282,7 +282,7 @@ impl VoteFile {
         )
     }
 
-    /// Closes the file if no disk order is in flight. True if the file is closed.
+    /// Closes the file unless a disk request is in flight. Returns true if the file is closed.
     pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.step == Step::Idle {
             let Some(file) = self.file else { return true };

@@ -1,4 +1,4 @@
-//! The shard's use of its core. The kernel reports only sums, so the overlap with a request is an upper bound.
+//! The shard's CPU usage. The kernel reports only totals, so the overlap with a request is an upper bound.
 
 use std::collections::VecDeque;
 
@@ -10,14 +10,14 @@ use crate::step::event::CoreSample;
 
 /// Covers requests of up to 12 s, at ten samples per second.
 const PERIODS_MAX: usize = 128;
-/// Normal wait for the core at each wake-up: the kernel's I/O workers of the shard share it.
+/// The normal wait for the core at each wake-up, because the shard's kernel I/O workers share that core.
 const WAKE_UP: Nanos = Nanos::from_micros(25);
-/// Share of the time from which a core counts as fully used.
+/// CPU utilization at or above which a core counts as fully used.
 const BUSY_PERCENT: u64 = 85;
 
 #[derive(Debug)]
 pub struct CoreUse {
-    /// Sums of the times of all samples.
+    /// The totals over all samples.
     pub total: CoreSample,
     /// Oldest first.
     periods: VecDeque<Period>,
@@ -33,7 +33,7 @@ pub struct Period {
     end: Monotonic,
     /// Stolen time beyond normal wake-ups.
     stolen: Nanos,
-    /// Upper bound of the longest single wait for the core.
+    /// Upper bound on the longest single wait for the core.
     pub pause: Nanos,
     is_busy: bool,
 }

@@ -1,4 +1,4 @@
-//! Stage times of all acknowledged produce requests since the start. All shards have the same buckets, so their
+//! Stage times of all acknowledged produce requests since startup. All shards have the same buckets, so their
 //! histograms can be summed, and two readings can be subtracted.
 
 use std::sync::LazyLock;
@@ -44,7 +44,7 @@ impl StageHistograms {
         self.total.buckets.into()
     }
 
-    /// Visits `stage_flush_le_8` and the like. Each bucket includes those below it, as in Prometheus.
+    /// Visits `stage_flush_le_8` and similar counters. Buckets are cumulative, as in Prometheus.
     pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
         let values = self.stages.iter().chain([&self.total]).flat_map(Histogram::values);
         NAMES.iter().zip(values).for_each(|(name, value)| visit(name, value));

@@ -1,9 +1,9 @@
-//! Records how long produce requests take, and why. No decision of the shard depends on these records.
+//! Records how long produce requests take, and why. No decision in the shard depends on these records.
 //!
 //! - `histograms`: the stage times of all acknowledged requests.
-//! - `slow_log`: the slowest requests, each with the disturbances that coincided.
+//! - `slow_log`: the slowest requests, each with the disturbances that coincided with it.
 //! - `spans`: when the logs did background work.
-//! - `core_use`: the shard's share of its core, from samples of the driver.
+//! - `core_use`: the shard's share of its core, from the driver's samples.
 //! - `leaderless`: how long a lane had no leader.
 //!
 //! Recording allocates nothing. `corelog why-slow` turns the records into causes.
@@ -41,7 +41,7 @@ pub(crate) struct Recorder {
     rolls: Spans,
     zero_fills: Spans,
     cleanings: Spans,
-    /// Times in which a connection has waited for memory.
+    /// Periods during which a connection was waiting for memory.
     memory_waits: Spans,
     /// Time of the latest acknowledgment.
     answered_at: Option<Monotonic>,
@@ -50,7 +50,8 @@ pub(crate) struct Recorder {
     idle_pause: Option<IdlePause>,
 }
 
-/// A pause of the core in a period without answers. Requests may have waited in their sockets meanwhile.
+/// A CPU pause during a period without acknowledgments. Requests may have been waiting in their sockets in the
+/// meantime.
 #[derive(Clone, Copy, Debug)]
 struct IdlePause {
     sampled_at: Monotonic,
@@ -63,19 +64,19 @@ impl IdlePause {
         appended_at - self.sampled_at < READ_WITHIN.max(Nanos(self.length.0 / 10))
     }
 
-    /// The answer to a delayed request can take several samples. So a pause is kept for as long as it has lasted.
+    /// Replying to a delayed request can take several samples, so a pause is remembered for as long as it lasted.
     fn outweighs(self, later: Self) -> bool {
         self.length > later.length && later.sampled_at - self.sampled_at < self.length
     }
 }
 
 impl Recorder {
-    /// Use of the core since the start.
+    /// CPU usage since startup.
     pub fn core_total(&self) -> CoreSample {
         self.core.total
     }
 
-    /// Acknowledged requests since the start, by their time in the broker.
+    /// Acknowledged requests since startup, bucketed by the time that they spent in the broker.
     pub fn produce_buckets(&self) -> Vec<u64> {
         self.histograms.total_buckets()
     }
@@ -93,7 +94,7 @@ impl Recorder {
         self.cleanings.set(now, lanes.active().any(|lane| lane.log().is_cleaning()));
     }
 
-    /// Records an appended batch whose producer gets its answer now.
+    /// Records an appended batch that is being acknowledged now.
     pub fn on_answered(
         &mut self,
         cx: &Cx<'_>,
@@ -154,7 +155,7 @@ impl Recorder {
         self.slowest.insert(entry);
     }
 
-    /// Adds the use of the core to the requests that ended since the previous sample.
+    /// Adds the CPU usage to the requests that finished since the previous sample.
     pub fn on_core_sampled(&mut self, now: Monotonic, sample: CoreSample) {
         let period = self.core.on_sample(now, sample);
         self.slowest.ended_after(period.start).for_each(|entry| period.add_to(entry));
@@ -176,7 +177,7 @@ impl Recorder {
         }
     }
 
-    /// This shard's part of the answer.
+    /// This shard's part of the reply.
     pub fn slowest(&self, cx: &Cx<'_>, query: &SlowRequests) -> SlowRequestsReply {
         let requests = self.slowest.report(cx, Nanos::from_millis(query.within_ms.into()));
         SlowRequestsReply { is_recording: cx.config.records_requests, requests }

@@ -1,5 +1,5 @@
-//! The slowest request of each quarter of a second. One stall delays thousands of requests, which would push every
-//! other incident out of a plain list of the slowest.
+//! Keeps the slowest request of each quarter second. A single stall delays thousands of requests, which would push
+//! every other incident out of a plain list of the slowest requests.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -41,7 +41,7 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// Whether a request that ends now is the slowest of its slice.
+    /// Whether a request that finishes now is the slowest in its slice.
     #[inline]
     pub fn admits(&self, now: Monotonic, total: Nanos) -> bool {
         now >= self.slice_end || self.entries.back().is_none_or(|slowest| total > slowest.total)
@@ -67,7 +67,7 @@ impl SlowLog {
         self.entries.iter_mut().rev().take_while(move |entry| entry.ended_at > time)
     }
 
-    /// The slowest of the requests that ended within this time, slowest first.
+    /// The slowest of the requests that finished within this time, slowest first.
     pub fn report(&self, cx: &Cx<'_>, within: Nanos) -> Vec<SlowRequest> {
         let recent =
             self.entries.iter().rev().take_while(|it| cx.now.monotonic - it.ended_at <= within);

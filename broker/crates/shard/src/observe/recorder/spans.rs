@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// Older spans are forgotten, so a request that overlaps more of them gets too small an overlap.
+/// Older spans are forgotten, so the overlap is underestimated for a request that covers more spans than this.
 const SPANS_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Spans {
         }
     }
 
-    /// Time for which the condition has held since `from`.
+    /// How long the condition has held since `from`.
     pub fn overlap(&self, from: Monotonic, now: Monotonic) -> Nanos {
         let closed = self.closed.iter().rev().copied().take_while(|(_, end)| *end > from);
         let spans = closed.chain(self.open_since.map(|start| (start, now)));

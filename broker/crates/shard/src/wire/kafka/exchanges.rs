@@ -1,4 +1,4 @@
-//! Runs the exchanges: Kafka's requests other than Produce, each an `async fn` that the shard polls.
+//! Runs the exchanges, which handle all Kafka requests other than Produce. Each is an `async fn` that the shard polls.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -22,10 +22,11 @@ use crate::wire::rights::Denials;
 use crate::wire::session::Session;
 use crate::wire::session::table::Sessions;
 
-/// A producer ends its transaction within milliseconds after its offsets. A slower one only has to connect again.
+/// A producer normally ends its transaction within milliseconds of sending its offsets. A slower one merely has to
+/// reconnect.
 const HANGING_AFTER: Nanos = Nanos::from_secs(5);
 
-/// The exchanges that need a poll: now, or at a certain time.
+/// The exchanges that need to be polled, either now or at a given time.
 #[derive(Debug, Default)]
 pub(crate) struct Exchanges {
     runnable: Turns<Conn>,
@@ -71,7 +72,7 @@ impl Exchanges {
         self.sleeping.first().map(|(at, _)| *at)
     }
 
-    /// Closes a connection in place of a response. Kafka's protocol has no other way to refuse a whole request.
+    /// Closes a connection instead of responding. The Kafka protocol has no other way to refuse a whole request.
     pub(in crate::wire) fn disconnect(
         &mut self,
         cx: &mut Cx<'_>,
@@ -86,7 +87,7 @@ impl Exchanges {
             tracing::warn!(%client, "closing the connection of a Kafka client: {reason}");
         }
 
-        // franz-go takes an orderly close before its first response for a missing login, and fails its records.
+        // franz-go interprets a graceful close before its first response as a missing login, and fails its records.
         let is_new =
             |kafka: &KafkaSession| kafka.client_family == ClientFamily::Other && !kafka.has_served;
         let has_unsent_response = session.is_dirty || session.outgoing.has_sends();
@@ -165,7 +166,7 @@ impl ExchangeRunner<'_> {
         kafka.recount(cx);
         session.recount_requests();
 
-        // Each exchange may take 64 KiB without room, so thousands of them cannot all wait.
+        // Each exchange may use 64 KiB even when no memory is free, so thousands of them cannot all be allowed to wait.
         let may_not_wait = awaits_room && fills_reserves(cx, session.borrowed.loan());
         if let Some(need) = need {
             // An exchange asks for a turn when it has done a slice of work.

@@ -1,7 +1,8 @@
-//! Connections of Kafka's clients. The crate `corelog_kafka` knows their bytes; this folder gives it buffers and turns.
+//! Kafka client connections. The `corelog_kafka` crate handles the wire format, and this folder provides its buffers
+//! and scheduling.
 //!
-//! Kafka's responses must leave in the order of the requests. So a connection has either open Produce requests, any
-//! number of them, or one *exchange*: a request of another kind. A request that does not fit that rule waits, unread.
+//! Kafka responses must be sent in request order, so a connection has either any number of open Produce requests, or
+//! one exchange (a request of any other kind). A request that would break this rule waits unread.
 
 pub(super) mod exchanges;
 pub(super) mod reader;
@@ -23,7 +24,7 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::admission::Line;
 
-/// The tag of each ticket of a Kafka connection.
+/// The tag on every ticket of a Kafka connection.
 pub(super) const TICKET_TAG: u8 = u8::MAX;
 const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 
@@ -33,7 +34,7 @@ pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
 
 /// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
-/// Beyond so many bytes of such batches, the copy costs more than the further system calls.
+/// Beyond this many bytes of such batches, copying costs more than the extra system calls.
 const COPIED_BYTES_MAX: u32 = 1 << 20;
 
 const NO_ROOM: &str =
@@ -47,7 +48,7 @@ pub struct KafkaSession {
     client_family: ClientFamily,
     /// A request other than ApiVersions has been answered, or a Produce request has begun.
     has_served: bool,
-    /// When the connection is closed to wake its client, unless its transaction goes on first.
+    /// When to close the connection in order to wake its client, unless its transaction makes progress first.
     wake_client_at: Option<Monotonic>,
     /// Created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
@@ -55,7 +56,7 @@ pub struct KafkaSession {
     fetch: Option<FetchSession>,
     /// The connection is in the queue of [`exchanges::Exchanges`].
     is_runnable: bool,
-    /// Size of the list of topics in the response to the latest request. Other connections share its buffers.
+    /// Size of the topic list in the response to the latest request. Its buffers are shared with other connections.
     list_bytes: usize,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
@@ -64,7 +65,7 @@ pub struct KafkaSession {
 }
 
 impl KafkaSession {
-    /// Whether a part of a request has arrived, and the rest is missing.
+    /// Whether a request has only partly arrived.
     pub fn is_within_request(&self) -> bool {
         self.produces.is_arriving()
     }
@@ -99,7 +100,7 @@ impl KafkaSession {
         }
     }
 
-    /// Makes the Fetch that has just begun answer without records.
+    /// Makes the Fetch that has just started respond without records.
     pub(super) fn withhold_records(&mut self) {
         if let Some(exchange) = &mut self.exchange {
             exchange.withhold_records();
@@ -117,9 +118,9 @@ impl KafkaSession {
         cx.hold(self.held_bytes);
     }
 
-    /// Whether the connection is not read until some batches have their results. That slows a producer down, where
-    /// batches for other shards or slow disks would otherwise fill the budget and be refused. Requests count too:
-    /// finished ones pile up behind one that waits.
+    /// Whether to stop reading the connection until some batches have their results. This applies backpressure to a
+    /// producer whose batches for other shards or slow disks would otherwise fill the budget and be refused. Requests
+    /// count too, because finished ones pile up behind one that is waiting.
     fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
         self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
             || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
@@ -168,7 +169,7 @@ pub(super) fn end_fetch_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: 
     }
 }
 
-/// Gives a turn to a connection that has waited for results.
+/// Resumes a connection that was waiting for results.
 pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     if let Some(session) = sessions.answerable(conn)
         && session.wait == Wait::Results
@@ -181,7 +182,8 @@ pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn)
 
 /// Queues a response. Its stored batches get references of their own.
 fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
-    // One commit can answer hundreds of fetches in a step. They were admitted before any of them had its copy.
+    // One commit can complete hundreds of fetches in a single step. All of them were admitted before any had made its
+    // copy.
     let lens = response.batches.iter().map(|(_, batch)| batch.len);
     let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
     let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)

@@ -26,10 +26,10 @@ use crate::wire::rights::Denials;
 use crate::wire::session::table::Sessions;
 use crate::wire::session::{Session, Wait};
 
-/// The Produce requests of a connection may hold an eighth of the budget, besides their batches, or at least this much.
+/// A connection's Produce requests, excluding their batches, may hold an eighth of the budget, but at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
-/// A batch for `dispatch`. Once it is taken, the caller calls [`KafkaReader::consume_batch`].
+/// A batch for `dispatch`. Once it has been accepted, the caller must call [`KafkaReader::consume_batch`].
 pub(crate) struct KafkaBatch {
     pub caller: Caller,
     pub request: Request,
@@ -37,7 +37,7 @@ pub(crate) struct KafkaBatch {
     pub bytes: usize,
 }
 
-/// The result of a look at a connection's next bytes.
+/// The result of examining a connection's next bytes.
 enum Read {
     /// As [`ProduceStep::Consumed`].
     Consumed(usize),
@@ -46,18 +46,18 @@ enum Read {
     Batch(BatchToAppend),
     /// The next part is incomplete, and needs a buffer of this size.
     Need(usize),
-    /// The next part needs so many bytes of the heap.
+    /// The next part needs this many heap bytes.
     NeedHeap(usize),
     /// The next part must wait for the results of earlier requests.
     WaitForResults,
-    /// A whole request of a login, of this size.
+    /// A complete login request of this size.
     Login(usize),
     /// The next request needs a login, and the session has none.
     LoginMissing,
 }
 
-/// Reads the requests of Kafka's clients. They send no hello, so any request may be the one that
-/// logs a session in, or gives it its place and its quotas.
+/// Reads requests from Kafka clients. They send no hello, so any request may be the one that logs a session in, or that
+/// assigns its connection slot and quotas.
 pub(crate) struct KafkaReader<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
     pub(in crate::wire) claims: &'a mut Claims,
@@ -85,7 +85,7 @@ impl KafkaReader<'_> {
             cx.work.add(cost::FRAME / 2);
             let have = rest.map_or(0, |rest| rest.len as usize);
 
-            // The client id chooses the quotas, also those of the first request.
+            // The client id determines the quotas, even for the first request.
             if session.usage.name.is_empty()
                 && let Some(client_id) = client_id_of_next_request(cx, session, rest)
             {
@@ -166,7 +166,7 @@ impl KafkaReader<'_> {
         None
     }
 
-    /// A batch was dispatched.
+    /// Consumes a batch that has been dispatched.
     pub fn consume_batch(&mut self, unparsed: &mut Unparsed, bytes: usize) {
         let Some(session) = self.sessions.get_mut(unparsed.conn()) else { return };
         session.incoming.frame_is_whole(bytes);
@@ -176,7 +176,7 @@ impl KafkaReader<'_> {
         }
     }
 
-    /// Refuses the part that begins with `start`, and drops its `bytes`. Only a batch has an error for that.
+    /// Refuses the part that begins with `start`, and drops its `bytes`. Only a batch has an error code for this case.
     #[cold]
     fn refuse_for_memory(
         &mut self,
@@ -280,12 +280,12 @@ fn read_next(
         let read = match screened {
             Screened::Ordinary => {
                 let begun = begin_request(kafka, bytes, new_exchange, || borrowed.room(cx));
-                // The fault may lie in the last byte, so a failed attempt can cost as much as a successful one.
+                // The error may be in the last byte, so a failed attempt can cost as much as a successful one.
                 cx.work.add(undecoded_bytes.map_or(0, cost::message));
                 begun?
             }
             Screened::Need(bytes) => Read::Need(bytes),
-            // The responses of a login, too, leave in the order of the requests.
+            // Login responses must also be sent in request order.
             _ if kafka.exchange.is_some() || !kafka.produces.is_empty() => Read::WaitForResults,
             Screened::Wait => Read::WaitForResults,
             Screened::Login(bytes) => Read::Login(bytes),
@@ -339,7 +339,7 @@ fn read_next(
     Ok(read)
 }
 
-/// Begins a Produce request as soon as its key has arrived, and any other request when all of it has.
+/// Starts a Produce request as soon as its key has arrived, and any other request once it has arrived in full.
 fn begin_request(
     kafka: &mut KafkaSession,
     bytes: &[u8],
@@ -368,7 +368,7 @@ fn begin_request(
         return Ok(Read::WaitForResults);
     }
     kafka.list_bytes = 0;
-    // librdkafka adds partitions from a timer, and so also while the application's call hangs.
+    // librdkafka adds partitions from a timer, so it keeps doing so while the application's call hangs.
     if key != message::AddPartitionsToTxnRequest::KEY {
         kafka.wake_client_at = None;
     }

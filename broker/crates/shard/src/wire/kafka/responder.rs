@@ -1,4 +1,4 @@
-//! Takes the results of a Kafka client's batches and calls, and answers its Produce requests.
+//! Receives the results of a Kafka client's batches and calls, and responds to its Produce requests.
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::connection::Conn;
@@ -19,7 +19,7 @@ pub(in crate::wire) struct KafkaResponder<'a> {
 }
 
 impl KafkaResponder<'_> {
-    /// Takes the result of a batch, or of an exchange's call.
+    /// Handles the result of a batch or of an exchange's call.
     #[inline(never)]
     pub(in crate::wire) fn on_result(
         &mut self,

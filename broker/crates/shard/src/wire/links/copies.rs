@@ -1,12 +1,12 @@
-//! Keeps a copy of a broker's disks from taking the place of that broker.
+//! Prevents a copy of a broker's disks from taking that broker's place.
 //!
-//! An old copy has a lower `age` than the metadata has recorded. A fresh copy looks like a restart, with one
-//! difference: the registered process still holds its link. So a new process is refused until that link ends, or the
-//! metadata registers it.
+//! An old copy has a lower `age` than the one recorded in the metadata. A fresh copy looks like a restart, except that
+//! the registered process still holds its link. A new process is therefore refused until that link closes or the
+//! metadata registers the new process.
 //!
-//! The link of a host that has lost power ends within seconds. A process that is refused for longer is a copy. It gives
-//! up, since it would otherwise get in at the next restart of its original. So does an empty disk under the number of a
-//! running broker.
+//! The link to a host that has lost power closes within seconds, so a process that is refused for longer must be a
+//! copy. It gives up, because it would otherwise be admitted the next time the original restarts. An empty disk that
+//! uses the id of a running broker does the same.
 
 use corelog_api::Refusal;
 use corelog_controller::admission::AdmissionWait;
@@ -25,7 +25,7 @@ pub(super) const OUTDATED: Refusal = Refusal::new(
 pub(super) const STILL_RUNNING: Refusal =
     Refusal::new(ErrorCode::WrongCluster, "another process of this broker is still connected");
 
-/// Refusals after which a copy gives up. They are 0.5 to 1 s apart, and a dead link ends after 2 s.
+/// Number of refusals after which a copy gives up. They are 0.5 to 1 s apart, and a dead link closes after 2 s.
 const REFUSALS_AS_COPY_MAX: u32 = 16;
 
 impl Links {
@@ -38,8 +38,8 @@ impl Links {
             return false;
         }
 
-        // An idle link outlives its process unnoticed, so it must not hold up the registration. The link between the first
-        // shards is never idle: each refusal sends a frame over it.
+        // An idle link can outlive its process unnoticed, so it must not hold up the registration. The link between the
+        // two brokers' shard 0 is never idle, because each refusal sends a frame over it.
         let is_for_metadata = cx.config.shard == ShardId(0) && shard == ShardId(0);
         let last = if is_for_metadata { ShardId(0) } else { ShardId(u16::MAX) };
         let mut links = self.links.range((broker, ShardId(0))..=(broker, last));
@@ -48,7 +48,7 @@ impl Links {
         })
     }
 
-    /// Shard 0 of another broker has refused this one. Returns true once it is certain that this broker is a copy.
+    /// Counts a refusal from another broker's shard 0. Returns true once it is certain that this broker is a copy.
     pub fn count_refusal(&mut self, by: BrokerId, error: &ErrorReply) -> bool {
         let is_as_copy = error.message == OUTDATED.message || says_original_runs(error);
         let Some(link) = self.links.get_mut(&(by, ShardId(0))).filter(|_| is_as_copy) else {
@@ -67,7 +67,7 @@ impl Links {
     }
 }
 
-/// True if the refusing broker has a link to another process under this broker's number.
+/// Whether the refusing broker has a link to another process with this broker's id.
 pub(super) fn says_original_runs(error: &ErrorReply) -> bool {
     error.message == STILL_RUNNING.message
         || error.message.contains(AdmissionWait::FormerRuns.reason())

@@ -1,4 +1,4 @@
-//! Outbound links: dialing, and dialing again after a loss.
+//! Outbound links: dialing, and redialing after a link is lost.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -41,7 +41,7 @@ impl Links {
         self.due_at = due_at;
     }
 
-    /// Schedules the next attempt. The wait about doubles each time, and half of it is random.
+    /// Schedules the next attempt. The backoff roughly doubles each time, and half of it is random jitter.
     pub fn schedule_redial(&mut self, cx: &mut Cx<'_>, place: PeerShard) {
         let Some(link) = self.links.get_mut(&place) else { return };
         let half = link.backoff.0 / 2;
@@ -52,8 +52,8 @@ impl Links {
         self.due_at = self.due_at.min(until);
     }
 
-    /// A new process of this broker is running: dials its links at once. Only once per process, since two brokers that
-    /// reject each other would otherwise dial without pause.
+    /// Dials a broker's links immediately when a new process of that broker is running. This happens only once per
+    /// process, because two brokers that reject each other would otherwise dial in a tight loop.
     pub fn redial_now(&mut self, cx: &Cx<'_>, broker: BrokerId) {
         for (_, link) in self.links.iter_mut().filter(|((to, _), _)| *to == broker) {
             if let LinkState::Waiting { until } = &mut link.state {
@@ -64,7 +64,7 @@ impl Links {
         }
     }
 
-    /// Notes whether a connection attempt has ended with a refusal.
+    /// Records whether a connection attempt was refused.
     pub fn note_dial_result(&mut self, dial: DialId, is_refused: bool) {
         if let Some(link) =
             self.links.values_mut().find(|link| link.state == LinkState::Dialing { dial })
@@ -80,7 +80,7 @@ impl Links {
         found.filter(|(_, link)| link.was_up).map(|(place, _)| *place)
     }
 
-    /// An inbound or outbound link is closed. Returns an established link that was lost.
+    /// Called when an inbound or outbound link closes. If an established link was lost, returns it.
     pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn, role: Role) -> Option<PeerShard> {
         match role {
             Role::Client => None,
@@ -101,7 +101,7 @@ impl Links {
                         None
                     }
                     LinkState::Up { conn: own, .. } if own == conn => {
-                        // The link was working, so the first attempt comes soon.
+                        // The link was working, so redial soon.
                         link.backoff = REDIAL.first;
                         link.was_up = true;
                         self.schedule_redial(cx, place);
@@ -120,7 +120,7 @@ impl Links {
             || self.links.values().any(|link| link.addresses.iter().any(is_there))
     }
 
-    /// Result of a connection attempt.
+    /// Handles the result of a connection attempt.
     pub fn on_dialed(
         &mut self,
         cx: &mut Cx<'_>,
@@ -168,13 +168,13 @@ impl Links {
                 sessions.close(cx, conn, true);
                 return true;
             }
-            // The connection is closed when it arrives: no link refers to it.
+            // The connection will be closed when it arrives, because no link refers to it.
             LinkState::Waiting { .. } | LinkState::Dialing { .. } => {}
         }
         false
     }
 
-    /// Closes links to a former process of this broker.
+    /// Closes links to a former process of the given broker.
     pub(super) fn close_links_to_former_process(
         &self,
         cx: &mut Cx<'_>,

@@ -26,23 +26,23 @@ const NOT_CERTIFIED: Refusal = Refusal::new(
     "a link needs the certificate of the broker that it names: give that broker the same `cluster.key`",
 );
 
-/// A frame of another broker, for the rest of the shard.
+/// A frame from another broker, for the rest of the shard.
 pub(crate) enum LinkInput {
     /// An inbound connection claims to be from a broker of this cluster.
     Hello { conn: Conn, ticket: Ticket, hello: PeerHello },
-    /// The dialed broker has answered with its identity.
+    /// The dialed broker has replied with its identity.
     HelloReply { conn: Conn, dialed: PeerShard, reply: PeerHelloReply },
-    /// The dialed broker has rejected this one, or has sent something else than an answer. The caller closes the link.
+    /// The dialed broker has rejected this one, or has sent something other than a reply. The caller closes the link.
     HelloFailed { conn: Conn, dialed: PeerShard, error: Option<ErrorReply> },
     /// A message on an established link. The caller returns `control` with [`Links::recycle`].
     Message { from: PeerShard, message: PeerMessage, control: Vec<u8> },
-    /// A request of the other broker's client. Its reply goes to `conn`.
+    /// A request from the other broker's client. Its reply goes to `conn`.
     Relayed { conn: Conn, ticket: Ticket, relay: Box<Relay> },
-    /// The dialed broker has answered a request that this one has relayed.
+    /// The dialed broker has replied to a request that this broker relayed.
     RelayResult { token: u64, result: Box<Result<Reply, Refusal>> },
 }
 
-/// The part of the shard that a message of another broker is for.
+/// The shard component that a message from another broker is addressed to.
 pub(crate) enum PeerMessage {
     /// Replication of a lane. The payload is valid only while the frame is handled.
     Lane {
@@ -50,7 +50,7 @@ pub(crate) enum PeerMessage {
     },
     Health,
     Transaction,
-    /// A step of a restore point, or its answer.
+    /// A restore point step, or the reply to one.
     Cut,
     Controller(FrameKind),
 }
@@ -62,7 +62,7 @@ pub(in crate::wire) fn decode_peer_hello(
     ticket: Ticket,
     hello: PeerHello,
 ) -> Input {
-    // Comes before all other checks, whose answers tell something about the cluster.
+    // Check this first, because the replies to all other checks reveal something about the cluster.
     let certified = Transport::ClusterKey(KeyHolder::Broker(hello.from.broker));
     let is_certified = sessions.get(conn).is_some_and(|session| session.transport == certified);
     if cx.config.security.is_some() && !is_certified {
@@ -154,7 +154,7 @@ impl Links {
             }
         };
         cx.counters.peer_frames_in += 1;
-        // The handler needs the pool for itself, so it gets a copy of the control part.
+        // The handler needs exclusive access to the pool, so it gets a copy of the control part.
         let mut control = std::mem::take(&mut self.control);
         control.clear();
         control.extend_from_slice(frame.control(cx.memory));

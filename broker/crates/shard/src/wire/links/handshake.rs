@@ -36,9 +36,11 @@ const OTHER_DISKS: Refusal = Refusal::new(
      data again. `corelogd recover` still accepts its files",
 );
 
-/// Time from the first rejection of empty data directories to their claim. The other brokers answer within it.
+/// Delay between the first rejection of empty data directories and their claim. The other brokers respond within this
+/// time.
 const CLAIM_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX);
-/// Time without a claim after a broker has said that the former one runs. That broker says so again within it.
+/// How long to hold off claiming after a broker reports that the former process is still running. That broker repeats
+/// its report within this time.
 const CLAIM_PAUSE: Nanos = Nanos::from_millis(3 * REDIAL_MS_MAX);
 
 fn identity(cx: &Cx<'_>) -> PeerIdentity {
@@ -101,7 +103,7 @@ impl Links {
         let admitted_at = before.map_or(0, |before| before.admitted_at).max(from.admitted_at);
         self.known_identities.insert(from.broker, PeerIdentity { admitted_at, ..*from });
         if admitted_at > cx.view.version() {
-            // Links to the former incarnation end, and a removed broker is dialed again.
+            // This closes the links to the former incarnation, and redials a removed broker.
             self.invalidate_links();
         }
 
@@ -109,14 +111,14 @@ impl Links {
         Ok(before.is_none_or(|before| before.life != from.life && before.age <= from.age))
     }
 
-    /// The incarnation that this shard has met under this number, if the view is too old to have its admission.
+    /// The incarnation that this shard has seen under this broker id, if the view is too old to contain its admission.
     ///
-    /// It is believed, because it may be the controller leader, from which alone this broker can get a newer view.
+    /// It is trusted, because it may be the controller leader, which is this broker's only source of a newer view.
     pub fn unknown_successor(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<&PeerIdentity> {
         self.known_identities.get(&broker).filter(|met| met.admitted_at > cx.view.version())
     }
 
-    /// Whether another incarnation than this one stands for the broker.
+    /// Whether a different incarnation currently represents the broker.
     pub(super) fn has_other_disks(&self, cx: &Cx<'_>, from: &PeerIdentity) -> bool {
         if let Some(met) = self.unknown_successor(cx, from.broker) {
             return from.incarnation != met.incarnation && from.admitted_at <= met.admitted_at;
@@ -139,7 +141,8 @@ impl Links {
                 .is_some_and(|known| known != from.incarnation)
     }
 
-    /// Whether the hello is from empty data directories of this cluster that cannot take part without an admission.
+    /// Whether the hello comes from empty data directories of this cluster that cannot participate until they are
+    /// admitted.
     pub fn needs_admission(&self, cx: &Cx<'_>, hello: &PeerHello, is_gone: bool) -> bool {
         let from = &hello.from;
         let is_other_member = from.cluster == cx.config.cluster && from.broker != cx.config.broker;
@@ -149,7 +152,8 @@ impl Links {
             && (is_gone || self.has_other_disks(cx, from))
     }
 
-    /// Forgets an earlier handshake with other disks of this broker. For a shard that has counted no vote of them.
+    /// Forgets an earlier handshake with other disks of the given broker. Only for a shard that has not counted a vote
+    /// from them.
     pub fn forget_other_disks(&mut self, from: &PeerIdentity) {
         let met = self.known_identities.get(&from.broker);
         if met.is_some_and(|met| met.incarnation != from.incarnation && met.admitted_at == 0) {
@@ -157,10 +161,11 @@ impl Links {
         }
     }
 
-    /// This broker has never had metadata, and is rejected: lets later hellos ask for an admission. True if the rejection
-    /// says no more than that the number has had other data directories.
+    /// Called when this broker has never had metadata and is rejected. Lets later hellos ask for admission. Returns
+    /// true if the rejection only says that the broker id has had other data directories.
     ///
-    /// The controller leader may be cut off from a running broker. So no hello claims while any broker reaches that one.
+    /// The controller leader may be cut off from a running broker, so no hello makes a claim while any broker can still
+    /// reach the running one.
     pub fn plan_claim(&mut self, cx: &Cx<'_>, error: &ErrorReply) -> bool {
         let now = cx.now.monotonic;
         if says_original_runs(error) {
@@ -190,9 +195,9 @@ impl Links {
 
     /// The incarnation that a broker must have, if known.
     ///
-    /// Registered brokers: the one in the metadata. Founders that are not registered yet, and removed brokers that
-    /// still vote: the one from the first handshake with this process, since they may have voted. Brokers that are
-    /// joining have not voted, so their disks may still be replaced.
+    /// For a registered broker, this is the one in the metadata. For founders that are not registered yet and for
+    /// removed brokers that still vote, it is the one from their first handshake with this process, because they may
+    /// have voted. Joining brokers have not voted, so their disks may still be replaced.
     fn known_incarnation(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<Incarnation> {
         let state = cx.view.state();
         if let Some(incarnation) = state.incarnation_of(broker) {
@@ -205,8 +210,9 @@ impl Links {
         self.known_identities.get(&broker).map(|met| met.incarnation).filter(|_| may_vote)
     }
 
-    /// Whether both brokers can belong to the same cluster, by their metadata. If not, this broker sends nothing: a
-    /// newly founded cluster could overwrite the data of an existing one. Both sides notice, since both dial.
+    /// Whether both brokers can belong to the same cluster, judging by their metadata. If not, this broker sends
+    /// nothing, because a newly founded cluster could overwrite the data of an existing one. Both sides notice, since
+    /// both dial.
     fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
         let broker = reply.from.broker;
         let can_share = relation.agrees_with(reply.relation);
@@ -245,7 +251,7 @@ impl Links {
         sessions.send_bytes(cx, conn, &hello.encode_frame());
     }
 
-    /// Closes all links from other brokers. They dial again, and get a new answer to their hello.
+    /// Closes all links from other brokers. They dial again, and get a new reply to their hello.
     pub fn close_inbound_links(&self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         let inbound: Vec<Conn> = self.incoming.values().map(|link| link.conn).collect();
         for conn in inbound {
@@ -300,8 +306,8 @@ impl Handshakes<'_> {
         self.sessions.close(cx, conn, true);
     }
 
-    /// An inbound connection claims to be from a broker of this cluster: accepts or refuses it. Returns whether it is
-    /// from a new process of that broker. `is_gone`: the broker was removed, and its vote is not needed.
+    /// Accepts or refuses an inbound connection that claims to be from a broker of this cluster. Returns whether it is
+    /// from a new process of that broker. `is_gone` means that the broker was removed and its vote is not needed.
     pub fn on_peer_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -334,8 +340,8 @@ impl Handshakes<'_> {
         }
     }
 
-    /// The dialed broker has answered with its identity. If that establishes the link, returns whether the broker runs
-    /// in a new process.
+    /// Called when the dialed broker has replied with its identity. If that establishes the link, returns whether the
+    /// broker is running in a new process.
     pub fn on_peer_hello_reply(
         &mut self,
         cx: &mut Cx<'_>,
@@ -386,7 +392,7 @@ impl Handshakes<'_> {
         self.sessions.send_bytes(cx, conn, &reply.encode_frame());
     }
 
-    /// An outbound link is established, unless it was replaced meanwhile. Returns whether it is.
+    /// Establishes an outbound link, unless it has been replaced in the meantime. Returns whether it was established.
     fn establish_link(&mut self, conn: Conn, place: PeerShard, other: PeerIdentity) -> bool {
         let Some(link) = self.links.links.get_mut(&place) else { return false };
         if link.state != (LinkState::Handshake { conn }) {
@@ -401,7 +407,8 @@ impl Handshakes<'_> {
         true
     }
 
-    /// The handshake failed: closes the connection after its last frame, and waits long before the next attempt.
+    /// Handles a failed handshake: closes the connection after its last frame, and uses a long backoff before the next
+    /// attempt.
     pub fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
         if let Some(link) = self.links.links.get_mut(&place) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);

@@ -4,12 +4,11 @@
 //! Waiting ─▶ Dialing ─▶ Handshake ─▶ Up ─▶ (connection lost) ─▶ Waiting …
 //! ```
 //! A shard keeps one link to each remote shard that it sends messages to ([`wanted`]). A link carries messages in one
-//! direction. For the other direction the remote broker dials a link of its own ([`handshake`]).
-//! Only the reply to a relayed request comes back on the same connection.
+//! direction. For the other direction the remote broker dials a link of its own ([`handshake`]). Only the reply to a
+//! relayed request comes back on the same connection.
 //!
-//! Messages may be lost: together with their link, or because there is none ([`send`]). Messages of one link arrive in
-//! order, and never after messages of a later link from the same shard. [`frames`] decodes the
-//! received ones.
+//! Messages may be lost, either along with their link or because there is no link ([`send`]). Messages of one link
+//! arrive in order, and never after messages of a later link from the same shard. [`frames`] decodes the received ones.
 
 mod copies;
 mod dialing;
@@ -40,23 +39,24 @@ pub(crate) struct Links {
     links: BTreeMap<PeerShard, Link>,
     /// Inbound links, by sender. Only the newest of each.
     incoming: BTreeMap<PeerShard, Incoming>,
-    /// Identity that each broker gave in its last handshake with this process.
+    /// The identity that each broker presented in its last handshake with this process.
     known_identities: BTreeMap<BrokerId, PeerIdentity>,
-    /// Version of the view from which `links` was computed. `None`: compute them again.
+    /// Version of the view from which `links` was computed. `None` means that they must be recomputed.
     view_version: Option<u64>,
     /// When the next link is to be dialed.
     due_at: Monotonic,
     next_dial: u64,
     /// Buffer for the control part of the frame being handled.
     control: Vec<u8>,
-    /// Addresses learned from brokers themselves, or from their names. The configuration and the view may lack a broker that joins, or have
-    /// an old address of one that was down.
+    /// Addresses learned from the brokers themselves, or from their host names. The configuration and the view may lack
+    /// a joining broker, or have an old address for a broker that was down.
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this one. Each is logged once.
     refusals: BTreeSet<String>,
-    /// From when this broker claims the place of its former data directories. Set once it is rejected with empty ones.
+    /// The time from which this broker claims to replace its former data directories. Set once it has been rejected
+    /// with empty ones.
     claims_from: Option<Monotonic>,
-    /// The rejection after which this process has given up, see [`copies`].
+    /// The rejection after which this process gave up, see [`copies`].
     final_rejection: Option<(BrokerId, String)>,
     /// The shards to which transactions have sent messages. They need not share a lane with this one.
     demanded: BTreeSet<PeerShard>,
@@ -75,13 +75,13 @@ struct Link {
     /// All known addresses, the most likely first. A broker that has moved is not at the address in the view.
     addresses: Vec<SocketAddr>,
     state: LinkState,
-    /// Upper bound of the next wait. Doubles with each failure.
+    /// Upper bound on the next backoff. Doubles with each failure.
     backoff: Nanos,
-    /// The link was up, and has not been since.
+    /// Whether the link was up at some point and has been down since.
     was_up: bool,
-    /// The host refused the last attempt: it can be reached, and no broker listens there.
+    /// Whether the host refused the last attempt, meaning that it is reachable but no broker is listening there.
     is_refused: bool,
-    /// How often the other broker has taken this one for a copy, since the link was last up.
+    /// How many times the other broker has refused this one as a copy since the link was last up.
     refusals_as_copy: u32,
     /// Why the other broker has rejected the last attempt.
     rejection: Option<String>,
@@ -125,7 +125,7 @@ impl Default for Links {
 }
 
 impl Link {
-    /// No broker or the wrong one is at this address: the next attempt uses the next address.
+    /// Moves on to the next address, because there is no broker or the wrong broker at this one.
     fn try_next_address(&mut self) {
         let at = self.addresses.iter().position(|address| *address == self.address);
         let next = at.map_or(0, |at| at + 1);
@@ -135,12 +135,12 @@ impl Link {
 }
 
 impl Links {
-    /// Makes the next step compute the links again, even if the view has not changed.
+    /// Makes the next step recompute the links, even if the view has not changed.
     pub fn invalidate_links(&mut self) {
         self.view_version = None;
     }
 
-    /// Whether the links must be computed again for the view with this version. True only once.
+    /// Whether the links must be recomputed for the view with this version. Returns true only once.
     #[inline]
     pub fn take_refresh(&mut self, view_version: u64) -> bool {
         self.view_version.replace(view_version) != Some(view_version)

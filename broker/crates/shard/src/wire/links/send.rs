@@ -13,17 +13,17 @@ use crate::Cx;
 use crate::wire::Connections;
 use crate::wire::session::table::Sessions;
 
-/// Incomplete sends at which a link takes no more entries. Small ones hold 8 KiB of slots each.
+/// Number of incomplete sends at which a link stops accepting entries. Small sends hold 8 KiB of slots each.
 const PEER_SENDS_MAX: usize = 64;
 
-/// Queues frames on the links that exist. It cannot change a link.
+/// Queues frames on existing links. It cannot modify a link.
 pub(crate) struct LinkSender<'a> {
     sessions: &'a mut Sessions,
     links: &'a Links,
 }
 
 impl LinkSender<'_> {
-    /// Sends a message of a lane's replication, as [`Self::send_peer`] does.
+    /// Sends a lane replication message, like [`Self::send_peer`].
     pub fn send_lane_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -35,7 +35,7 @@ impl LinkSender<'_> {
         self.send_peer(cx, to, shard, FrameKind::PeerLane, control, payload)
     }
 
-    /// Sends an encoded message of a restore point.
+    /// Sends an encoded restore point message.
     pub fn send_cut_message(&mut self, cx: &mut Cx<'_>, to: BrokerId, message: &[u8]) {
         self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
     }
@@ -69,7 +69,7 @@ impl LinkSender<'_> {
         self.send_on_link(cx, self.links.conn_to((to, shard)), kind, control, payload)
     }
 
-    /// As [`Self::send_peer`], on a connection whose handshake need not be complete.
+    /// Like [`Self::send_peer`], but on a connection whose handshake need not be complete.
     pub fn send_on_link(
         &mut self,
         cx: &mut Cx<'_>,
@@ -118,7 +118,7 @@ impl LinkSender<'_> {
 }
 
 impl Links {
-    /// Sends a message of a transaction. The first one for a shard is lost, and has the link dialed.
+    /// Sends a transaction message. The first message for a shard is dropped, and causes the link to be dialed.
     pub fn send_commit_message(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,4 +1,4 @@
-//! Which links this shard needs, by the configuration and the view.
+//! Determines which links this shard needs, based on the configuration and the view.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,14 +28,14 @@ fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
 }
 
 impl Links {
-    /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards with the
-    /// other replicas of its lanes, and to those that its transactions have needed.
+    /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards that
+    /// have the other replicas of its lanes, and to those that its transactions have needed.
     ///
-    /// The first address is the one in the view. It may be outdated: if all brokers have moved at once, none could
-    /// register its new address. Then the address announced by the broker itself helps, or the one from the
-    /// configuration.
+    /// The first address is the one in the view. It may be outdated, because if all brokers moved at the same time,
+    /// none of them could register its new address. The fallback is then the address announced by the broker itself, or
+    /// the one from the configuration.
     ///
-    /// `is_gone`: brokers that were removed and whose vote is not needed any more.
+    /// `is_gone` identifies brokers that were removed and whose vote is no longer needed.
     pub fn wanted(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> WantedLinks {
         let shard = cx.config.shard;
         let mut wanted = WantedLinks::new();
@@ -114,7 +114,8 @@ impl Links {
             };
             let link = self.links.entry(place).or_insert_with(new);
             if link.addresses != addresses {
-                // A new address is tried first, and at once: each attempt at a former one takes a second to fail.
+                // Try a new address first, and immediately, because each attempt at an old address takes a second to
+                // fail.
                 let learned = addresses.iter().copied().find(|it| !link.addresses.contains(it));
                 if learned.is_some() && matches!(link.state, LinkState::Dialing { .. }) {
                     link.state = LinkState::Waiting { until: cx.now.monotonic };

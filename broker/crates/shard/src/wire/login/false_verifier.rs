@@ -1,7 +1,8 @@
-//! The verifier that stands in for an unknown user. No password matches it.
+//! A decoy verifier that stands in for an unknown user. No password matches it.
 //!
-//! SCRAM tells salt and iterations to every stranger, and each tool that sets a password has its own habits in both. So a false
-//! verifier imitates a real one, its *model*. Every shape of a real user is then also that of many unknown names.
+//! SCRAM reveals the salt and iteration count to any unauthenticated client, and each tool that sets passwords has its
+//! own conventions for both. A decoy therefore uses a real verifier as its model, so that the shape of any real user's
+//! verifier also appears for many unknown names.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
@@ -9,7 +10,7 @@ use corelog_controller::access::AccessTable;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::Secret;
 
-/// Only the first users can be models. That bounds the work that a stranger can cause.
+/// Only this many users can serve as models, which bounds the work that an unauthenticated client can cause.
 const MODELS_MAX: usize = 1_024;
 
 /// Kafka's Java tools write a random number in base 36 as the salt.
@@ -18,7 +19,7 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// The leading digits of such a number are not uniform, so they are taken from the model.
 const COPIED_DIGITS: usize = 2;
 
-/// Returns the false verifier for a name. Like a real one, it is the same on all brokers and after a restart.
+/// Returns the decoy verifier for a name. Like a real one, it is the same on all brokers and after a restart.
 pub(super) fn false_verifier(
     secret: &Secret,
     access: &AccessTable,

@@ -1,8 +1,8 @@
-//! Logins in Kafka's protocol: SaslHandshake names the mechanism, and SaslAuthenticate carries its messages. A client may
-//! repeat both on an open connection (KIP-368).
+//! Logins in the Kafka protocol. SaslHandshake names the mechanism, and SaslAuthenticate carries its messages. A client
+//! may repeat both on an open connection (KIP-368).
 //!
-//! Before its login a client may send only these and ApiVersions. A client with a certificate needs no SASL: its first
-//! other request logs it in. If it uses SASL all the same, SASL names the principal.
+//! Before logging in, a client may send only these two requests and ApiVersions. A client with a certificate does not
+//! need SASL, because its first other request logs it in. If it uses SASL anyway, SASL determines the principal.
 
 use corelog_base::io::connection::{Conn, Transport};
 use corelog_base::limits::FRAME_BYTES_PRE_HELLO;
@@ -20,43 +20,43 @@ use crate::wire::kafka::{LENGTH_BYTES, START_BYTES, continue_reading};
 use crate::wire::places::is_at_connection_limit;
 use crate::wire::session::Phase;
 
-/// ApiVersions requests that a client may make before its login. It needs two if its first version is too new. The limit
-/// bounds the responses that a stranger can leave unread.
+/// Number of ApiVersions requests that a client may make before logging in. It needs two if its first version is too
+/// new. The limit bounds the responses that an unauthenticated client can leave unread.
 const EARLY_REQUESTS_MAX: u8 = 4;
 
-/// Upper limit of the memory of a decoded request of a login.
+/// Memory limit for a decoded login request.
 const HEAP_BYTES_MAX: usize = 2 * FRAME_BYTES_PRE_HELLO;
 
-/// The form in which the messages of a mechanism travel.
+/// How a mechanism's messages are framed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Envelope {
     /// The messages travel in SaslAuthenticate.
     Request { version: i16, correlation: i32 },
-    /// The messages have only their length as a header, after version 0 of SaslHandshake.
+    /// After SaslHandshake version 0, the messages have only a length prefix.
     Bare,
 }
 
-/// The meaning of a connection's next bytes for its login.
+/// What a connection's next bytes mean for its login.
 pub(in crate::wire) enum Screened {
     /// The bytes begin an ordinary request that the session may make.
     Ordinary,
     /// The decision needs this many bytes.
     Need(usize),
-    /// The client's last message of its login has no answer yet.
+    /// The client's last login message has not been answered yet.
     Wait,
-    /// The bytes begin with a whole request of a login, of this size with its length.
+    /// The bytes begin with a complete login request of this size, including its length prefix.
     Login(usize),
     /// The bytes begin an ordinary request, and the session has not logged in.
     LoginMissing,
 }
 
 impl SessionLogin {
-    /// Looks at the start of a request, on a broker with a cluster key. An error is the reason to close the connection.
+    /// Examines the start of a request, on a broker with a cluster key. An error is the reason to close the connection.
     pub(in crate::wire) fn screen(&self, phase: Phase, bytes: &[u8]) -> Result<Screened, String> {
         if self.attempt.is_some() && !self.awaits_message() {
             return Ok(Screened::Wait);
         }
-        // Every message of a mechanism is longer than the two bytes of a key.
+        // Every SASL message is longer than the two bytes of an API key.
         let Some(&[l0, l1, l2, l3, k0, k1]) = bytes.first_chunk::<START_BYTES>() else {
             return Ok(Screened::Need(START_BYTES));
         };
@@ -85,7 +85,7 @@ impl SessionLogin {
         }
     }
 
-    /// Counts a request that [`Self::screen`] has let pass before the login.
+    /// Counts a request that [`Self::screen`] allowed before the login.
     pub(in crate::wire) fn count_early_request(&mut self) {
         self.early_requests += 1;
     }
@@ -103,7 +103,7 @@ impl SessionLogin {
 }
 
 impl LoginHandler<'_> {
-    /// Handles a request of a login, without its length.
+    /// Handles a login request, without its length prefix.
     pub(in crate::wire) fn on_kafka_login(&mut self, cx: &mut Cx<'_>, conn: Conn, request: &[u8]) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         cx.counters.kafka_requests += 1;
@@ -173,8 +173,8 @@ impl LoginHandler<'_> {
         Ok(())
     }
 
-    /// Refuses the first login of a Kafka client if other users have reached a connection limit since it has connected. A
-    /// native client is checked at the end of its hello, since it may replace another connection.
+    /// Refuses a Kafka client's first login if other users have reached a connection limit since it connected. A native
+    /// client is instead checked at the end of its hello, because it may replace another connection.
     pub(super) fn check_kafka_connection_limit(
         &mut self,
         cx: &mut Cx<'_>,
@@ -219,7 +219,7 @@ impl LoginHandler<'_> {
                 response.session_lifetime_ms =
                     i64::try_from(session.login.lifetime_ms(cx.now.monotonic)).unwrap_or(0);
             }
-            // Clients give up at any error code here. After a close without a response they try again.
+            // Clients give up on any error code here, but they retry if the connection closes without a response.
             Answer::Failure(failure) if failure.is_temporary() || envelope == Envelope::Bare => {
                 return;
             }

@@ -1,6 +1,8 @@
-//! The steps of each mechanism. They know the users and the broker's settings, but no connection and no protocol.
+//! The steps of each mechanism. They have access to the users and the broker's settings, but know nothing about
+//! connections or protocols.
 //!
-//! An unknown user takes the same steps as a wrong password: it gets a false verifier, which no password matches.
+//! An unknown user goes through the same steps as a wrong password, because it gets a decoy verifier that no password
+//! matches.
 
 use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -22,19 +24,19 @@ const NONCE_BYTES: usize = 18;
 /// The result of a login.
 #[derive(Debug)]
 pub(super) struct Identity {
-    /// `None`: the superuser, who has no name in the metadata.
+    /// `None` for the superuser, who has no name in the metadata.
     pub principal: Option<Principal>,
     pub proof: Proof,
 }
 
-/// The credential behind an identity. The session ends with it.
+/// The credential behind an identity. The session ends when the credential does.
 #[derive(Debug)]
 pub(super) enum Proof {
     Password(CredentialId),
     Token {
         expires_at: Wall,
     },
-    /// The connection's transport has the certificate, and this naming has made the principal.
+    /// The certificate is in the connection's transport, and the principal was derived from it with this naming.
     Certificate(CertificateNaming),
     ClusterKey,
 }
@@ -50,11 +52,12 @@ impl Identity {
 pub(super) enum Stage {
     /// The client has named the mechanism. Its first message is next.
     Chosen(Mechanism),
-    /// The client has the challenge of SCRAM. Its proof is next.
+    /// The client has received the SCRAM challenge. Its proof is next.
     Challenged(ServerExchange),
-    /// The driver checks a password against the verifiers of these credentials. The list is empty for an unknown user.
+    /// The driver is checking a password against the verifiers of these credentials. The list is empty for an unknown
+    /// user.
     VerifyingPassword { user: String, credentials: Vec<CredentialId> },
-    /// The driver checks a token.
+    /// The driver is checking a token.
     VerifyingToken { authorization_id: Option<String> },
 }
 
@@ -69,7 +72,7 @@ impl Stage {
     }
 }
 
-/// The cause of a step.
+/// What triggered a step.
 pub(super) enum Input<'a> {
     Message(&'a [u8]),
     Verdict(Verdict),
@@ -77,7 +80,7 @@ pub(super) enum Input<'a> {
 
 /// The result of a step that has not failed.
 pub(super) enum Progress {
-    /// The client gets these bytes.
+    /// Send these bytes to the client.
     Challenge(Stage, Vec<u8>),
     /// The driver must check this credential.
     Verify(Stage, Credential),
@@ -94,20 +97,20 @@ pub(super) enum Failure {
     TlsRequired,
     /// The client has named a mechanism that this broker does not offer.
     UnknownMechanism,
-    /// The credentials are wrong. Only the log gets the reason, so that a client cannot tell which users exist.
-    /// `user` is present only if it exists.
+    /// The credentials are wrong. The reason is only logged, so that a client cannot tell which users exist. `user` is
+    /// present only if it exists.
     Wrong { reason: String, user: Option<Principal> },
     /// This broker does not know the current users yet.
     Recovering,
-    /// The mapping rules in `tls.principal` have never been in force, so a certificate has no name.
+    /// The mapping rules in `tls.principal` have never been in effect, so a certificate has no name.
     NamingNotInForce,
     /// The metadata of this broker is corrupt or has failed, so it may lack a revocation.
     MetadataLost,
     /// The driver could not check the credential now, or the user's password was set during the attempt.
     Busy,
-    /// The client's address has failed so often that its next turn is too far away.
+    /// The client's address has failed so often that the delay before its next attempt would be too long.
     TooManyFailures,
-    /// The credentials are right, but the principal's quota of connections is used up.
+    /// The credentials are correct, but the principal's connection quota is used up.
     TooManyConnections,
 }
 
@@ -134,7 +137,7 @@ impl Failure {
         }
     }
 
-    /// The answer for the client.
+    /// The reply for the client.
     pub fn refusal(&self) -> Refusal {
         match self {
             Self::NoLogin => Refusal::new(
@@ -230,12 +233,12 @@ pub(super) fn certificate_naming<'a>(cx: &'a Cx<'_>) -> Option<&'a CertificateNa
     cx.view.state().certificate_naming(cx.config.options.naming.as_ref())
 }
 
-/// A certificate never gets the name of such a user. Its authority could otherwise issue an `admin`.
+/// A certificate is never mapped to such a user's name. Otherwise its CA could issue an `admin` certificate.
 pub(super) fn has_password(cx: &Cx<'_>, principal: &Principal) -> bool {
     principal.user_name().is_some_and(|name| cx.view.access().credentials(name).is_some())
 }
 
-/// An incomplete view, or one from before this broker's start, may have a user that is deleted, or lack one that exists.
+/// An incomplete view, or one from before this broker's startup, may contain a deleted user or lack one that exists.
 fn check_users_are_known(cx: &Cx<'_>) -> Result<(), Failure> {
     if cx.view.is_incomplete() {
         Err(Failure::MetadataLost)
@@ -252,7 +255,8 @@ fn identity(principal: Result<Principal, NameError>, proof: Proof) -> Result<Ide
     Ok(Identity { principal: Some(principal), proof })
 }
 
-/// Makes the steps of the SASL mechanisms. Each step looks the user up again, since it may be gone by then.
+/// Runs the steps of the SASL mechanisms. Each step looks the user up again, because the user may have been deleted by
+/// then.
 pub(super) struct Authenticator<'a> {
     config: &'a ShardConfig,
     security: &'a SecurityConfig,
@@ -262,7 +266,7 @@ pub(super) struct Authenticator<'a> {
 
 /// A verifier that a login is checked against.
 struct Candidate {
-    /// `None`: the verifier is false.
+    /// `None` for a decoy verifier.
     id: Option<CredentialId>,
     verifier: Verifier,
 }
@@ -415,7 +419,8 @@ impl<'a> Authenticator<'a> {
         candidates
     }
 
-    /// Names the user only if it exists: an unknown name may be a password in the wrong field.
+    /// Includes the user name only if the user exists, because an unknown name may be a password typed into the wrong
+    /// field.
     fn wrong_password(&self, user: &str) -> Failure {
         match self.access.credentials(user) {
             Some(_) => Failure::Wrong {

@@ -6,8 +6,8 @@
 //!  SaslHandshake, SaslAuthenticate ───── kafka ──┘   (may be delayed) ├─ Proved ────▶ the session gets its subject
 //!                                                                     └─ Failure ───▶ an error, then the close
 //! ```
-//! An *attempt* is one login in progress. Its result is an *identity*: a principal, and the credential that proved it.
-//! A session has no subject before its first identity, so `dispatch` would deny all its requests.
+//! A successful login attempt yields an identity, which consists of a principal and the credential that proved it. A
+//! session has no subject before its first identity, so `dispatch` would deny all its requests.
 //!
 //! | file | subject |
 //! | --- | --- |
@@ -45,7 +45,8 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::effect::Effect;
 
-/// Rate of logins on each shard for an address that has failed often. The delay must fit into the login deadline (`LOGIN_TICKS_MAX`).
+/// Per-shard login rate for an address that has failed often. The delay must fit within the login deadline
+/// (`LOGIN_TICKS_MAX`).
 const SLOWDOWN: Slowdown =
     Slowdown { interval: Nanos::from_millis(100), delay_max: Nanos::from_secs(3) };
 
@@ -56,7 +57,8 @@ pub(crate) struct Logins {
     nonces: u64,
     grant_memory: GrantMemory,
     failures: FailedLogins,
-    /// Attempts whose message waits because their address has failed often, by the time at which they continue.
+    /// Attempts whose message is delayed because their address has failed often, ordered by the time at which they
+    /// resume.
     delayed: BTreeSet<(Monotonic, Conn)>,
     /// Sessions by the time at which they must be closed.
     expiring: BTreeSet<(Monotonic, Conn)>,
@@ -70,7 +72,7 @@ pub struct SessionLogin {
     identity: Option<Box<Identity>>,
     /// The session's time in [`Logins::expiring`].
     expires_at: Option<Monotonic>,
-    /// The address of the browser for which the admin port has connected.
+    /// The address of the browser on whose behalf the admin port connected.
     on_behalf_of: Option<IpAddr>,
     /// The mechanism of the latest attempt.
     mechanism: &'static str,
@@ -86,17 +88,17 @@ struct Attempt {
     delayed_message: Option<SecretSlice<u8>>,
 }
 
-/// The client's latest message of an attempt, as far as its answer needs it.
+/// The parts of the client's latest login message that are needed to reply to it.
 #[derive(Clone, Copy, Debug)]
 enum AnswerTo {
     Native(Ticket),
     Kafka(kafka::Envelope),
 }
 
-/// The answer to a message of a login, in either protocol.
+/// The reply to a login message, in either protocol.
 enum Answer {
     Challenge(Vec<u8>),
-    /// The session has its identity. SCRAM has a last message: the server's proof.
+    /// The session has its identity. SCRAM ends with a final message, the server's proof.
     Success {
         proof: Vec<u8>,
     },
@@ -122,17 +124,17 @@ impl SessionLogin {
         self.mechanism
     }
 
-    /// The address that rules, limits and logs use for a session with this remote side.
+    /// The address that ACL rules, limits and logs use for a session with this peer.
     pub fn address(&self, peer: RemoteAddr) -> IpAddr {
         self.on_behalf_of.unwrap_or_else(|| peer.socket_address().ip())
     }
 
-    /// Time until the session is closed, as both protocols state it: 0 means never.
+    /// Time until the session is closed, in the form that both protocols use, where 0 means never.
     pub fn lifetime_ms(&self, now: Monotonic) -> u64 {
         self.expires_at.map_or(0, |at| (at - now).as_millis().max(1))
     }
 
-    /// Whether the next step of an attempt is the client's.
+    /// Whether the attempt is waiting for the client's next message.
     fn awaits_message(&self) -> bool {
         let attempt = self.attempt.as_ref();
         attempt.is_some_and(|attempt| {
@@ -181,7 +183,7 @@ impl Logins {
     }
 }
 
-/// Runs logins. A successful one gives its session a place and its quotas.
+/// Runs logins. A successful login assigns its session a connection slot and its quotas.
 pub(crate) struct LoginHandler<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) places: &'a mut Places,
@@ -210,7 +212,7 @@ impl LoginHandler<'_> {
         Ok(())
     }
 
-    /// Takes the client's next message of its attempt.
+    /// Handles the client's next message in its login attempt.
     fn on_login_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -224,7 +226,8 @@ impl LoginHandler<'_> {
             return self.fail_login(cx, conn, answer_to, Failure::wrong("a message out of order"));
         };
         attempt.answer_to = answer_to;
-        // Delays the check, not only the error. Otherwise an attacker could take a slow reply for a wrong password.
+        // Delay the check itself, not just the error. Otherwise an attacker could infer from a slow reply that the
+        // password was wrong.
         let now = cx.now.monotonic;
         let turn = if attempt.stage.checks_secret() {
             self.logins.failures.take_turn(address, now, SLOWDOWN)
@@ -242,7 +245,7 @@ impl LoginHandler<'_> {
         }
     }
 
-    /// Takes the result of `Effect::Verify`.
+    /// Handles the result of `Effect::Verify`.
     pub fn on_verified(&mut self, cx: &mut Cx<'_>, conn: Conn, verdict: Verdict) {
         self.advance_attempt(cx, conn, Input::Verdict(verdict));
     }
@@ -262,7 +265,7 @@ impl LoginHandler<'_> {
         }
     }
 
-    /// Makes one step of a session's attempt.
+    /// Advances a session's login attempt by one step.
     fn advance_attempt(&mut self, cx: &mut Cx<'_>, conn: Conn, input: Input<'_>) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         let Some(attempt) = session.login.attempt.take() else { return };
@@ -300,7 +303,7 @@ impl LoginHandler<'_> {
         self.adopt_identity(cx, conn, identity)
     }
 
-    /// Ends a successful attempt: the session gets its subject and its lifetime.
+    /// Completes a successful attempt by giving the session its subject and its lifetime.
     fn adopt_identity(
         &mut self,
         cx: &mut Cx<'_>,
@@ -309,7 +312,7 @@ impl LoginHandler<'_> {
     ) -> Result<(), Failure> {
         self.check_kafka_connection_limit(cx, conn)?;
         let session = self.sessions.answerable(conn).ok_or(Failure::NoLogin)?;
-        // Open requests and memberships of groups belong to the principal that has made them.
+        // Open requests and group memberships belong to the principal that created them.
         if session.login.identity.as_ref().is_some_and(|old| old.principal != identity.principal) {
             return Err(Failure::wrong("a session cannot change its principal"));
         }
@@ -341,21 +344,21 @@ impl LoginHandler<'_> {
         let is_kafka = session.kafka.is_some();
         self.sessions.count_as_client(conn);
 
-        // A native client takes its place with the end of its hello.
+        // A native client gets its connection slot at the end of its hello instead.
         if is_kafka {
             self.places.take_place(cx, self.sessions, conn, false).or(Err(Failure::Busy))?;
         }
         Ok(())
     }
 
-    /// Answers a failed attempt, and closes its connection, so that each guess costs a new one.
+    /// Replies to a failed attempt and closes its connection, so that each guess costs a new connection.
     fn fail_login(&mut self, cx: &mut Cx<'_>, conn: Conn, answer_to: AnswerTo, failure: Failure) {
         self.note_failure(cx, conn, &failure);
         self.answer_login(cx, conn, answer_to, Answer::Failure(failure));
         self.sessions.close(cx, conn, true);
     }
 
-    /// Ends the attempt of an open session with a failure.
+    /// Fails the login attempt of an open session.
     fn note_failure(&mut self, cx: &mut Cx<'_>, conn: Conn, failure: &Failure) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         // Otherwise `on_closed` could count the attempt again.
@@ -371,12 +374,12 @@ impl LoginHandler<'_> {
         }
     }
 
-    /// Forgets a closed session. Its entry in `delayed` ends by itself within seconds.
+    /// Forgets a closed session. Its entry in `delayed` expires on its own within seconds.
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, session: &Session) {
         if session.login.identity.is_none() {
             self.places.forget_stranger(session);
         }
-        // Count a disconnect during a password check as a failure. A cached right password is answered quickly, so an
+        // Count a disconnect during a password check as a failure. A cached correct password is answered quickly, so an
         // attacker could disconnect after a short silence and avoid the slowdown.
         let stage = session.login.attempt.as_ref().map(|attempt| &attempt.stage);
         if let Some(Stage::VerifyingPassword { user, .. }) = stage {

@@ -1,4 +1,4 @@
-//! Logins in the native protocol. `protocol/WIRE.md` has the frames.
+//! Logins in the native protocol. `protocol/WIRE.md` describes the frames.
 
 use corelog_api::Ticket;
 use corelog_base::io::connection::{Conn, KeyHolder, Transport};
@@ -33,7 +33,7 @@ impl LoginHandler<'_> {
         );
     }
 
-    /// Starts another login on an open connection. Its other requests go on meanwhile.
+    /// Starts reauthentication on an open connection. Its other requests continue in the meantime.
     pub(in crate::wire) fn on_reauthenticate(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,5 +1,6 @@
-//! Ends sessions with their credentials (I21): a password that was changed or deleted, a token or certificate that has
-//! expired, and a certificate that may have lost its name. Closing the connection also cancels its waiting requests.
+//! Closes sessions whose credentials are no longer valid (I21): a password that was changed or deleted, a token or
+//! certificate that has expired, or a certificate that may have lost its name. Closing the connection also cancels its
+//! waiting requests.
 
 use corelog_api::Grants;
 use corelog_base::io::connection::{Conn, Transport};
@@ -12,14 +13,15 @@ use crate::Cx;
 use crate::wire::change_log::ChangeLog;
 use crate::wire::session::Session;
 
-/// A revoked session with an open administrative change stays this long for the reply, without any rights. An
-/// administrator who changes their own password would otherwise never learn the outcome.
+/// A revoked session with an open administrative change is kept this long, without any permissions, so that it can
+/// receive the reply. Otherwise an administrator who changes their own password would never learn the outcome.
 const REPLY_GRACE: Nanos = Nanos::from_millis(750);
 
-/// The end of a password that is its user's current one.
+/// The expiry time of a user's current password.
 const NEVER: Wall = Wall(i64::MAX);
 
-/// Returns the time at which a session must be closed, which is now if its credential is gone. `None`: never.
+/// Returns the time at which a session must be closed, which is now if its credential is gone. Returns `None` if it
+/// never has to be closed.
 pub(super) fn end_of_session(
     cx: &Cx<'_>,
     transport: &Transport,
@@ -38,7 +40,7 @@ pub(super) fn end_of_session(
         }
         Proof::ClusterKey => NEVER,
     };
-    // A client's certificate bounds the connection also if SASL has named the principal.
+    // A client's certificate limits the connection's lifetime even if SASL determined the principal.
     let end = match transport {
         Transport::ClientCertificate { expires_at, .. } => credential_end.min(*expires_at),
         Transport::Plain | Transport::Tls | Transport::ClusterKey(_) => credential_end,
@@ -59,7 +61,8 @@ impl Logins {
 }
 
 impl LoginHandler<'_> {
-    /// Checks that a session's password, or the name of its certificate, is still valid. The review of all sessions calls this after a change of the users.
+    /// Checks that a session's password, or the name of its certificate, is still valid. Called while reviewing all
+    /// sessions after the users have changed.
     pub(in crate::wire) fn review(&mut self, cx: &mut Cx<'_>, changes: &ChangeLog, conn: Conn) {
         // A session without a subject has no login yet, or is revoked already.
         let session =

@@ -34,13 +34,13 @@ const HELLO_REQUIRED: Refusal =
 pub(crate) enum Input {
     /// A client's request, for `dispatch`.
     Request(Caller, Request),
-    /// A frame of another broker.
+    /// A frame from another broker.
     Link(LinkInput),
-    /// The frame concerned only the connection, or was invalid. It is answered.
+    /// The frame concerned only the connection, or was invalid. It has already been answered.
     Handled,
 }
 
-/// Decodes frames. A request changes nothing here. A hello or a login goes to its own handler.
+/// Decodes frames. Requests change no state here, while a hello or a login goes to its own handler.
 pub(crate) struct Decoder<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
     pub(in crate::wire) places: &'a mut Places,
@@ -221,7 +221,7 @@ impl Decoder<'_> {
 
 /// Decodes a request without a payload.
 fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedError> {
-    // The frames of the session, batches, and frames between brokers were decoded before.
+    // Session frames, batches and inter-broker frames were decoded earlier.
     let family =
         kind.request_family().ok_or(MalformedError::new("a reply instead of a request"))?;
     Ok(match family {

@@ -1,4 +1,4 @@
-//! The native protocol. `protocol/WIRE.md` has the bytes.
+//! The native protocol. `protocol/WIRE.md` describes the wire format.
 
 pub(super) mod decode;
 pub(super) mod encode;

@@ -1,4 +1,4 @@
-//! [`Allowances`]: the use of each user and client id with a quota, and its exchange between the shards.
+//! [`Allowances`]: the usage of each user and client id that has a quota, and how the shards exchange it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,16 +13,17 @@ use super::bucket::Bucket;
 use crate::Cx;
 use crate::step::message::{QuotaUse, ShardMessage};
 
-/// An idle client saves up the bytes and requests of this time.
+/// An idle client can accumulate this much time's worth of bytes and requests.
 pub(super) const BURST: Nanos = Nanos::from_millis(250);
 
-/// A shard reports a use this long after it, together with all uses since then.
+/// A shard reports usage this long after it occurs, together with all usage since then.
 const REPORT_DELAY: Nanos = Nanos::from_millis(50);
 
-/// A connection of at most this age may have been admitted before the report of another shard's connection arrived.
+/// A connection no older than this may have been admitted before the report about another shard's connection arrived.
 const LOGIN_RACE_WINDOW: Nanos = Nanos::from_millis(250);
 
-/// From this many allowances on, the debt of a client id ends with its last connection. Clients can invent ids at will.
+/// Once there are this many allowances, a client id's debt is dropped with its last connection, because clients can
+/// invent ids at will.
 const ALLOWANCES_CROWDED: usize = 4_096;
 
 /// The quotas that are rates. Each is an index into the arrays of an allowance and of [`QuotaUse`].
@@ -34,7 +35,7 @@ pub(super) enum Rate {
     ProducerIds,
     /// The estimates of `step/work.rs`, in ns.
     Work,
-    /// Bytes from the disk or the bucket. They have the limit of `BytesOut`: see `readers`.
+    /// Bytes read from disk or the bucket. They have the same limit as `BytesOut`, see `readers`.
     BytesRead,
 }
 
@@ -61,23 +62,24 @@ impl Rate {
     fn bucket(self, limit: u64) -> Bucket {
         const MINUTE: Nanos = Nanos::from_secs(60);
         match self {
-            // A producer that starts needs an id for each of its partitions at once.
+            // A producer that is starting up needs an id for all of its partitions at the same time.
             Self::ProducerIds => Bucket::new(limit, MINUTE, MINUTE),
-            // Each percent earns 1 ns of work in 100 ns.
+            // Each percent earns 1 ns of work per 100 ns.
             Self::Work => Bucket::new(limit, Nanos(100), BURST),
             _ => Bucket::new(limit, Nanos::from_secs(1), BURST),
         }
     }
 }
 
-/// The use of one entity on the whole broker, as far as this shard knows. Under a default, each entity has its own.
+/// One entity's broker-wide usage, as far as this shard knows. Under a default quota, each entity has its own
+/// allowance.
 #[derive(Debug)]
 pub(super) struct Allowance {
-    /// The entity, and this shard's use since its last report.
+    /// The entity, and this shard's usage since its last report.
     unreported: QuotaUse,
     /// The allowance is in [`Allowances::changed`].
     is_changed: bool,
-    /// The limits are those of this version of the access table.
+    /// The version of the access table that the limits come from.
     security_version: u64,
     buckets: [Option<Bucket>; Rate::ALL.len()],
     connections_max: Option<u64>,
@@ -85,7 +87,7 @@ pub(super) struct Allowance {
     references: usize,
     /// Connections on all shards. Counted only with a limit.
     connections: i64,
-    /// This shard's latest logins, the oldest first. Only with a limit of connections.
+    /// This shard's latest logins, oldest first. Tracked only if there is a connection limit.
     recent_logins: VecDeque<(Monotonic, Conn)>,
 }
 
@@ -107,13 +109,13 @@ impl Allowance {
         &self.unreported.entity
     }
 
-    /// Takes over changed limits. A new limit forgives the debt, so that an operator can end a long wait.
+    /// Applies changed limits. A new limit forgives the debt, so that an operator can end a long wait.
     fn update_limits(&mut self, table: &AccessTable) {
         if std::mem::replace(&mut self.security_version, table.version()) == table.version() {
             return;
         }
 
-        // The quota of a user is in the user's own allowance, not in that of one of its client ids.
+        // A user's quota belongs to the user's own allowance, not to the allowance of one of its client ids.
         let user = self.entity().user();
         let client_id = self.entity().client_id();
         let mut candidates = QuotaEntity::candidates(user, client_id);
@@ -137,7 +139,7 @@ impl Allowance {
         self.buckets[rate as usize].as_ref().map(Bucket::limit)
     }
 
-    /// The time at which the debt in this rate is paid. In the past if there is none.
+    /// The time at which the debt for this rate is paid off. It is in the past if there is no debt.
     #[inline]
     pub fn paid_at(&self, rate: Rate) -> Monotonic {
         self.buckets[rate as usize].as_ref().map_or(Monotonic(0), Bucket::paid_at)
@@ -180,11 +182,11 @@ impl Allowance {
 pub(super) struct Allowances {
     allowances: Jobs<Allowance>,
     by_entity: BTreeMap<QuotaEntity, JobId>,
-    /// Allowances with a use that the other shards do not know yet.
+    /// Allowances with usage that has not been reported to the other shards yet.
     changed: Vec<JobId>,
     /// When the changed allowances are reported.
     report_at: Option<Monotonic>,
-    /// Unused allowances are dropped when there are this many in all.
+    /// Unused allowances are dropped when there are this many in total.
     sweep_at_count: usize,
 }
 
@@ -244,7 +246,7 @@ impl Allowances {
         self.allowances.get_mut(id).expect("an allowance in use is never dropped")
     }
 
-    /// Counts a use on this shard.
+    /// Records usage on this shard.
     #[inline]
     pub fn charge(&mut self, cx: &Cx<'_>, id: JobId, rate: Rate, units: u64) {
         let allowance = self.get_mut(id);
@@ -259,7 +261,8 @@ impl Allowances {
         }
     }
 
-    /// Counts a connection of this shard that comes (1) or goes (-1). With a limit, the other shards learn of it at once.
+    /// Counts a connection on this shard as opened (1) or closed (-1). If there is a limit, the other shards are
+    /// notified immediately.
     pub fn count_connection(&mut self, cx: &Cx<'_>, id: JobId, change: i64) {
         let allowance = self.get_mut(id);
         allowance.connections += change;
@@ -283,7 +286,7 @@ impl Allowances {
         self.report_at
     }
 
-    /// Sends the use since the last report to all other shards, if that is due.
+    /// Sends the usage since the last report to all other shards, if a report is due.
     pub fn report(&mut self, cx: &mut Cx<'_>) {
         if self.report_at.take_if(|at| *at <= cx.now.monotonic).is_none() {
             return;
@@ -302,7 +305,8 @@ impl Allowances {
         }
     }
 
-    /// Counts the use of another shard. Returns the newest connections of this shard if they prove to be above the limit.
+    /// Applies another shard's usage report. Returns this shard's newest connections if they turn out to exceed the
+    /// limit.
     pub fn on_report(&mut self, cx: &Cx<'_>, used: &QuotaUse) -> Vec<Conn> {
         let (id, now) = (self.open(cx, &used.entity), cx.now.monotonic);
         let allowance = self.get_mut(id);

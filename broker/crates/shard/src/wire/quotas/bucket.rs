@@ -2,23 +2,25 @@
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// Bits behind the point in [`Bucket::unit_cost`]. A minute's nanoseconds still fit, and so does a byte at 1 TB/s.
+/// Number of fractional bits in [`Bucket::unit_cost`]. A minute in nanoseconds still fits, and so does the cost of a
+/// byte at 1 TB/s.
 const FRACTION_BITS: u32 = 24;
 
-/// Each use moves `full_at` ahead by the time that the rate needs to earn it. The bucket is *in debt* while `full_at` is
-/// more than a burst away. A use is never split, so the last one before a debt may have any size.
+/// Each charge advances `full_at` by the time needed to earn it at the configured rate. The bucket is in debt while
+/// `full_at` is more than one burst in the future. A charge is never split, so the one that causes a debt may have any
+/// size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     /// Units per period.
     limit: u64,
-    /// Nanoseconds that earn one unit, in fixed point.
+    /// Nanoseconds needed to earn one unit, in fixed point.
     unit_cost: u64,
     burst: Nanos,
     full_at: Monotonic,
 }
 
 impl Bucket {
-    /// A full bucket that earns `limit` units in each `period`, and saves for at most `burst`.
+    /// A full bucket that earns `limit` units in each `period`, and accumulates them for at most `burst`.
     pub fn new(limit: u64, period: Nanos, burst: Nanos) -> Self {
         let unit_cost = (period.0 << FRACTION_BITS) / limit.max(1);
         Self { limit, unit_cost, burst, full_at: Monotonic(0) }
@@ -34,7 +36,7 @@ impl Bucket {
         self.full_at = self.full_at.max(now).after(u64::try_from(cost).unwrap_or(u64::MAX));
     }
 
-    /// The time at which the debt is paid. In the past if there is none.
+    /// The time at which the debt is paid off. It is in the past if there is no debt.
     #[inline]
     pub fn paid_at(&self) -> Monotonic {
         Monotonic(self.full_at.0.saturating_sub(self.burst.0))

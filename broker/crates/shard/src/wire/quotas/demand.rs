@@ -1,4 +1,4 @@
-//! [`Demand`]: the quotas that a request needs. It follows from the declared [`Cost`] of the request.
+//! [`Demand`]: the quotas that a request needs. They are derived from the declared [`Cost`] of the request.
 
 use corelog_api::transaction::{Admission, TransactionRequest, Write};
 use corelog_api::{Batch, Cost, Dialect, ProduceRequest, Reply, Request};
@@ -16,15 +16,15 @@ use super::payers::Balance;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// An atomic write without batches pays for its outcome, as for a pair with this partition.
+/// An atomic write without batches pays for storing its outcome, as if it created a producer entry for this partition.
 const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
 
-/// The use that a request will cause.
+/// The usage that a request will cause.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
     /// Units by [`Rate`]. The request waits for each rate that has an entry. Bytes out and work are 0, and are charged later.
     pub(super) units: [Option<u64>; Rate::ALL.len()],
-    /// The pairs that the request pays for, and that its connection will remember.
+    /// The producer entries that the request pays for, and that its connection will remember.
     pub(super) new_pairs: Vec<ProducerPair>,
 }
 
@@ -46,7 +46,7 @@ impl Demand {
         }
     }
 
-    /// The demand of a native request, or of a batch in either protocol. A read is cut down to what the balance allows.
+    /// The demand of a native request, or of a batch in either protocol. A read is capped at what the balance allows.
     #[inline]
     pub(super) fn limit_and_measure(
         cx: &Cx<'_>,
@@ -56,7 +56,7 @@ impl Demand {
     ) -> Self {
         limit_fetch(balance, request);
 
-        // The acknowledgments of a worker in debt go through, but it gets no new records with them.
+        // If a worker is in debt, its acknowledgments go through, but it gets no new records with them.
         if let Request::Queue(request) = request
             && let QueueRequest::Fetch(fetch) = &mut **request
             && !fetch.acks.is_empty()
@@ -90,7 +90,7 @@ impl Demand {
         }
     }
 
-    /// Adds a producer id if the batch may bring a new one. That depends on what its connection has sent before.
+    /// Adds a producer id if the batch may introduce a new one, which depends on what its connection has sent before.
     #[inline]
     fn with_pair_of_batch(
         mut self,
@@ -103,8 +103,8 @@ impl Demand {
         let batch = ProducerInfo::read(produce.header.partition, bytes);
         let Some(batch) = batch.filter(|_| !produce.is_query) else { return self };
 
-        // A lane takes an unknown producer at sequence 0, and from a Kafka client at any sequence. But each transaction
-        // may begin at 0 again, without a new pair.
+        // A lane accepts an unknown producer at sequence 0, or at any sequence from a Kafka client. However, each
+        // transaction may restart at 0 without creating a new producer entry.
         let is_transactional = BatchFlags::of(bytes).is_transactional();
         let pair = ProducerPair { producer: batch.producer, partition: batch.partition };
         if (is_transactional || produce.dialect != Dialect::Native)
@@ -117,7 +117,8 @@ impl Demand {
         if is_first || !self.new_pairs.is_empty() { self.and(Rate::ProducerIds, 1) } else { self }
     }
 
-    /// Adds the pairs that the connection has not paid for. Sequences say nothing here: a lane ignores those of an atomic write.
+    /// Adds the producer entries that the connection has not paid for. Sequences mean nothing here, because a lane
+    /// ignores them in an atomic write.
     fn with_pairs_of_write(mut self, paid_pairs: &PaidPairs, write: &Write) -> Self {
         let is_atomic = matches!(write.admission, Admission::Atomic(_));
         let outcome = (is_atomic && write.batches.is_empty()).then_some(OUTCOME_ONLY);
@@ -134,7 +135,8 @@ impl Demand {
         }
     }
 
-    /// The demand of a Kafka request with this API key. A Produce request has none: each of its batches has its own.
+    /// The demand of a Kafka request with this API key. A Produce request has none, because each of its batches has its
+    /// own.
     pub(super) fn of_kafka(key: i16) -> Self {
         Self::of(match key {
             message::ProduceRequest::KEY
@@ -148,7 +150,8 @@ impl Demand {
         })
     }
 
-    /// The needed rate whose debt is paid last, with that time. `None` if the request may run now.
+    /// Among the needed rates, the one whose debt is paid off last, along with that time. Returns `None` if the request
+    /// may run now.
     #[inline]
     pub(super) fn debt(&self, balance: &Balance<'_>, now: Monotonic) -> Option<(Rate, Monotonic)> {
         let needed = Rate::ALL.into_iter().filter(|rate| self.units[*rate as usize].is_some());
@@ -180,7 +183,8 @@ pub(super) fn record_bytes(reply: &Reply) -> u64 {
     }
 }
 
-/// The work for a reply with records. A fetch or a queue does it outside the turns of its connection, or on another shard.
+/// The work for a reply with records. A fetch or a queue does this work outside its connection's turns, or on another
+/// shard.
 pub(super) fn read_work(reply: &Reply, record_bytes: u64) -> u64 {
     let partition_count = match reply {
         Reply::Fetched { partitions, .. } => partitions.len() as u64,

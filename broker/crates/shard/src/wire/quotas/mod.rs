@@ -1,19 +1,19 @@
-//! Quotas: limits on the load of each user and client id, for the whole broker.
+//! Quotas: broker-wide limits on the load from each user and client id.
 //!
-//! Every shard has an *allowance* for each of them, with the whole of each rate. It charges its own use at once, and reports
-//! that use to the other shards, which charge it too. So the limit holds however the load is spread. A request runs unless
-//! the allowance is *in debt*, and is charged afterwards. A session with a quota has a *meter*.
+//! Every shard keeps an allowance for each of them, with the full rate. A shard charges its own usage immediately and
+//! reports it to the other shards, which charge it too, so the limit holds however the load is spread. A request runs
+//! unless the allowance is in debt, and is charged afterwards. A session that has a quota keeps its state in a meter.
 //!
-//! | In debt, the request | |
+//! | Request | Behavior while in debt |
 //! | --- | --- |
-//! | of a native client | pauses its connection for at most 250 ms. Beyond that it gets `QuotaExceeded`, with the time to wait |
-//! | with a Kafka client's batch | pauses its connection. The batch is refused if its timeout would pass first |
-//! | that is Kafka's Fetch or ShareFetch | pauses its connection for at most 1 s. Then it gets no records, and the time to wait |
-//! | of another Kafka kind | pauses its connection for at most 1 s. Then it runs and is charged, as in Kafka |
-//! | with a batch of level `none` | pauses its connection for any time, since the client would not send it again |
+//! | from a native client | pauses its connection for at most 250 ms. Beyond that it gets `QuotaExceeded`, with the time to wait |
+//! | a Kafka client's batch | pauses its connection. The batch is refused if it would time out first |
+//! | Kafka Fetch or ShareFetch | pauses its connection for at most 1 s. Then it gets no records, and the time to wait |
+//! | any other Kafka request | pauses its connection for at most 1 s. Then it runs and is charged, as in Kafka |
+//! | a batch with level `none` | pauses its connection for as long as necessary, because the client would not resend it |
 //!
-//! `bucket` has the arithmetic, `allowances` the reports, `payers` the quotas that hold for a session,
-//! `demand` the quotas that each request needs, and `readers` the reads of the disk and the bucket.
+//! `bucket` has the arithmetic, `allowances` the reports, `payers` the quotas that apply to a session, `demand` the
+//! quotas that each request needs, and `readers` the disk and bucket reads.
 
 mod allowances;
 mod bucket;
@@ -44,12 +44,13 @@ use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
 use crate::step::message::QuotaUse;
 
-/// A native connection pauses for at most this long, and is then read for as long. So the heartbeats behind its other
-/// requests get through, and the client does not suspect the broker, which it does after 500 ms.
+/// A native connection is paused for at most this long, and is then read for the same time. This lets the heartbeats
+/// queued behind its other requests get through, so the client does not suspect the broker, which it would after
+/// 500 ms.
 const NATIVE_PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
-/// A Kafka request other than Produce pauses for at most this long. So its client does not time out, the heartbeats behind
-/// it get through, and the broker notices a client that has left.
+/// A Kafka request other than Produce is paused for at most this long, so that its client does not time out, the
+/// heartbeats queued behind it get through, and the broker notices when the client has disconnected.
 const KAFKA_PAUSE_MAX: Nanos = Nanos::from_secs(1);
 
 /// A pause lasts this much longer than the debt, so that the connections wake for more than one small request.
@@ -58,7 +59,8 @@ const PAUSE_SLACK: Nanos = Nanos::from_millis(5);
 /// No client is told to wait longer, so that it soon notices a raised quota.
 const ADVISED_WAIT_MS_MAX: u64 = 10_000;
 
-/// The client id of a broker's admin port. Without a key it has no quotas, so that no default slows the metrics down.
+/// The client id of a broker's admin port. Without a cluster key it is exempt from quotas, so that a default quota
+/// cannot slow down the metrics.
 const ADMIN_PORT_CLIENT_ID: &str = "corelog-admin";
 
 /// The quotas' state on one shard.
@@ -67,12 +69,12 @@ pub(crate) struct Quotas {
     allowances: Allowances,
     readers: Readers,
     paused: BTreeSet<Pause>,
-    /// The next report, or the end of the first pause. May be too early.
+    /// Time of the next report or of the end of the first pause. May be earlier than necessary.
     wake_at: Option<Monotonic>,
     warning: OncePerMinute,
 }
 
-/// A paused connection. Among those with the same end, the one that was served longest ago goes first.
+/// A paused connection. Among those whose pauses end at the same time, the least recently served goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Pause {
     until: Monotonic,
@@ -91,7 +93,8 @@ pub(crate) enum Throttled {
 pub(super) enum KafkaAdmission {
     Run(Demand),
     Pause,
-    /// A Fetch is answered without records. It costs nothing, or waiting consumers could keep their principal in debt.
+    /// A Fetch is answered without records. It is free, because otherwise waiting consumers could keep their principal
+    /// in debt.
     WithholdRecords,
 }
 
@@ -101,9 +104,9 @@ pub struct Meter {
     payers: Payers,
     /// When the session's last request was charged.
     served_at: Monotonic,
-    /// Native clients: the end of the latest period in which the connection may pause.
+    /// For native clients, the end of the latest period during which the connection may be paused.
     may_pause_until: Option<Monotonic>,
-    /// Kafka clients: the time at which the next request stops pausing. `None` until that request meets a debt.
+    /// For Kafka clients, the time at which the next request's pause ends. `None` until that request runs into a debt.
     kafka_deadline: Option<Monotonic>,
     /// The session's entry in [`Quotas::paused`].
     pause: Option<Pause>,
@@ -148,7 +151,7 @@ impl Quotas {
         self.wake_at = [first_end, self.allowances.report_at()].into_iter().flatten().min();
     }
 
-    /// Gives a session the quotas that hold for it now. A holder of the cluster key has none, and nor has another broker.
+    /// Gives a session the quotas that currently apply to it. Holders of the cluster key and other brokers have none.
     #[inline(never)]
     pub fn review(&mut self, cx: &Cx<'_>, session: &mut Session) {
         session.is_meter_outdated = false;
@@ -171,7 +174,7 @@ impl Quotas {
         self.plan_wake();
     }
 
-    /// Ends the metering of a session that is closed, or has no quota any more.
+    /// Stops metering a session that has closed or no longer has a quota.
     pub fn detach(&mut self, cx: &Cx<'_>, session: &mut Session) {
         let Some(meter) = session.meter.take() else { return };
         if let Some(pause) = meter.pause {
@@ -219,7 +222,7 @@ impl Quotas {
         self.plan_wake();
     }
 
-    /// Counts the use of a request that has begun.
+    /// Charges the usage of a request that has started.
     #[inline]
     pub fn charge(&mut self, cx: &Cx<'_>, session: &mut Session, demand: &Demand) {
         let Some(meter) = &mut session.meter else { return };
@@ -238,7 +241,8 @@ impl Quotas {
         }
     }
 
-    /// Decides on a Kafka request before it is decoded. The same request may be decided several times.
+    /// Decides whether to admit a Kafka request, before it is decoded. May be called several times for the same
+    /// request.
     pub(super) fn admit_kafka(
         &mut self,
         cx: &mut Cx<'_>,
@@ -261,7 +265,7 @@ impl Quotas {
         KafkaAdmission::Run(demand)
     }
 
-    /// Applies the last decision on a Kafka request that has now begun.
+    /// Applies the last admission decision to a Kafka request that has now started.
     pub(super) fn begin_kafka(
         &mut self,
         cx: &mut Cx<'_>,
@@ -283,7 +287,7 @@ impl Quotas {
         }
     }
 
-    /// Cuts down a fetch that a Kafka client's request has become.
+    /// Caps a fetch that was translated from a Kafka client's request.
     pub fn limit_fetch(&self, session: &Session, request: &mut Request) {
         if let Some(meter) = &session.meter {
             demand::limit_fetch(&meter.payers.balance(&self.allowances), request);
@@ -340,15 +344,15 @@ impl Quotas {
     }
 }
 
-/// Applies the quotas to connections: it pauses, continues and closes them.
+/// Enforces the quotas on connections by pausing, resuming and closing them.
 pub(crate) struct Metering<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) quotas: &'a mut Quotas,
 }
 
 impl Metering<'_> {
-    /// Decides on a request of a session with a meter, before `dispatch`. The caller passes the demand to
-    /// [`Self::charge`] unless the request has to wait for something else, so a request is charged once.
+    /// Decides whether to admit a request from a metered session, before `dispatch`. The caller passes the demand to
+    /// [`Self::charge`] unless the request has to wait for something else, so that a request is charged only once.
     ///
     /// # Errors
     /// The request is refused, or its connection must pause.
@@ -402,7 +406,7 @@ impl Metering<'_> {
         }
     }
 
-    /// Counts the use of another shard.
+    /// Applies the usage reported by another shard.
     pub fn on_quota_uses(&mut self, cx: &mut Cx<'_>, uses: &[QuotaUse]) {
         for used in uses {
             for conn in self.quotas.allowances.on_report(cx, used) {
@@ -412,14 +416,15 @@ impl Metering<'_> {
         }
     }
 
-    /// Applies changed quotas to a session. The review of all sessions calls this. A lower limit of connections closes none.
+    /// Applies changed quotas to a session. Called while reviewing all sessions. Lowering a connection limit does not
+    /// close any connection.
     pub(super) fn review(&mut self, cx: &Cx<'_>, conn: Conn) {
         self.end_pause(conn);
         let Some(session) = self.sessions.answerable(conn) else { return };
         self.quotas.review(cx, session);
     }
 
-    /// Sends the report that is due, and continues the connections whose pause is over.
+    /// Sends the report that is due, and resumes the connections whose pause is over.
     pub fn wake(&mut self, cx: &mut Cx<'_>) {
         self.quotas.allowances.report(cx);
         while let Some(&Pause { until, conn, .. }) = self.quotas.paused.first()
@@ -431,7 +436,7 @@ impl Metering<'_> {
         self.quotas.plan_wake();
     }
 
-    /// Gives a paused connection a turn, in which its request is decided again.
+    /// Gives a paused connection a turn, in which its request goes through admission again.
     fn end_pause(&mut self, conn: Conn) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         if let Some(pause) = session.meter.as_mut().and_then(|meter| meter.pause.take()) {

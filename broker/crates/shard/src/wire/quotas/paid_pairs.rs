@@ -1,23 +1,23 @@
-//! [`PaidPairs`]: the pairs of producer and partition that a connection has paid for.
+//! [`PaidPairs`]: the (producer, partition) pairs that a connection has paid for.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
-/// Bounds the memory of a connection. A producer that has paid for this many partitions pays for further ones only with a
-/// plain batch of sequence 0. The alternative would charge an honest producer for each batch.
+/// Bounds a connection's memory. Once a producer has paid for this many partitions, it pays for additional ones only
+/// when it sends a plain batch with sequence 0. Otherwise a well-behaved producer would be charged for every batch.
 const PAIRS_MAX: usize = 1024;
 /// A Kafka client has one producer id at a time, and a native client one for each transaction in flight.
 const PRODUCERS_MAX: usize = 256;
 
-/// A producer on one partition: the unit of the quota `producer-ids`.
+/// A producer on one partition: the unit of the `producer-ids` quota.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ProducerPair {
     pub producer: ProducerId,
     pub partition: PartitionId,
 }
 
-/// The latest producers of a connection, with the partitions that they have written.
+/// A connection's most recent producers, with the partitions that they have written to.
 #[derive(Debug, Default)]
 pub(super) struct PaidPairs {
     pairs: BTreeSet<ProducerPair>,

@@ -1,7 +1,7 @@
 //! [`Payers`]: the allowances that pay for one session.
 //!
-//! As in Kafka, each rate follows its own most specific quota. So a session may share its bytes in with its client id, and
-//! its bytes out with all clients of its user.
+//! As in Kafka, each rate follows its own most specific quota, so a session may share its bytes-in quota with its
+//! client id, and its bytes-out quota with all clients of its user.
 
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;
@@ -10,7 +10,7 @@ use corelog_protocol::access::{Principal, QuotaEntity, QuotaKind};
 use super::allowances::{Allowance, Allowances, Rate};
 use crate::Cx;
 
-/// For each quota of a session, the allowance that is charged. `None`: unlimited.
+/// For each quota of a session, the allowance that is charged. `None` means unlimited.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Payers {
     rates: [Option<JobId>; Rate::ALL.len()],
@@ -33,7 +33,7 @@ impl Payers {
         let candidates = QuotaEntity::candidates(user, Some(client_id));
         let mut payer_of = |kind| {
             let found = candidates.iter().find(|entity| table.limit_of(entity, kind).is_some())?;
-            // The client's own names take the place of defaults.
+            // The client's own names replace the defaults.
             let user = found.user().and(user).cloned();
             let entity = match found.client_id() {
                 Some(_) => QuotaEntity::Client { user, id: client_id.into() },
@@ -85,7 +85,7 @@ impl Balance<'_> {
         self.0[rate as usize]?.limit(rate)
     }
 
-    /// The time at which the debt in this rate is paid. In the past if there is none.
+    /// The time at which the debt for this rate is paid off. It is in the past if there is no debt.
     #[inline]
     pub fn paid_at(&self, rate: Rate) -> Monotonic {
         self.0[rate as usize].map_or(Monotonic(0), |allowance| allowance.paid_at(rate))

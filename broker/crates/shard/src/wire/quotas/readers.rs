@@ -1,8 +1,9 @@
-//! Charges reads of the disk and the bucket to the client that causes them, and cancels them when it disconnects.
+//! Charges disk and bucket reads to the client that causes them, and cancels them when it disconnects.
 //!
-//! A request may read far more than it returns: a lookup by time returns no record, and a fetch may leave before its
-//! load ends. So the quota `bytes-out` also limits the bytes that are read. They have their own token bucket, because
-//! otherwise a consumer would pay twice for each cold record. In debt, a client starts no read, but still gets what is in memory.
+//! A request may read far more than it returns: a lookup by time returns no record, and a fetch may finish before its
+//! load does. The `bytes-out` quota therefore also limits the bytes that are read. These have their own token bucket,
+//! because otherwise a consumer would pay twice for each cold record. A client in debt cannot start reads, but still
+//! gets what is in memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +30,8 @@ pub(crate) struct ReaderId {
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// A connection is here from its first read until it leaves. Its reads in the logs watch this reference.
+    /// A connection is listed here from its first read until it disconnects. Its reads in the logs watch this
+    /// reference.
     present: BTreeMap<ReaderId, Rc<()>>,
     /// Connections that are about to close, and may read no more.
     leaving: BTreeSet<ReaderId>,
@@ -41,7 +43,7 @@ pub(super) struct Readers {
 
 impl Readers {
     /// Returns the token whose drop cancels the connection's reads. A closing connection gets one that is not stored,
-    /// so its reads are canceled at once.
+    /// so its reads are canceled immediately.
     fn presence(&mut self, reader: ReaderId) -> Rc<()> {
         if self.leaving.contains(&reader) {
             return Rc::default();
@@ -137,7 +139,7 @@ impl Metering<'_> {
         own.or_else(|| read_payer_of_user(cx, sponsor?))
     }
 
-    /// Returns a requester that pays nothing, and only tells when the client of this open request has left.
+    /// Returns a requester that pays nothing, and only reports when the client of this open request has disconnected.
     pub fn watch_reader(&mut self, cx: &Cx<'_>, caller: Caller) -> Requester {
         let presence = ReaderId::of(cx, caller).map(|reader| self.quotas.readers.presence(reader));
         presence.map(|presence| Requester::new(&presence, None)).unwrap_or_default()
@@ -161,13 +163,13 @@ impl Metering<'_> {
         self.quotas.plan_wake();
     }
 
-    /// The entity whose quota limits the reads of a connection of this shard.
+    /// The entity whose quota limits the reads of a connection on this shard.
     pub fn read_payer(&self, conn: Conn) -> Option<QuotaEntity> {
         let meter = self.sessions.get(conn)?.meter.as_ref()?;
         meter.payers.balance(&self.quotas.allowances).entity(Rate::BytesRead).cloned()
     }
 
-    /// Another shard has forwarded a read of this connection.
+    /// Called when another shard has forwarded a read from this connection.
     pub fn set_remote_payer(&mut self, reader: ReaderId, payer: Option<QuotaEntity>) {
         match payer {
             Some(entity) => self.quotas.readers.remote_payers.insert(reader, entity),
@@ -175,13 +177,13 @@ impl Metering<'_> {
         };
     }
 
-    /// Ends the loads and searches of a connection that is about to close.
+    /// Cancels the loads and searches of a connection that is about to close.
     pub fn on_reader_leaving(&mut self, reader: ReaderId) {
         self.quotas.readers.present.remove(&reader);
         self.quotas.readers.leaving.insert(reader);
     }
 
-    /// Ends the loads and searches of a closed connection, and forgets it.
+    /// Cancels the loads and searches of a closed connection, and forgets it.
     pub fn on_reader_closed(&mut self, reader: ReaderId) {
         let Readers { present, leaving, remote_payers, .. } = &mut self.quotas.readers;
         present.remove(&reader);

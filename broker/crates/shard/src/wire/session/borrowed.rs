@@ -1,4 +1,4 @@
-//! [`Borrowed`]: the memory that a connection holds by itself. Its waiting requests have loans of their own.
+//! [`Borrowed`]: the memory that a connection holds directly. Its waiting requests have their own loans.
 
 use corelog_api::Subject;
 use corelog_base::account::{Account, Ledger, Use};
@@ -19,7 +19,7 @@ pub struct Borrowed {
     replies: Loan,
     sessions: Loan,
     claim: Claim,
-    /// The part of a grant that has no buffer yet. It counts against the budget all the same.
+    /// The part of a grant that has no buffer yet. It counts against the budget anyway.
     unfilled_bytes: usize,
 }
 
@@ -45,7 +45,7 @@ impl Borrowed {
         }
     }
 
-    /// The loan of the receive buffer. It stands for the connection in questions about room.
+    /// The receive buffer's loan. It represents the connection in memory checks.
     #[inline]
     pub fn loan(&self) -> &Loan {
         &self.buffer
@@ -70,7 +70,7 @@ impl Borrowed {
         }
     }
 
-    /// Bytes that the connection may add, with those that are set aside for it.
+    /// Bytes that the connection may add, including those reserved for it.
     pub fn room(&self, cx: &Cx<'_>) -> usize {
         cx.room_for(&self.buffer) + self.unfilled_bytes
     }
@@ -80,7 +80,7 @@ impl Borrowed {
         self.buffer.connection_bytes() - self.buffer.bytes() - self.replies.bytes()
     }
 
-    /// The connection is closed.
+    /// Called when the connection has closed.
     pub fn release(&mut self, cx: &mut Cx<'_>) {
         cx.release(std::mem::take(&mut self.unfilled_bytes));
     }
@@ -114,7 +114,7 @@ impl Session {
         self.recount_requests();
     }
 
-    /// The same without the receive buffer.
+    /// The same, but leaves out the receive buffer.
     #[inline]
     pub fn recount_requests(&mut self) {
         if self.role != Role::Client {
@@ -131,7 +131,7 @@ impl Session {
         self.borrowed.replies.set(reply_bytes);
     }
 
-    /// Memory of the replies that the client has not read. Each send has a slot, however few its bytes are.
+    /// Memory of the replies that the client has not read. Each send occupies a slot, however small it is.
     #[inline]
     pub fn unread_bytes(&self) -> usize {
         self.outgoing.pending_bytes().max(self.outgoing.send_count() * SLOT_BYTES_MIN)

@@ -6,8 +6,8 @@
 //! ```text
 //! own buffer:  ···consumed···[start── not consumed ──end]···space for the rest of the frame···
 //! ```
-//! The buffer grows with the bytes that have arrived, never by a declared length alone: to four times what is there, or
-//! to the largest frame that this connection has completed before.
+//! The buffer grows as bytes arrive, never based on a declared length alone. It grows to four times what has arrived,
+//! or to the size of the largest frame that this connection has completed so far.
 
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::time::Monotonic;
@@ -35,7 +35,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// The unconsumed bytes in the own buffer.
+    /// The unconsumed bytes in the session's own buffer.
     pub fn held(&self) -> Option<Piece> {
         let slot = self.own?;
         (self.end > self.start).then(|| Piece::new(slot, self.start, self.end - self.start))
@@ -45,17 +45,17 @@ impl Incoming {
         self.end - self.start
     }
 
-    /// Size of the own buffer. 0 without one.
+    /// Size of the session's own buffer, or 0 if it has none.
     pub fn buffer_bytes(&self, memory: &dyn Memory) -> usize {
         self.own.map_or(0, |slot| memory.capacity(slot))
     }
 
-    /// Whether the driver read these bytes directly into the own buffer.
+    /// Whether the driver read these bytes directly into the session's own buffer.
     pub fn is_own(&self, piece: Piece) -> bool {
         self.own == Some(piece.slot)
     }
 
-    /// Adds bytes that the driver read directly into the own buffer.
+    /// Adds bytes that the driver read directly into the session's own buffer.
     pub fn received_own(&mut self, piece: Piece) {
         assert!(self.end == piece.start as usize, "received elsewhere than ordered");
         self.end = piece.range().end;
@@ -65,7 +65,7 @@ impl Incoming {
         self.frame_bytes_seen_max = self.frame_bytes_seen_max.max(frame_bytes);
     }
 
-    /// Copies bytes from the shared receive buffer into the own one.
+    /// Copies bytes from the shared receive buffer into the session's own buffer.
     pub fn hold(&mut self, memory: &mut dyn Memory, piece: Piece) {
         let wanted = self.held_bytes() + piece.len as usize;
         self.make_room(memory, wanted);
@@ -84,7 +84,8 @@ impl Incoming {
         }
     }
 
-    /// Moves the unconsumed bytes into the smallest buffer that holds them. No read into the old one may be ordered.
+    /// Moves the unconsumed bytes into the smallest buffer that holds them. There must be no pending read into the old
+    /// buffer.
     pub fn shrink(&mut self, memory: &mut dyn Memory) {
         let Some(held) = self.held() else { return };
         if memory.capacity(held.slot) > slot_bytes(self.held_bytes()) {
@@ -111,11 +112,12 @@ impl Incoming {
         whole.min(earned.max(SLOT_BYTES_MIN))
     }
 
-    /// Where the driver shall read the rest of a frame of `frame_bytes`. Its first bytes are in the own buffer.
+    /// Where the driver should read the rest of a frame of `frame_bytes`, whose first bytes are in the session's own
+    /// buffer.
     ///
-    /// A large frame is read to its end and no further, so that it need not be moved. Small frames that arrive in a
-    /// stream would cost a system call each. For them the buffer is sized by the last read and filled, if memory is
-    /// `roomy`.
+    /// A large frame is read exactly to its end, so that it does not have to be moved. Reading a stream of small frames
+    /// that way would cost one system call each, so if memory is `roomy`, their buffer is sized from the last read and
+    /// filled completely.
     pub fn target(&mut self, memory: &mut dyn Memory, frame_bytes: usize, roomy: bool) -> Piece {
         let granted = self.grant(self.held_bytes(), frame_bytes);
         let is_small = frame_bytes < STREAM_BYTES / 2;

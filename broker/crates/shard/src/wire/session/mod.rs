@@ -33,12 +33,12 @@ pub enum Phase {
     /// The first login is not complete, and only its messages are accepted. Only on a broker with a cluster key.
     Authenticating,
     Open,
-    /// `Effect::Close` was ordered. Received bytes are dropped until `Event::Closed`.
+    /// `Effect::Close` was emitted. Received bytes are dropped until `Event::Closed`.
     Closing,
 }
 
 impl Phase {
-    /// Whether the remote side is still a stranger. Its frames are small, and its time is limited.
+    /// Whether the remote side is still unauthenticated. If so, its frames must be small and its time is limited.
     #[inline]
     pub fn is_before_login(self) -> bool {
         matches!(self, Self::BeforeHello | Self::Authenticating)
@@ -50,7 +50,7 @@ impl Phase {
 pub struct Greeting {
     /// The protocol version of the connection.
     pub version: u16,
-    /// Name of the connection that this one is to replace. 0: none.
+    /// Name of the connection that this one replaces, or 0 for none.
     pub replaces: u64,
 }
 
@@ -59,13 +59,13 @@ pub struct Greeting {
 pub enum Role {
     /// A client, or a connection before its hello.
     Client,
-    /// Inbound link: the remote broker sends messages, this one only answers the handshake.
+    /// Inbound link: the remote broker sends messages, and this broker only answers the handshake.
     Peer { broker: BrokerId, shard: ShardId },
     /// Outbound link: this broker dialed and sends messages.
     Dialed { broker: BrokerId, shard: ShardId },
 }
 
-/// Where the driver reads the connection's bytes to, as ordered last.
+/// Where the driver reads the connection's bytes into, as last requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
     /// Into the shared receive buffer, until paused.
@@ -79,13 +79,13 @@ pub enum Reading {
 /// Why a session does not handle its next frame yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// No reason: it handles frames as they arrive.
+    /// Not waiting. The session handles frames as they arrive.
     No,
     /// The session used up its share of a step. Other sessions come first.
     Turn,
     /// A lane's log has no space.
     Lane(LaneIndex),
-    /// The helper thread inspects the next batch.
+    /// The helper thread is inspecting the next batch.
     Inspection,
     /// The remote side has too many unread replies.
     Sends,
@@ -93,7 +93,7 @@ pub enum Wait {
     Results,
     /// The client exceeds a quota.
     Quota,
-    /// The next request has no room in the share of the client's account.
+    /// The next request does not fit into the share of the client's account.
     Memory,
 }
 
@@ -107,11 +107,12 @@ pub struct Session {
     pub role: Role,
     /// Whether the session counts against the connection limits. Only its [`table`] changes this.
     is_counted: bool,
-    /// The client's subject, and the rights that it has used.
+    /// The client's subject, and the permissions that it has used.
     pub grants: Grants,
     /// Present while a quota limits the client.
     pub meter: Option<Box<Meter>>,
-    /// The quotas have not been looked up for the present client id. A Kafka client sends no hello at which to do that.
+    /// Set if the quotas have not been looked up for the current client id. A Kafka client sends no hello, which is
+    /// when that would normally happen.
     pub is_meter_outdated: bool,
     /// Present if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
@@ -123,7 +124,7 @@ pub struct Session {
     pub incoming: Incoming,
     pub outgoing: Outgoing,
     pub borrowed: Borrowed,
-    /// Counts the connection for its account, once that is known.
+    /// Counts the connection against its account, once the account is known.
     pub place: Option<Charge>,
     /// The client has used a queue, so closing the connection may end leases.
     pub may_hold_leases: bool,
@@ -138,12 +139,12 @@ pub struct Session {
     pub is_dirty: bool,
 }
 
-/// Numbers of the requests that were dispatched and have no reply yet, by class.
+/// Number of requests that were dispatched and have no reply yet, per class.
 #[derive(Debug, Default)]
 pub struct OpenRequests([u32; RequestClass::ALL.len()]);
 
 impl OpenRequests {
-    /// Returns the new number of this class.
+    /// Returns the new count for this class.
     #[inline]
     pub fn add(&mut self, class: RequestClass) -> usize {
         self.0[class as usize] += 1;
@@ -169,7 +170,7 @@ impl OpenRequests {
     }
 }
 
-/// Numbers of refused frames. Too many close the connection.
+/// Counts of refused frames. Too many cause the connection to be closed.
 #[derive(Debug, Default)]
 pub struct BadFrames {
     /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
@@ -177,24 +178,24 @@ pub struct BadFrames {
     pub malformed: u32,
 }
 
-/// The facts about a connection that the operator's list of clients shows.
+/// The connection details that appear in the operator's client list.
 #[derive(Debug, Default)]
 pub struct Usage {
     pub opened_at: Monotonic,
-    /// The client's own words, cut by [`label`].
+    /// As supplied by the client, truncated by [`label`].
     pub name: Box<str>,
     pub software: Box<str>,
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
 
-/// Cuts a text of a client to the length that a session keeps.
+/// Truncates client-supplied text to the length that a session keeps.
 pub fn label(text: &str) -> Box<str> {
     text[..text.floor_char_boundary(CLIENT_LABEL_BYTES_MAX)].into()
 }
 
 impl Session {
-    /// Notes the name that a client gives itself. Without a login, that name chooses its account.
+    /// Records the name that a client gives itself. Without a login, that name determines its account.
     pub fn set_client_id(&mut self, client_id: &str) {
         self.usage.name = label(client_id);
         self.is_meter_outdated = true;
@@ -255,7 +256,8 @@ impl Session {
         self.incoming.held_bytes() > 0 || self.incoming.skip > 0 || self.is_within_kafka_request()
     }
 
-    /// A frame has arrived in full. That excuses no unread reply, or pings could keep them in memory for ever.
+    /// Called when a frame has arrived in full. This does not excuse unread replies, because pings could otherwise keep
+    /// them in memory forever.
     #[inline]
     pub fn on_frame_complete(&mut self) {
         if !self.outgoing.has_sends() {

@@ -1,5 +1,5 @@
-//! Send queue of a connection. Frames written during a step share one buffer and leave with one send. Payloads (stored
-//! entries) go between them without a copy.
+//! A connection's send queue. Frames written during a step share one buffer and go out in one send. Payloads (stored
+//! entries) are interleaved with them without copying.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,8 @@ use corelog_base::io::connection::{Conn, SendQueue};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::SLOT_BYTES_MIN;
 
-/// A longer reply leaves in several sends. Each completed one shows that a slow client makes progress, and frees its share.
+/// A longer reply is split into several sends. Each completed send shows that a slow client is making progress, and
+/// frees its part of the memory.
 const SEND_BYTES_TARGET: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Reserves `len` bytes for a frame. The caller fills them at once.
+    /// Reserves `len` bytes for a frame. The caller must fill them immediately.
     pub fn frame<'m>(&mut self, memory: &'m mut dyn Memory, len: usize) -> &'m mut [u8] {
         if self.slot.is_none() || self.capacity - self.filled < len {
             self.close_slot(memory);
@@ -48,7 +49,7 @@ impl Outgoing {
         }
     }
 
-    /// Adds a payload behind the last frame. Takes over the caller's reference.
+    /// Adds a payload after the last frame. Takes over the caller's reference.
     pub fn payload(&mut self, memory: &mut dyn Memory, piece: Piece) {
         self.cut(memory);
         self.pieces_bytes += piece.len as usize;
@@ -80,7 +81,7 @@ impl Outgoing {
         (self.mark, self.filled, self.capacity, self.is_shared) = (0, 0, 0, false);
     }
 
-    /// Orders everything queued to be sent. Returns the number of bytes, 0 if the queue is empty.
+    /// Submits everything that is queued for sending. Returns the number of bytes, or 0 if the queue is empty.
     pub fn flush(
         &mut self,
         memory: &mut dyn Memory,
@@ -107,7 +108,7 @@ impl Outgoing {
         bytes
     }
 
-    /// The oldest send is complete.
+    /// Called when the oldest send completes.
     pub fn sent(&mut self) {
         let bytes = self.sends.pop_front().expect("a send was in flight");
         self.unsent_bytes -= bytes;
@@ -118,7 +119,7 @@ impl Outgoing {
         self.unsent_bytes + self.pieces_bytes + (self.filled - self.mark)
     }
 
-    /// Sends that are not complete. Each holds at least one slot, however few its bytes are.
+    /// Number of incomplete sends. Each holds at least one slot, however small it is.
     pub fn send_count(&self) -> usize {
         self.sends.len()
     }

@@ -1,6 +1,6 @@
 //! All sessions of a shard, by the driver's connection index, with the number of clients for each IP address.
 //!
-//! [`Sessions`] orders the reads, sends and closes of their sockets. It never decides on a request.
+//! [`Sessions`] issues the reads, sends and closes on their sockets. It never makes decisions about requests.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +60,8 @@ impl Sessions {
         self.slots[at] = Some(Box::new(session));
     }
 
-    /// Counts a session against the connection limits from now on. With a cluster key that begins at its login, so that
-    /// strangers cannot take the places of users.
+    /// Counts a session against the connection limits from now on. With a cluster key, this starts at login, so that
+    /// unauthenticated clients cannot take users' connection slots.
     pub(in crate::wire) fn count_as_client(&mut self, conn: Conn) {
         let Some(session) = self.get_mut(conn).filter(|session| !session.is_counted) else {
             return;
@@ -82,7 +82,7 @@ impl Sessions {
         Some(session)
     }
 
-    /// Marks a session as that of another broker, so that the client limits do not apply to it.
+    /// Marks a session as belonging to another broker, so that the client limits do not apply to it.
     pub(in crate::wire) fn set_role(&mut self, conn: Conn, role: Role) {
         let Some(session) = self.get_mut(conn) else { return };
         session.role = role;
@@ -156,8 +156,8 @@ impl Sessions {
         cx.effects.push(Effect::Receive { conn, target });
     }
 
-    /// Returns the send queue of a connection for one more frame, which leaves at the end of the step. `None` if the
-    /// connection is closing.
+    /// Returns the send queue of a connection for one more frame, which is sent at the end of the step. Returns `None`
+    /// if the connection is closing.
     #[inline]
     pub(in crate::wire) fn outgoing(
         &mut self,
@@ -253,7 +253,7 @@ impl Sessions {
         self.ready.demand()
     }
 
-    /// Takes the connection whose turn it is.
+    /// Takes the next connection to be served.
     pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
         self.ready.begin(cx, |conn| find(&self.slots, *conn).map(Session::paying_account))
     }
@@ -272,10 +272,10 @@ impl Sessions {
         }
     }
 
-    /// Orders the connection to be closed. The session and its buffers stay until `Event::Closed`.
+    /// Requests that the connection be closed. The session and its buffers stay until `Event::Closed`.
     pub fn close(&mut self, cx: &mut Cx<'_>, conn: Conn, after_sends: bool) {
         let Some(session) = self.answerable(conn) else { return };
-        // Replies written in this step leave before the close.
+        // Replies written in this step are sent before the close.
         let bytes = session.outgoing.flush(cx.memory, cx.effects, conn);
         session.phase = Phase::Closing;
         session.wait = Wait::No;
@@ -333,7 +333,7 @@ impl Sessions {
             }
             stays
         });
-        // Closing a connection may have watched new ones.
+        // Closing a connection may have added new ones to the watch list.
         watched.append(&mut self.watched);
         self.watched = watched;
     }

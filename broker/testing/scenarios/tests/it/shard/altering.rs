@@ -1,4 +1,4 @@
-//! Changes of a topic's retention and partition count while the broker runs.
+//! Tests changing a topic's retention and partition count while the broker is running.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -172,7 +172,7 @@ fn partitions_are_not_added_while_a_queue_is_ordered_by_key() {
     world.crash_and_restart(2);
     let client = world.client(0);
     assert!(key_refusal(&mut world, client, grow_to(3)).is_some());
-    // The first request loads the queue, and may be refused meanwhile.
+    // The first request loads the queue, and may be refused while it loads.
     world.call(client, 1, &QueueDelete { partition, queue: queue.clone(), forget: false });
     world.pass(Nanos::from_secs(1));
     world.call(client, 1, &QueueDelete { partition, queue, forget: false });

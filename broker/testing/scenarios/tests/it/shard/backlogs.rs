@@ -30,17 +30,17 @@ enum Protocol {
     Kafka,
 }
 
-/// A restarted broker with the default memory, whose topic has a record in each batch.
+/// A restarted broker with the default memory budget, whose topic has one record per batch.
 struct Backlog {
     world: World,
     partitions: Vec<PartitionId>,
     ends: Vec<u64>,
-    /// Stored bytes for each record, without the indexes.
+    /// Stored bytes per record, excluding indexes.
     record_bytes: u64,
     bucket_bytes: Rc<Cell<u64>>,
 }
 
-/// Has the default limits of its protocol.
+/// A consumer with its protocol's default limits.
 struct Consumer {
     protocol: Protocol,
     client: Client,
@@ -59,12 +59,12 @@ struct Position {
 #[derive(Debug)]
 struct Cost {
     fetches: u64,
-    /// Bytes from the disk and the bucket, in percent of the stored bytes that the consumers have got.
+    /// Bytes read from the disk and the bucket, as a percentage of the stored bytes that the consumers received.
     read_percent: u64,
 }
 
 impl Backlog {
-    /// `layout` has the partition's index for each record.
+    /// `layout` gives the partition index of each record.
     fn new(
         shards: u16,
         count: u32,
@@ -130,7 +130,7 @@ impl Backlog {
         self.disk_bytes() + self.bucket_bytes.get()
     }
 
-    /// A consumer of all partitions that has read so many percent of each.
+    /// Creates a consumer of all partitions that has already read `percent` percent of each.
     fn consumer(&mut self, protocol: Protocol, percent: u64) -> Consumer {
         let client = match protocol {
             Native => self.world.client(0),
@@ -205,7 +205,8 @@ impl Backlog {
         panic!("no reply");
     }
 
-    /// Returns the number of records. As in Java's consumer, the partitions that have got some move to the end.
+    /// Fetches once and returns the number of records. As in the Java consumer, partitions that returned records move
+    /// to the end.
     fn fetch(&mut self, consumer: &mut Consumer) -> u64 {
         let found = self.call(consumer);
         let mut served = Vec::new();
@@ -219,7 +220,8 @@ impl Backlog {
         found.iter().map(|offsets| offsets.len() as u64).sum()
     }
 
-    /// Lets the consumers read to the end. Each is away for `distance` after a fetch, and for `work` after each record.
+    /// Runs the consumers to the end of the log. Each is delayed by `distance` after every fetch, and by `work` after
+    /// every record.
     fn catch_up(&mut self, mut consumers: Vec<Consumer>, distance: Nanos, work: Nanos) -> Cost {
         let read_before = self.read_bytes();
         let mut fetches = 0;
@@ -239,7 +241,7 @@ impl Backlog {
             consumers.retain(|consumer| consumer.positions.iter().any(is_behind));
         }
 
-        // Later consumers shall find nothing of this in memory.
+        // Later consumers must not find any of this data in memory.
         self.world.pass(Nanos::from_secs(5));
         let read_percent =
             (100 * (self.read_bytes() - read_before)).div_ceil(records * self.record_bytes);

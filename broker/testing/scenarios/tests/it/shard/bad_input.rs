@@ -18,7 +18,7 @@ use super::conversation::forged;
 use super::data::{fetch_of, records};
 use super::world::{Client, World, batch, codes, frame, produce};
 
-/// Changes a batch, and corrects its checksum.
+/// Modifies a batch and corrects its checksum.
 fn forged_batch(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
     change(&mut bytes);
     seal_body(&mut bytes);
@@ -326,7 +326,7 @@ fn fetch_of_4_gib_is_clamped_and_fetch_of_too_many_partitions_is_refused() {
     assert_eq!(records(&world.take_one(client)).len(), FETCH_PARTITIONS_MAX);
     world.ask(client, 4, &greedy(FETCH_PARTITIONS_MAX + 1));
     assert_eq!(codes(&world.take(client)), [(4, ErrorCode::Malformed)]);
-    // A million partitions exceed the frame limit: refused by the header alone.
+    // A million partitions exceed the frame limit, so the request is refused based on its header alone.
     world.ask(client, 5, &greedy(1_000_000));
     assert_eq!(codes(&world.take(client)), [(5, ErrorCode::FrameTooLarge)]);
     assert!(world.is_closed(client));

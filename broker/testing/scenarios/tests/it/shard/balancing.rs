@@ -1,4 +1,4 @@
-//! Load of lane leaders: measured, reported, and balanced automatically.
+//! Tests that the load on lane leaders is measured, reported, and balanced automatically.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::LOAD_NOISE;

@@ -1,4 +1,4 @@
-//! The rules for batches in both protocols: the shapes that Kafka's clients send, retries, append times and sizes.
+//! Tests the batch rules in both protocols: the formats that Kafka clients send, retries, append times and sizes.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BODY_BYTES_HARD;
@@ -47,7 +47,7 @@ fn create(world: &mut World, configs: &[(&str, &str)]) -> PartitionId {
     created(&world.call(client, 1, &creation(1, configs))).places[0].partition
 }
 
-/// Sends a batch to a partition of "t" through shard 0, as a Kafka client with a connection of its own.
+/// Sends a batch to a partition of "t" through shard 0, as a Kafka client on a new connection.
 fn send_kafka(world: &mut World, index: usize, batch: &[u8]) -> Client {
     let length = (batch.len() as u32 + 5).to_be_bytes();
     let records = [&[0; 8][..], &length, &[0xff; 4], &[2], batch].concat();
@@ -239,7 +239,7 @@ fn batches_that_wait_for_a_busy_lane_or_are_forwarded_are_decompressed_once() {
     let packed = pack_batch(Compression::Lz4, batch_at(&[1, 2]));
     world.is_disk_held = true;
     let mut clients = Vec::new();
-    // Behind a small batch, the large ones would leave room in the lane.
+    // If they followed a small batch, the large ones would not fill the lane.
     for batch in [batch_of_len(600_000), packed] {
         for index in 0..8 * places.len() {
             clients.push(send_kafka(&mut world, index % places.len(), &batch));
@@ -274,7 +274,7 @@ fn rebuilt_retry_of_a_kafka_client_is_a_duplicate_also_after_a_restart() {
 
 #[test]
 fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
-    // The table has room for 39 producers.
+    // The table holds 39 producers.
     let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
     let partition = create(&mut world, &[]);
     let is_reported = |world: &mut World| {
@@ -367,7 +367,7 @@ fn timestamp_outside_the_topics_limits_is_refused_in_both_protocols() {
 
 #[test]
 fn record_above_the_decompressed_limit_is_refused_in_both_protocols() {
-    // The length of the record takes two bytes, and does not count.
+    // The record's length field takes two bytes, which do not count.
     let with_record = |bytes| batch_of_len(BATCH_HEADER_BYTES + 2 + bytes);
     let mut world = World::new(1);
     let partition = create(&mut world, &[("max.decompressed.message.bytes", "1000")]);
@@ -391,7 +391,7 @@ fn first_job(partition: PartitionId) -> QueueFetch {
     QueueFetch { partition, queue: "q".into(), records_max: 1, ..QueueFetch::default() }
 }
 
-/// The first record of a new queue.
+/// Leases the first record from a new queue.
 fn lease(world: &mut World, partition: PartitionId) -> QueueRecord {
     let client = world.client(0);
     world.call(client, 1, &new_queue(partition));

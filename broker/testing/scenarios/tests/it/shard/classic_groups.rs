@@ -1,4 +1,5 @@
-//! Groups with Kafka's classic protocol, from the bytes of the requests to the commit: what the rules alone cannot show.
+//! Tests Kafka's classic group protocol from the request bytes to the commit, which the tests of the rules alone cannot
+//! cover.
 
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::{KafkaEndpoint, NodeLayout};
@@ -37,7 +38,7 @@ fn prepare(layout: NodeLayout) -> World {
     world
 }
 
-/// A request on a connection of its own.
+/// A request on its own connection.
 struct Call<R> {
     client: Client,
     version: i16,
@@ -51,7 +52,7 @@ impl<R: Api> Call<R> {
         Self { client, version, request: std::marker::PhantomData }
     }
 
-    /// `None` while the request has no response.
+    /// Returns `None` until the response arrives.
     fn response(&self, world: &mut World) -> Option<R::Response> {
         let bytes = world.take_bytes(self.client);
         let (_, response) = decode_response::<R>(bytes.get(4..)?, self.version).unwrap();

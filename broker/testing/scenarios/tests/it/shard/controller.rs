@@ -154,7 +154,7 @@ fn change_with_a_lost_metadata_leader_has_an_unknown_outcome() {
     let mut cluster = begun();
     let (first, broker) = (cluster.metadata_leader().unwrap(), follower(&cluster));
     let other = (0..3).find(|&at| at != first && at != broker).unwrap();
-    // The metadata leader receives the change, but can neither commit it nor reply.
+    // The metadata leader receives the change, but can neither commit it nor respond.
     cluster.cut(first, other);
     let client = cluster.world(broker).client(0);
     cluster.world(first).is_disk_held = true;

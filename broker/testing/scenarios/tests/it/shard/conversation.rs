@@ -1,4 +1,4 @@
-//! Hello, framing, invalid input before hello, and limits of connections.
+//! Hello, framing, invalid input before hello, and connection limits.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
@@ -11,7 +11,7 @@ use corelog_protocol::message::{Hello, HelloReply, Status, TopicDescribe, TopicL
 
 use super::world::{CLUSTER, INCARNATION, World, batch, codes, frame, produce};
 
-/// Changes a frame header, and corrects its checksum.
+/// Modifies a frame header and corrects its checksum.
 pub fn forged(mut bytes: Vec<u8>, change: impl Fn(&mut [u8])) -> Vec<u8> {
     change(&mut bytes);
     let crc = corelog_protocol::checksum::crc32c(&bytes[..28]);

@@ -1,5 +1,5 @@
-//! Copies of a cluster's disks that run beside it. The driver refuses them at the start, unless the operator says that
-//! the broker has moved. Here the operator has said so wrongly.
+//! Tests copies of a cluster's disks that run alongside the original. The driver refuses such copies at startup unless
+//! the operator declares that the broker has moved, which the operator does here by mistake.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
@@ -12,7 +12,7 @@ use super::world::{batch, produce};
 
 const BROKERS: usize = 3;
 
-/// Long enough for a copy to give up, also if it alternates between two addresses.
+/// Long enough for a copy to give up, even if it alternates between two addresses.
 const DRILL_SECONDS: u64 = 24;
 
 struct Live {
@@ -29,7 +29,7 @@ impl Live {
         Self { cluster, topic }
     }
 
-    /// Writes to each partition, at the leader that it had before any copy.
+    /// Writes to each partition, at the broker that led it before any copy was made.
     fn write(&mut self) -> Result<(), String> {
         for place in &self.topic.places {
             let broker = place.broker.0 as usize - 1;
@@ -48,7 +48,7 @@ impl Live {
         Ok(())
     }
 
-    /// Checks that the metadata of each running original has the originals.
+    /// Checks that each running original broker still has the original brokers' addresses in its metadata.
     fn check_members(&self) -> Result<(), String> {
         for at in (0..BROKERS).filter(|at| self.cluster.brokers[*at].is_alive) {
             for member in 0..BROKERS {
@@ -101,7 +101,7 @@ fn drill(seed: u64) -> Result<(), String> {
         return Err("the copies have broken a link between originals".into());
     }
 
-    // A later restart of an original is no chance for its copy either.
+    // Restarting an original later does not let its copy take over either.
     for &broker in &copied {
         live.cluster.kill(broker);
         live.cluster.pass(Nanos::from_secs(3));

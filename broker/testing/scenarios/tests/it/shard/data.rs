@@ -149,7 +149,7 @@ fn records_are_invisible_until_they_are_committed() {
 fn commit_lingers_unless_a_producer_or_consumer_waits() {
     let (mut world, client, partitions) = world_with_topic(1);
     let reader = world.client(0);
-    // Idle lanes write one more commit, which attests that all data is durable.
+    // Idle lanes write one more write group, which proves that all data is durable.
     world.pass(Nanos::from_secs(1));
     let commits = world.commits(0);
     let in_memory = |n| produce(partitions[0], Durability::LeaderMemory, n, &batch("soon", 1));

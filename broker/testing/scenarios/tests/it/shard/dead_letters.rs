@@ -1,4 +1,5 @@
-//! Dead-letter topics that cannot take the letters: known when the queue is configured, or only later.
+//! Tests dead-letter topics that cannot accept the dead letters, whether that is known when the queue is configured or
+//! only later.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -52,7 +53,7 @@ impl Scene {
                 QueueConfigure { partition, queue, settings, replace, ..QueueConfigure::default() };
             let reply = self.world.call(self.client, 1, &request);
             if reply.kind == FrameKind::Error {
-                // As a client does, which leaves the later partitions alone.
+                // Stop at the first error and skip the remaining partitions, as a client does.
                 errors.push(reply.error().code);
                 break;
             }
@@ -73,7 +74,7 @@ impl Scene {
         }
     }
 
-    /// Waits, then compares the number of jobs that still wait for their dead letter. The other jobs must have one.
+    /// Waits, then checks how many jobs are still waiting for their dead letter. The other jobs must have one.
     fn assert_waiting(&mut self, dead_letter_topic: &str, expected: u64) {
         self.world.pass(Nanos::from_secs(10));
         let (mut rejecting, mut letters) = (0, 0);
@@ -159,7 +160,7 @@ fn topic_created_after_the_queue_is_not_grown_and_its_job_waits_through_a_restar
     scene.world.crash_and_restart(1);
     scene.client = scene.world.client(0);
     scene.alter_topic("users", |changes| changes.partitions = Some(2));
-    // A request loads the queues of its partition again, and may be refused meanwhile.
+    // A request reloads its partition's queues, and may be refused while they load.
     for &partition in &scene.partitions {
         scene.world.call(scene.client, 1, &QueueDescribe { partition, ..Default::default() });
     }
@@ -179,7 +180,7 @@ fn existing_queue_reaches_a_new_partition_that_its_dead_letter_topic_cannot_serv
     let mut world = World::with(1, |config| config.log.lanes_per_shard = 4);
     let client = world.client(0);
     let first = world.create_topic(client, "orders", 1).places[0].partition;
-    // New partitions go round the lanes, so the dead-letter topic gets the lane of the first partition.
+    // New partitions are assigned to lanes round-robin, so the dead-letter topic gets the first partition's lane.
     world.create_topic(client, "filler", 3);
     world.create_topic(client, "failed", 1);
     let create = |partition| {

@@ -1,4 +1,4 @@
-//! Backlogs of delayed jobs: the bytes that a queue reads for them, and the bound of its index.
+//! Tests backlogs of delayed jobs: how many bytes a queue reads for them, and the size limit of its index.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ struct Backlog {
     jobs: usize,
     job_bytes: usize,
     jobs_per_batch: usize,
-    /// The jobs are due at random within this time.
+    /// The jobs' due times are spread randomly over this span.
     span_ms: u64,
     window_bytes: u32,
     segment_bytes: u64,
@@ -163,7 +163,7 @@ impl Scene {
         StatusReply::decode(&reply.control).unwrap().total(name).unwrap()
     }
 
-    /// Bytes from the disk since the last start, with the pages of the log's index.
+    /// Bytes read from disk since the last startup, including the log's index pages.
     fn read_bytes(&mut self) -> usize {
         self.counter("log_reads_cold_bytes") as usize
     }
@@ -174,7 +174,7 @@ impl Scene {
     }
 }
 
-/// Delivers a backlog. Returns the bytes that were read for each byte of a job.
+/// Delivers a backlog. Returns the bytes read per byte of job data.
 fn reads_per_job(backlog: Backlog, restarts: u64) -> f64 {
     let mut scene = Scene::new(backlog);
     let mut read_bytes = 0;
@@ -217,7 +217,7 @@ fn job_is_read_without_the_rest_of_its_batch() {
     assert!(reads_per_job(backlog, 0) <= 3.0);
 }
 
-/// The helper thread opens such a batch, in several excerpts.
+/// The helper thread unpacks such a batch in several excerpts.
 #[test]
 fn tiny_job_of_a_costly_batch_costs_about_one_block() {
     let backlog = Backlog {
@@ -316,7 +316,7 @@ fn empty_queue(settings: QueueSettings) -> Scene {
     let (client, partitions) = world.orders(1);
     let (partition, settings) = (partitions[0], Some(settings));
     let queue = QueueConfigure { partition, queue: "q".into(), settings, ..Default::default() };
-    // A queue with order by key needs a change of the topic's metadata first, so the request is sent twice.
+    // A queue that is ordered by key first needs a topic metadata change, so the request is sent twice.
     world.call(client, 1, &queue);
     world.pass(Nanos::from_secs(1));
     assert_eq!(world.call(client, 1, &queue).kind, FrameKind::QueueDescribeReply);
@@ -340,7 +340,7 @@ impl Scene {
         }
     }
 
-    /// The offsets of the next jobs that come within half a minute.
+    /// The offsets of the next jobs that arrive within half a minute.
     fn next_offsets(&mut self) -> Vec<u64> {
         for _ in 0..30 {
             let jobs = self.fetch(Vec::new()).records;

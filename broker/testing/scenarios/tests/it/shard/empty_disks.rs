@@ -1,4 +1,5 @@
-//! Brokers start with empty disks under numbers that the cluster knows. They copy their data with no command, or wait.
+//! Brokers start with empty disks under ids that the cluster already knows. They either copy their data automatically,
+//! or wait.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,7 +16,7 @@ use corelog_sim::cluster::{Backup, Cluster, address, number};
 use super::leadership_transfer::Story;
 use super::members::ids;
 
-/// More than an admission and the copy of a few records take.
+/// Longer than it takes to admit a broker and copy a few records.
 const ADMISSION: Nanos = Nanos::from_secs(9);
 
 impl Story {
@@ -26,7 +27,7 @@ impl Story {
         story
     }
 
-    /// Kills the broker and starts it with an empty disk. Returns the former one.
+    /// Kills the broker and restarts it with an empty disk. Returns the previous disk.
     fn empty_disk_of(&mut self, broker: usize) -> Backup {
         self.cluster.kill(broker);
         let former = self.cluster.back_up(broker);
@@ -39,13 +40,13 @@ impl Story {
         self.cluster.restart_with(broker, disk);
     }
 
-    /// Whether the broker has metadata with the registration of its process.
+    /// Whether the broker's metadata contains the registration of its current process.
     fn is_registered(&self, broker: usize) -> bool {
         let shard = self.cluster.shard(broker);
         shard.config().is_view_caught_up(shard.view())
     }
 
-    /// The brokers that wait with empty disks, as the health of this broker sees them.
+    /// The brokers that are waiting with empty disks, according to the health checks on broker `asked`.
     fn waiting(&self, asked: usize) -> Vec<(BrokerId, AdmissionWait)> {
         self.cluster.shard(asked).waiting_claims(self.cluster.now())
     }
@@ -102,7 +103,7 @@ fn retired_disk_is_rejected_although_its_successor_is_down() {
     assert_eq!(story.cluster.links_up(2, 0), 0);
 }
 
-/// Three brokers. The next process that joins has the number of the third, at an address of its own.
+/// Three brokers. The next process to join has the third broker's id, but a different address.
 fn awaiting_a_twin() -> Story {
     let cluster = Cluster::with(&[1, 1, 1], |config| {
         if config.broker == number(3) {
@@ -114,8 +115,8 @@ fn awaiting_a_twin() -> Story {
     Story::with_records(cluster, 3)
 }
 
-/// Starts an empty disk under the number of the running broker 3, which is killed after `overlap`. Returns whether the
-/// empty disk takes its place.
+/// Starts an empty disk under the id of the running broker 3, which is killed after `overlap`. Returns whether the
+/// empty disk replaces it.
 fn twin_takes_over(overlap: Nanos) -> bool {
     let mut story = awaiting_a_twin();
     let twin = story.cluster.join(&[0, 1]);
@@ -175,8 +176,8 @@ fn empty_majority_waits_and_does_not_start_afresh() {
     assert_eq!(story.waiting(0), waiting);
     assert_eq!(story.cluster.metadata_leader(), None);
 
-    // One former disk makes a quorum, and the other broker then copies its data.
-    // It must accept that disk, although it has met an empty one under the same number.
+    // One of the previous disks is enough for a quorum, and the other broker then copies its data. That disk must be
+    // accepted, even though an empty one has been seen under the same id.
     story.cluster.cut(0, 2);
     story.put_back(1, &former);
     story.cluster.pass(Nanos::from_secs(12));
@@ -206,7 +207,7 @@ fn empty_founders_do_not_start_afresh_beside_a_broker_that_they_do_not_list() {
     }
 }
 
-/// A cluster whose brokers wait before they found one, as real ones do.
+/// A cluster whose brokers wait before founding it, as real brokers do.
 fn founded_with_delay(brokers: usize) -> Story {
     let mut cluster =
         Cluster::with(&vec![1; brokers], |config| config.founding_delay = FOUNDING_DELAY);
@@ -223,7 +224,7 @@ fn empty_first_broker_that_lists_only_itself_joins_the_later_ones() {
     story.empty_disk_of(0);
     story.cluster.pass(ADMISSION);
 
-    // Its lanes have one copy, so it waits for the operator.
+    // Its lanes have a single replica, so it waits for the operator.
     assert!(!story.is_registered(0));
     assert_eq!(story.waiting(1), [(number(0), AdmissionWait::NoLaneQuorum)]);
 }
@@ -353,7 +354,7 @@ fn operator_gives_up_two_lost_replicas_of_a_lane_and_the_third_keeps_its_records
     story.check();
 }
 
-/// Only the brokers with new disks can tell the returning one about them.
+/// The returning broker can learn about the new disks only from the brokers that have them.
 #[test]
 fn broker_that_missed_an_admission_follows_the_new_disk() {
     let mut story =
@@ -363,7 +364,7 @@ fn broker_that_missed_an_admission_follows_the_new_disk() {
     story.cluster.pass(ADMISSION);
     assert!(story.is_registered(4));
 
-    // Every quorum now has brokers 1 and 5.
+    // Every quorum now includes brokers 1 and 5.
     story.cluster.kill(1);
     story.cluster.kill(2);
     story.cluster.cut(0, 3);
@@ -373,7 +374,7 @@ fn broker_that_missed_an_admission_follows_the_new_disk() {
     assert!(story.is_registered(0));
 }
 
-/// As the pods of a StatefulSet: all have the same list, and none is told to join.
+/// Like the pods of a StatefulSet: all brokers have the same list, and none is configured to join.
 fn lists_five_from_the_fourth_on(config: &mut ShardConfig) {
     if config.broker > number(2) {
         config.cluster_brokers = (0..5).map(|at| (number(at), Some(address(at)))).collect();

@@ -1,4 +1,4 @@
-//! Kafka's fetch sessions, and the watches below them.
+//! Tests Kafka fetch sessions, and the watches that they are built on.
 
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
@@ -114,7 +114,7 @@ fn partitions_take_turns_in_full_responses_also_one_that_was_quiet() {
     world.commit(producer, partitions[0], &batch("x", 1));
     world.commit(producer, partitions[1], &batch("x", 1));
 
-    // The positions never advance, so each partition with a record has a backlog for ever.
+    // The positions never advance, so each partition with a record has a backlog forever.
     let mut served = |world: &mut World| {
         consumer.ask(world, &[]);
         let contents = contents(&consumer.take(world).unwrap());
@@ -196,7 +196,7 @@ fn waiting_session_learns_that_its_leader_has_stepped_down() {
     assert_eq!(contents(&response), [(index, Err(KafkaError::NOT_LEADER_OR_FOLLOWER))]);
 }
 
-/// A sixteenth of the default budget, so the loads below stand for sixteen times as much.
+/// A sixteenth of the default budget, so the workloads below represent sixteen times their size.
 fn small_world() -> World {
     World::with(1, |config| config.memory_bytes = 16 << 20)
 }
@@ -232,7 +232,7 @@ fn session_whose_watches_find_no_room_waits_in_a_long_poll() {
     let (producer, partitions) = world.orders(1_000);
     let mut consumer = Consumer::of_all(&mut world, 1_000);
     while world.counter(0, "watch_resets") == 0 {
-        // The request of a busy account would wait in a buffer, and leave that room to the consumer afterwards.
+        // A busy account's request would wait in a buffer, whose space would then become available to the consumer.
         world.pass(Nanos::from_millis(10));
         let hoarder = world.client(0);
         world.call(hoarder, 1, &watch(&partitions, 0, 0));

@@ -104,7 +104,7 @@ fn follower_serves_committed_records_only_to_readers_that_accept_any_replica() {
     assert_eq!(cluster.counter(0, 0, "follower_reads"), 0);
 }
 
-/// Holds the leader's disk and disconnects one follower, so that only the other follower has flushed the record.
+/// Holds the leader's disk and disconnects one follower, so that only the other follower has fsynced the record.
 #[test]
 fn follower_serves_a_record_only_after_its_commit() {
     let (mut cluster, partition) = begun();
@@ -275,7 +275,7 @@ fn corrupt_entry_on_a_follower_redirects_the_reader_and_is_repaired() {
     for value in 0..120 {
         commit(&mut cluster, 0, partition, &format!("{value} {}", "x".repeat(20_000)));
     }
-    // The entry is no longer in the tail cache, so the read meets the damage.
+    // The entry is no longer in the tail cache, so the read hits the damage.
     assert!(cluster.world(2).corrupt(b"a record of which a byte will rot") > 0);
     let first = read(&mut cluster, 2, (partition, 0));
     assert_eq!(first, Err(ErrorCode::NotLeader));

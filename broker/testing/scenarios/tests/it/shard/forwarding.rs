@@ -1,4 +1,4 @@
-//! Requests at the wrong shard: forwarded, answered and counted.
+//! Tests that requests sent to the wrong shard are forwarded, served and counted.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -101,7 +101,7 @@ fn long_poll_across_shards_is_woken_by_any_shard_and_leaves_no_state() {
     let wanted: Vec<_> = topic.places.iter().map(|place| (place.partition, 0)).collect();
     for woken_by in [2, 0, 1] {
         let reader = world.client(0);
-        // The first round leaves a record in partition 2, so later rounds wait there at offset 1.
+        // The first iteration leaves a record in partition 2, so later iterations wait there at offset 1.
         let wanted: Vec<_> = match woken_by {
             2 => wanted.clone(),
             _ => vec![(topic.places[woken_by].partition, 0), (topic.places[2].partition, 1)],

@@ -51,7 +51,7 @@ fn brokers_set_up_to_found_a_cluster_with_a_former_single_broker_join_it() {
     let (mut story, settings) = alone();
     story.cluster.kill(0);
     settings.set(lists_three);
-    // The two new brokers are a majority of three, but wait for the answer of the first one.
+    // The two new brokers are a majority of three, but wait for the first broker's response.
     story.cluster.join(&[0]);
     story.cluster.join(&[0]);
     story.cluster.pass(Nanos::from_secs(5));

@@ -81,7 +81,7 @@ fn full_follower_learns_the_committed_lsn_while_entries_wait_for_room() {
     });
 }
 
-/// `meanwhile` gets the index of the full follower, before the retention is lowered.
+/// `meanwhile` is called with the index of the full follower, before the retention is lowered.
 fn check_full_follower_is_freed(meanwhile: impl FnOnce(&mut Cluster, usize)) {
     let (mut cluster, partitions) = begun_with(None, 0);
     let kept = cluster.create_topic("kept", 6, None, Nanos::from_secs(1));

@@ -56,7 +56,8 @@ impl Member {
         self.heartbeat.owned.as_ref().is_some_and(|owned| !owned.is_empty())
     }
 
-    /// Sends heartbeats as told until the member owns the partition. Returns the virtual time that this took, ms.
+    /// Sends heartbeats at the requested interval until the member owns the partition. Returns the elapsed virtual time
+    /// in ms.
     fn take_over(&mut self, world: &mut World) -> u32 {
         let mut waited_ms = 0;
         while !self.owns() {
@@ -180,7 +181,7 @@ fn static_member_takes_over_at_once_and_its_predecessor_cannot_take_the_instance
     rejoined.heartbeat.previous_member = "a".into();
     assert_eq!(rejoined.beat(&mut world), Err(ErrorCode::FencedInstance));
 
-    // The partition waits for the restart of a static member that was killed.
+    // The partition stays reserved until the killed static member restarts.
     world.hang_up(new.client);
     world.pass(Nanos::from_secs(10));
     assert!(!Member::joined(&mut world, 0, "d").owns());

@@ -1,4 +1,4 @@
-//! Changes of the number of replicas, moves between disks, and a cluster of the largest size.
+//! Tests replication factor changes, moves between disks, and a cluster of the maximum size.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,12 +24,12 @@ use super::leadership_transfer::Story;
 use super::world::{batch, produce};
 
 impl Story {
-    /// Three brokers, and lanes with one copy.
+    /// Three brokers with single-replica lanes.
     fn with_single_copies() -> Self {
         Self::with(Cluster::with(&[1; 3], |config| config.replicas_default = 1), 3)
     }
 
-    /// Begins to give a lane three replicas, and kills its only broker before that has reopened the log.
+    /// Starts growing a lane to three replicas, and kills its only broker before that broker has reopened the log.
     fn kill_in_reassignment(&mut self, lane: LaneId, only: usize) {
         self.cluster.world(only).held_lane = Some(lane);
         self.cluster.world(only).is_disk_held = true;
@@ -55,7 +55,7 @@ impl Story {
         status
     }
 
-    /// Carries out a plan as the client does. Returns the number of operations that it has begun.
+    /// Executes a plan as the client does. Returns the number of operations started.
     fn carry_out(
         &mut self,
         plan: impl Fn(&ClusterStatusReply) -> Result<Vec<Operation>, NoPlan>,
@@ -128,7 +128,7 @@ fn only_copy_with_a_corrupt_entry_is_not_truncated_by_a_reassignment() {
     assert!(is_kept, "the record behind the corrupt one is gone");
 }
 
-/// The broker restarts without contact, and has its metadata from before a reassignment.
+/// The broker restarts without contact to the cluster, and with metadata from before a reassignment.
 #[test]
 fn restarted_broker_opens_no_lane_by_metadata_that_it_had_left_behind() {
     let mut story = Story::with_single_copies();
@@ -231,7 +231,7 @@ fn largest_cluster_goes_through_a_failure_and_a_balance() {
     });
     cluster.timer_slack = Nanos::from_millis(10);
     let mut story = Story::with(cluster, 480);
-    // All partitions that one account may have.
+    // The maximum number of partitions for one account.
     let mut left = Resource::Partitions.ceiling(480) as u32 - 480;
     for number in 0..left.div_ceil(1_000) {
         story.cluster.create_topic(

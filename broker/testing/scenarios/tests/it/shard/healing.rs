@@ -22,7 +22,7 @@ fn heals(config: &mut ShardConfig) {
 }
 
 impl Story {
-    /// Brokers that heal, and a partition in each lane.
+    /// Brokers with self-healing enabled, and a partition in each lane.
     fn healing(brokers: usize) -> Self {
         Self::with(Cluster::with(&vec![1; brokers], heals), 2 * brokers as u32)
     }
@@ -40,7 +40,7 @@ impl Story {
         lanes.iter().filter(|lane| lane.replica(number(broker)).is_some()).count()
     }
 
-    /// Lets so many seconds pass, with some load, and with reports of the brokers' disks.
+    /// Advances time by `seconds`, with some load and with disk reports from the brokers.
     fn live(&mut self, seconds: u64) {
         for _ in 0..seconds {
             for member in self.cluster.brokers.iter_mut().filter(|member| member.is_alive) {
@@ -67,7 +67,8 @@ impl Story {
         panic!("not healed: {:?}", self.controller_status());
     }
 
-    /// Kills a broker after its records have reached the others: `load` asks only for the leader's memory.
+    /// Kills a broker once its records have reached the others. The wait is needed because `load` asks only for
+    /// acknowledgment from the leader's memory.
     fn lose(&mut self, broker: usize) {
         self.cluster.pass(Nanos::from_millis(200));
         self.cluster.kill(broker);
@@ -156,7 +157,7 @@ fn new_controller_does_not_take_an_earlier_death_for_a_part_of_a_mass_failure() 
     story.lose((controller + 1) % 5);
     story.live(2 * REPLACE_AFTER_SECONDS);
 
-    // The resumption accepts the first death, but only in the memory of the controller that dies next.
+    // Resuming accepts the first broker's death, but only in the memory of the controller, which dies next.
     story.cluster.withhold(|said| said.kind == FrameKind::PeerLane);
     story.operate(Operation::PauseHealing { is_paused: false });
     story.cluster.kill(controller);

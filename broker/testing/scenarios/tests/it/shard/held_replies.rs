@@ -1,4 +1,4 @@
-//! Requests of groups and queues whose replies wait for a commit that does not come.
+//! Tests group and queue requests whose replies wait for a commit that never happens.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -13,7 +13,7 @@ use corelog_sim::scene::{Client, World, batch, codes};
 
 const MOMENT: Nanos = Nanos::from_millis(10);
 
-/// Creates a topic with one job, its queue "q", and the topic of the groups. Returns a client of the job's shard.
+/// Creates a topic with one job, its queue "q", and the groups topic. Returns a client of the job's shard.
 fn prepare(world: &mut World) -> (Client, PartitionId) {
     let admin = world.client(0);
     let place = world.create_topic(admin, "orders", 1).places.remove(0);

@@ -1,4 +1,4 @@
-//! Invariant I6: a retried batch of a producer is not appended again.
+//! Invariant I6: a producer's retried batch is not appended again.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::COMMIT_LINGER_NS;

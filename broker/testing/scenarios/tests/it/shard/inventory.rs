@@ -1,4 +1,4 @@
-//! The inventory for the health and the metrics, on a shard with many partitions.
+//! Tests the inventory for health checks and metrics, on a shard with many partitions.
 
 use corelog_health::observation::Depth;
 use corelog_protocol::message::{Space, SpaceReply};

@@ -1,4 +1,4 @@
-//! Connections of Kafka's clients: large and pipelined requests, the limits of a fetch, bad input, and memory.
+//! Tests Kafka client connections: large and pipelined requests, fetch limits, bad input, and memory.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::STALL_TICKS_MAX;
@@ -164,7 +164,8 @@ fn closed_connection_leaves_nothing_of_its_open_requests() {
 
 #[test]
 fn connections_that_hoard_memory_are_paused_and_an_ordinary_producer_goes_on() {
-    // Each unknown partition takes 8 bytes in the request, and hundreds in the response that waits for the request's end.
+    // Each unknown partition takes 8 bytes in the request, but hundreds in the response, which is buffered until the
+    // request is complete.
     let mut swollen = produce_to(0..0, 10);
     let unknown = ProduceRequestPartition { index: 7, records: Records::Bytes(Vec::new()) };
     swollen.topic_data[0].partition_data = vec![unknown; 5_000];
@@ -188,7 +189,7 @@ fn connections_that_hoard_memory_are_paused_and_an_ordinary_producer_goes_on() {
 fn idle_connection_stays_open_and_one_that_stops_within_a_request_is_closed() {
     let (mut world, idle) = begun(1);
     let stalled = world.connect_kafka(0);
-    // The length and the head of a request, which leave no byte in the connection's buffer.
+    // Send only the request's length and header, which leaves no bytes in the connection's buffer.
     let bytes = encode_request(&produce_to(0..1, 10), 3, 1, "");
     world.send(stalled, &bytes[..26]);
     world.pass(Nanos::from_secs(u64::from(STALL_TICKS_MAX) + 3));

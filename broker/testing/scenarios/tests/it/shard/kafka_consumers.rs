@@ -1,4 +1,4 @@
-//! Kafka's clients find their coordinator, keep offsets there, and are members of KIP-848.
+//! Kafka clients find their coordinator, store offsets there, and join KIP-848 groups.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
@@ -24,7 +24,8 @@ const MOMENT: Nanos = Nanos::from_millis(100);
 const SECONDS: Nanos = Nanos::from_secs(3);
 const NONE: KafkaError = KafkaError::NONE;
 
-/// A broker with two shards, so that some requests are forwarded. It has the topic "t", and the homes of groups.
+/// A broker with two shards, so that some requests are forwarded. It has the topic "t", and the group coordinator
+/// partitions.
 struct Scene {
     world: World,
     client: Client,
@@ -68,7 +69,8 @@ impl Scene {
         self.call(1, &request).groups.remove(0)
     }
 
-    /// Sends a heartbeat, and makes it the next one. Returns the number of partitions if the answer has an assignment.
+    /// Sends a heartbeat and updates it for the next call. Returns the number of partitions if the response has an
+    /// assignment.
     fn beat(
         &mut self,
         version: i16,
@@ -222,7 +224,7 @@ fn deletion_of_offsets_waits_until_a_costly_pattern_is_matched() {
     }
     scene.commit(8, &commit("g", vec![at(0, 1)]));
 
-    // The deletion arrives right behind a join whose pattern takes many turns.
+    // The deletion arrives right after a join whose pattern takes many turns to evaluate.
     let member = ConsumerGroupHeartbeatRequest {
         subscribed_topic_names: Some(Vec::new()),
         subscribed_topic_regex: Some("(?:.*){80}7".into()),

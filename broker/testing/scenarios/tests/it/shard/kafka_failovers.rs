@@ -1,4 +1,4 @@
-//! Answers around a failover that the protocol allows, and that a real client does not survive.
+//! Tests responses around a failover that the protocol allows, but that a real client cannot survive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const JAVA: &str = "apache-kafka-java";
 const UNKNOWN_WRAPPER: &str = "some-rdkafka";
 const FRANZ_GO: &str = "kgo";
 
-/// Three brokers with a lane each, the topic "t", and the coordinators of groups.
+/// Three brokers with one lane each, the topic "t", and the group coordinators.
 fn begun() -> Cluster {
     let mut cluster = Cluster::with(&[1; 3], |config| {
         config.log.lanes_per_shard = 1;
@@ -52,7 +52,7 @@ fn connect(cluster: &mut Cluster, broker: usize, software: &str) -> Client {
     client
 }
 
-/// Sends a request on a new connection of this software. `None` if no response comes.
+/// Sends a request on a new connection that identifies as this client software. Returns `None` if no response arrives.
 fn call<R: Api>(
     cluster: &mut Cluster,
     broker: usize,
@@ -139,7 +139,7 @@ fn committed_leader_epoch_above_that_of_the_metadata_is_returned_as_unknown() {
     };
     assert_eq!(commit_and_fetch(FRANZ_GO, current), (7, current));
     assert_eq!(commit_and_fetch(FRANZ_GO, current + 1), (7, -1));
-    // Metadata tells Java no epoch.
+    // Metadata responses give the Java client no epoch.
     assert_eq!(commit_and_fetch(JAVA, current + 1), (7, current + 1));
 }
 
@@ -150,7 +150,7 @@ fn follower_that_is_far_behind_is_not_in_sync_and_not_offline() {
     let leader = cluster.shard(0).view().lane(lane).unwrap().leader_id().unwrap();
     let behind = (0..3).map(number).find(|broker| *broker != leader).unwrap();
 
-    // An evaluation from before an election may name the present leader.
+    // A health evaluation from before an election may list the current leader as out of sync.
     let out_of_sync: [(LaneId, BrokerId); 2] = [(lane, behind), (lane, leader)];
     cluster.world(0).tell(0, Event::SyncMeasured { out_of_sync: Arc::new(out_of_sync.into()) });
 
@@ -178,7 +178,7 @@ fn failed_offset_fetch_makes_each_client_ask_again() {
         (response.error_code, response.topics[0].partitions[0].error_code)
     };
 
-    // The first broker cannot confirm that it is the coordinator, and the second is none.
+    // The first broker cannot confirm that it is the coordinator, and the second is not the coordinator.
     cluster.isolate(coordinator);
     let moved = KafkaError::NOT_COORDINATOR;
     for broker in [coordinator, bystander(&mut cluster, coordinator)] {
@@ -240,7 +240,7 @@ fn client_that_follows_only_rising_epochs_finds_the_next_leader() {
     let dead = cluster.shard(0).view().lane(lane).unwrap().leader_id().unwrap().0 as usize - 1;
     let asked = (dead + 1) % 3;
 
-    // The requests fall into each phase of the failover.
+    // The requests are spread over every phase of the failover.
     let clients: Vec<_> = (0..60).map(|_| connect(&mut cluster, asked, UNKNOWN_WRAPPER)).collect();
     cluster.kill(dead);
     for client in &clients {
@@ -277,7 +277,7 @@ fn find_coordinator_waits_for_the_end_of_an_election() {
     let dead = coordinator(&mut cluster);
     let (asked, request) = ((dead + 1) % 3, find_coordinator());
 
-    // The requests fall into each phase of the failover.
+    // The requests are spread over every phase of the failover.
     cluster.kill(dead);
     let clients: Vec<_> = (0..100)
         .map(|_| {

@@ -22,7 +22,7 @@ fn begun() -> Cluster {
     cluster
 }
 
-/// Lets time pass, in which these brokers send a health report each second, as their drivers would.
+/// Advances time while these brokers send a health report every second, as their drivers would.
 fn pass_with_reports(cluster: &mut Cluster, seconds: u32, brokers: &[usize]) {
     for _ in 0..seconds {
         for &broker in brokers {
@@ -32,7 +32,7 @@ fn pass_with_reports(cluster: &mut Cluster, seconds: u32, brokers: &[usize]) {
     }
 }
 
-/// Asks shard 1 of a broker for all topics. `None` if there is no response.
+/// Asks shard 1 of a broker for all topics. Returns `None` if there is no response.
 fn metadata(cluster: &mut Cluster, broker: usize, wait: Nanos) -> Option<MetadataResponse> {
     let request = MetadataRequest { topics: None, ..Default::default() };
     let client = cluster.world(broker).connect_kafka(1);

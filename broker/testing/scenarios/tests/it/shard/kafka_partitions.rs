@@ -65,7 +65,7 @@ fn delete_request(
     DeleteRecordsRequest { topics: vec![topic], timeout_ms: 5_000 }
 }
 
-/// Error and log start of each partition.
+/// Error and log start offset of each partition.
 fn deleted(response: &DeleteRecordsResponse) -> Vec<(i16, i64)> {
     let partitions = response.topics[0].partitions.iter();
     partitions.map(|result| (result.error_code.0, result.low_watermark)).collect()
@@ -180,7 +180,8 @@ fn only_the_current_leader_answers_whatever_epoch_the_client_knows() {
         assert_eq!(epoch_end(&call_in(&mut cluster, broker, &request, moment)), expected);
     }
 
-    // A consumer has this epoch from a cluster that this one has replaced. "Unknown" would send it to the end.
+    // A consumer got this epoch from a cluster that this one has replaced. Responding "unknown" would make it seek to
+    // the end.
     let request = epoch_request("t", epoch, epoch + 3);
     assert_eq!(epoch_end(&call_in(&mut cluster, 0, &request, moment)), (0, epoch + 3, 0));
 
@@ -217,7 +218,7 @@ fn records_of_many_partitions_are_deleted_by_one_request_once_that_is_durable() 
     let all_before =
         |offset| delete_request("orders", (0..200).map(|partition| (partition, offset)));
     let client = ask(&mut world, 0, &all_before(1), 2);
-    // No deletion waits for the next round of retention.
+    // Deletions do not wait for the next retention check.
     world.pass(Nanos::from_millis(200));
     assert_eq!(deleted(&response::<DeleteRecordsRequest>(&mut world, client, 2)), [(0, 1); 200]);
 
@@ -227,7 +228,7 @@ fn records_of_many_partitions_are_deleted_by_one_request_once_that_is_durable() 
     assert_eq!(deleted(&response::<DeleteRecordsRequest>(&mut world, client, 2)), [(7, -1); 200]);
 }
 
-/// Number and size of the partitions of "orders" that the node of this shard reports.
+/// Index and size of each "orders" partition that this shard's node reports.
 fn replica_sizes(world: &mut World, shard: usize, partitions: Option<Vec<i32>>) -> Vec<(i32, i64)> {
     let topic = |partitions| {
         vec![DescribeLogDirsRequestDescribableLogDirTopic { topic: "orders".into(), partitions }]

@@ -50,7 +50,7 @@ fn damaged(sequence: u32) -> Vec<u8> {
     batch
 }
 
-/// Has the topic of the groups created, and their homes replayed.
+/// Triggers creation of the groups topic, and replay of its coordinator partitions.
 fn prepare_groups(world: &mut World, client: Client) {
     world.kafka_ask(
         client,
@@ -82,7 +82,7 @@ fn response_waits_for_that_of_an_earlier_request() {
     assert_eq!(planted::with(Bug::KafkaAnswersOutOfOrder, run), [2, 1]);
 }
 
-/// Otherwise the retry of the first batch would count as a duplicate, although that batch is stored nowhere.
+/// Otherwise the retry of the first batch would count as a duplicate, although that batch was never stored.
 #[test]
 fn batch_behind_a_refused_first_batch_is_not_appended() {
     let (mut world, client) = begun(1, 1);
@@ -92,7 +92,7 @@ fn batch_behind_a_refused_first_batch_is_not_appended() {
     assert_eq!(results, [(try_again, -1), (stored, 0), (stored, 1)]);
 }
 
-/// After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka begins a new epoch, and stores its unanswered batches twice.
+/// After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka begins a new epoch, and stores its unacknowledged batches twice.
 #[test]
 fn batches_behind_a_refused_one_of_a_known_producer_get_a_retriable_error() {
     let (mut world, client) = begun(1, 1);
@@ -132,7 +132,7 @@ fn forgotten_producer_goes_on_where_a_batch_was_once_refused_and_then_stored_els
     assert_eq!(produce(&mut world, first, &sequenced(2)).0, KafkaError::NONE);
 }
 
-/// aiokafka does not use the sequence of a failed batch again.
+/// aiokafka does not reuse the sequence number of a failed batch.
 #[test]
 fn producer_goes_on_behind_a_first_batch_that_no_retry_could_store() {
     let (mut world, client) = begun(1, 1);
@@ -276,7 +276,7 @@ fn deposed_leader_does_not_call_a_newer_offset_out_of_range() {
             cluster.world(successor).kafka_take::<ProduceRequest>(producer, 9).unwrap();
         assert_eq!(produced.responses[0].partition_responses[0].error_code, KafkaError::NONE);
 
-        // This version names no leader epoch.
+        // This version carries no leader epoch.
         cluster.thaw(0);
         let consumer = cluster.world(0).connect_kafka(0);
         cluster.world(0).kafka_ask(consumer, 8, 1, &kafka_fetch("orders", index, 2));

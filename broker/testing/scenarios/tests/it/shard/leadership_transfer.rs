@@ -33,7 +33,7 @@ impl Story {
         Self::of(3)
     }
 
-    /// The same with another number of brokers.
+    /// Like `new`, with a different number of brokers.
     pub(super) fn of(brokers: usize) -> Self {
         Self::with(Cluster::new(brokers), 3)
     }
@@ -128,7 +128,7 @@ impl Story {
         }
     }
 
-    /// Lets time pass, 50 ms per round, and calls `load` in each round.
+    /// Advances time in `rounds` steps of 50 ms, and calls `load` in each.
     pub(super) fn run_under_load(&mut self, rounds: u32) {
         for _ in 0..rounds {
             self.load();
@@ -136,7 +136,7 @@ impl Story {
         }
     }
 
-    /// Checks that every acknowledged record is there and that all lanes take batches.
+    /// Checks that every acknowledged record is present and that all lanes accept batches.
     pub(super) fn check(&mut self) {
         self.cluster.pass(Nanos::from_secs(2));
         let (acked, refused) = (self.acked.len(), self.refused);
@@ -184,7 +184,7 @@ impl Story {
     pub(super) fn begin_move(&mut self, lane: LaneId, target: usize) {
         let leader = self.leader(lane).expect("it is led");
         let (epoch, candidates) = (self.lane(lane).epoch, vec![number(target)]);
-        // The same report as from a leader that prefers not to lead.
+        // The same report that a leader sends when it prefers not to lead.
         let offer = LaneReport::TransferOffered { lane, epoch, candidates, is_draining: false };
         let message = Box::new(ShardMessage::LaneReport(offer));
         self.cluster.world(leader).tell(0, Event::FromShard { from: ShardId(0), message });
@@ -202,7 +202,7 @@ fn leadership_transfer_waits_until_the_target_is_caught_up() {
     assert_eq!(story.refused, 0);
     story.only(lane);
     story.run_under_load(3);
-    // The target receives entries but cannot flush them.
+    // The target receives entries but cannot fsync them.
     story.cluster.world(target).is_disk_held = true;
     story.run_under_load(1);
     story.begin_move(lane, target);
@@ -298,7 +298,7 @@ fn stopping_broker_transfers_its_leaderships_and_gets_them_back_after_restart() 
     assert!(story.cluster.brokers[stops].world.nodes[0].is_stopped);
     assert!(story.metadata_leader() != stops);
     assert!(story.leaders().iter().all(|leader| leader.is_some_and(|leader| leader != stops)));
-    // The stop was not treated as a failure: each lane that the broker led took one new epoch.
+    // The shutdown was not treated as a failure: each lane that the broker led advanced by one epoch.
     let epochs: Vec<u64> =
         story.partitions.iter().map(|(_, lane)| story.lane(*lane).epoch.0).collect();
     assert!(epochs.iter().all(|epoch| *epoch <= 2), "{epochs:?}");
@@ -388,7 +388,7 @@ fn ordered_transfer_works_through_any_broker_and_is_permanent() {
     story.run_under_load(25);
     let transfer = Operation::Transfer { lane, to: number(target) };
     let before = story.lane(lane);
-    // A check changes nothing.
+    // A dry run changes nothing.
     for asked in 0..3 {
         assert_eq!(story.ask(asked, transfer.clone(), true), Ok(0));
     }
@@ -530,7 +530,7 @@ fn lane_is_reassigned_under_load_and_back_again() {
     ] {
         assert_eq!(story.ask(controller_leader, replace(replicas), false), Err(obstacle));
     }
-    // Only the leader is up to date. Adding the new replica would stop commits until it has a copy.
+    // Only the leader is up to date. Adding the new replica would stop commits until it has caught up.
     story.cluster.cut(at(leader), at(stays));
     story.run_under_load(15);
     let change = replace([leader, stays, joins]);

@@ -1,4 +1,4 @@
-//! First boot, restart, failed directories, and stop.
+//! First boot, restart, failed directories, and shutdown.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
@@ -58,7 +58,8 @@ fn election_of_a_single_broker_needs_no_extra_commit() {
         let mut lanes = world.nodes[0].shard.lane_counters();
         lanes.next().map(|(_, counters)| counters.commits).unwrap()
     };
-    // The log's own commit, one with snapshot, election and cluster version, one with the lanes, and a checkpoint.
+    // Four write groups: the log's own, one with the snapshot, election and cluster version, one with the lanes, and a
+    // checkpoint.
     assert_eq!(commits(&world), 4);
     world.crash_and_restart(1);
     assert_eq!(commits(&world), 2, "the election shares one with the checkpoint");
@@ -151,7 +152,7 @@ fn metadata_snapshot_larger_than_a_data_segment_is_stored_and_recovered() {
         world.pass(Nanos::from_secs(5));
     }
     assert_eq!(world.nodes[0].shard.view().state(), &before);
-    // Each start creates a segment, and a snapshot makes the earlier ones obsolete.
+    // Each startup creates a segment, and a snapshot makes the earlier ones obsolete.
     let segments = world.nodes[0].shard.segment_count(corelog_protocol::ids::LaneId::METADATA);
     assert!(segments <= 2, "{segments} segments");
 }

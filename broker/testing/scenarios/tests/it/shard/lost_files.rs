@@ -1,6 +1,7 @@
-//! Files that are removed, emptied or replaced by an old copy: no acknowledged record is missing without an error.
+//! Tests files that are removed, emptied or replaced by an old copy. No acknowledged record may go missing without an
+//! error.
 //!
-//! The two sweeps take each file and folder of a data directory in turn, after a stop in good order and after a kill.
+//! The two sweeps try each file and folder of a data directory in turn, after a clean shutdown and after a kill.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -44,7 +45,7 @@ fn value(offset: u64) -> String {
     format!("{offset:>7000}")
 }
 
-/// Reads a partition from its start. Returns the number of intact records, and the error that has ended the read.
+/// Reads a partition from its start. Returns the number of intact records, and the error that ended the read.
 fn read_all(world: &mut World, partition: PartitionId) -> (u64, Option<ErrorCode>) {
     let (client, mut next) = (world.client(0), 0);
     loop {
@@ -60,7 +61,7 @@ fn read_all(world: &mut World, partition: PartitionId) -> (u64, Option<ErrorCode
     }
 }
 
-/// A single broker that has acknowledged some segments of records in two lives, and is down now.
+/// A single broker that has acknowledged several segments of records over two process runs, and is now down.
 struct Single {
     world: World,
     partition: PartitionId,
@@ -120,7 +121,7 @@ impl Single {
         self.world.take_one(client).offset().map(|offset| offset.0)
     }
 
-    /// Starts the broker. It must have everything, or say that it has lost a file. Returns true in the second case.
+    /// Starts the broker, which must either have all its data or report a lost file. Returns true in the latter case.
     fn check_start(&mut self) -> Result<bool, String> {
         self.world.crash_and_restart(1);
         let shard = &self.world.nodes[0].shard;
@@ -142,13 +143,13 @@ impl Single {
         }
     }
 
-    /// The operator gives the lost records up, for one start. Their offsets must answer with an error from then on.
+    /// The operator accepts the loss, for one startup. From then on, reads of the lost offsets must return an error.
     fn check_accepted_loss(&mut self) -> Result<(), String> {
         for accepts in [true, false] {
             self.accepts_lost_files.set(accepts);
             self.world.crash_and_restart(1);
             self.accepts_lost_files.set(false);
-            // Lost metadata cannot be given up.
+            // Metadata loss cannot be accepted.
             if self.world.nodes[0].shard.view().is_incomplete() {
                 return Ok(());
             }
@@ -173,7 +174,7 @@ impl Single {
     }
 }
 
-/// Each loss of each file and folder, with the files that it leaves.
+/// Every kind of loss for every file and folder, with the resulting files.
 fn losses<'a>(
     files: &'a Files,
     backups: &'a [Files],
@@ -217,7 +218,7 @@ fn single_broker_has_every_record_or_names_the_lost_file() {
     assert_eq!([End::Stop, End::Kill].map(sweep_single), [Ok(()), Ok(())]);
 }
 
-/// The start begins no segment, since the disk is full. The stop must still record what that start has recovered.
+/// Startup begins no segment, since the disk is full. Shutdown must still record what that startup recovered.
 #[test]
 fn old_copy_is_noticed_after_a_kill_a_start_on_a_full_disk_and_a_stop() {
     let mut single = Single::new(End::Stop);
@@ -286,7 +287,7 @@ fn broker_whose_directory_is_gone_acknowledges_nothing() {
     assert_eq!(single.next_offset(), Err(ErrorCode::StorageUnavailable));
 }
 
-/// A segment without the block of its footer. A copy that lacks only the footer is as good as the file.
+/// A segment without its footer block. A copy that lacks only the footer is as good as the original.
 fn commits_of(segment: &[u8]) -> &[u8] {
     &segment[..segment.len() - 4096]
 }
@@ -416,7 +417,7 @@ impl Three {
         }
     }
 
-    /// Ends all brokers, and gives them their files again. Broker 1 gets these.
+    /// Stops all brokers and restores their files. Broker 1 gets `files`.
     fn reset(&mut self, files: Files) {
         for broker in 0..3 {
             self.cluster.kill(broker);
@@ -426,7 +427,7 @@ impl Three {
         self.cluster.said.clear();
     }
 
-    /// Returns whether one of these brokers serves the lane. It must have every record and topic then.
+    /// Returns whether one of these brokers serves the lane. If so, it must have every record and topic.
     fn check_served(&mut self, brokers: &[usize]) -> Result<bool, String> {
         for &broker in brokers {
             match read_all(self.cluster.world(broker), self.partition) {
@@ -443,7 +444,7 @@ impl Three {
         Ok(false)
     }
 
-    /// Starts the damaged broker and the one that lags, and later the intact one, which then dies for good.
+    /// Starts the damaged broker and the lagging one, and later the intact one, which then dies permanently.
     fn check_start(&mut self) -> Result<(), String> {
         [1, 2].into_iter().for_each(|broker| self.cluster.restart(broker));
         self.cluster.pass(Nanos::from_secs(3));
@@ -458,7 +459,7 @@ impl Three {
         }
     }
 
-    /// As [`Self::check_start`], after one loss on broker 1.
+    /// Like [`Self::check_start`], after one loss on broker 1.
     fn check_loss(&mut self, target: &str, loss: Loss) -> Result<(), String> {
         let mut files = self.files[1].clone();
         loss.apply(&path(target), &mut files, &self.backups[0]);
@@ -486,7 +487,7 @@ fn replica_that_lost_a_file_after_a_kill_catches_up_before_it_votes() {
     sweep_three(End::Kill);
 }
 
-/// Both replicas with the last records lose the lane. The third one must not pass for complete.
+/// Both replicas that have the latest records lose the lane's files. The third must not be mistaken for complete.
 #[test]
 fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
     let mut three = Three::new(End::Stop);
@@ -507,7 +508,7 @@ fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
         three.cluster.restart(broker);
     }
     three.cluster.pass(Nanos::from_secs(6));
-    // The records that broker 2 has got before it was killed.
+    // The records that broker 2 received before it was killed.
     three.acknowledged = 8;
     assert_eq!(three.check_served(&[0, 1, 2]), Ok(true));
 }

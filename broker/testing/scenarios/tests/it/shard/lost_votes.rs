@@ -73,7 +73,7 @@ fn replica_with_a_lost_vote_is_silent_before_learning_the_current_epoch() {
         cluster.pass(Nanos::from_secs(3));
         assert_eq!(cluster.counter(broker, 0, "votes_lost"), 1);
         assert!(said(&cluster, broker, lane) > 0, "it follows");
-        // The new vote is on disk at the next start.
+        // The new vote is on disk at the next startup.
         cluster.kill(broker);
         cluster.restart(broker);
         cluster.pass(Nanos::from_secs(3));

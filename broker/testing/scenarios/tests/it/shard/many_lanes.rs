@@ -14,7 +14,7 @@ use corelog_sim::scene::{World, batch, produce_with, topic_create};
 use super::leadership_transfer::Story;
 use super::pools::{growth, shards_of};
 
-/// Creates topics of one partition, fifty at a time.
+/// Creates single-partition topics, fifty at a time.
 fn create_topics(world: &mut World, count: u32) {
     let client = world.client(0);
     for first in (0..count).step_by(50) {

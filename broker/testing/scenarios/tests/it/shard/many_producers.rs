@@ -1,4 +1,4 @@
-//! The table of producers at its real size: two shards with default settings.
+//! Tests the producer table at its real size, with two shards and default settings.
 
 use corelog_base::limits::{FRAME_BYTES_DEFAULT, PRODUCERS_MAX, SEGMENT_BYTES_DEFAULT};
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -20,7 +20,7 @@ fn frame(partition: PartitionId, producer: u64, sent_before: bool) -> Vec<u8> {
     produce_with(head, producer, &batch_of((producer, 0, 0), "", 1))
 }
 
-/// Sends the first batch of each producer to a partition. Returns the answers.
+/// Sends the first batch of each producer to a partition. Returns the replies.
 fn send(
     world: &mut World,
     place: &PartitionPlace,
@@ -67,7 +67,7 @@ fn retry_of_a_new_producer_is_recognized_after_200_000_short_lived_ones() {
         send(&mut world, &place, first..first + 1_000, false);
     }
     assert_eq!(total(&mut world, "producers_evicted"), 200_000 - PRODUCERS_MAX as u64);
-    // The kill takes the answer of one new producer, and the batch of another.
+    // The crash loses the reply to one new producer, and the batch of another.
     send(&mut world, &place, 200_000..200_001, false);
     world.crash_and_restart(2);
     let answers = send(&mut world, &place, 200_000..200_002, true);

@@ -1,4 +1,4 @@
-//! Brokers join and leave a cluster in use. Acknowledged records survive each change.
+//! Brokers join and leave a live cluster. Acknowledged records survive each change.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -35,7 +35,7 @@ impl Story {
         self.cluster.shard(broker).view().version()
     }
 
-    /// Moves all lanes of this broker to the broker that does not have them. First transfers their leadership.
+    /// Moves all lanes from this broker to the broker that does not have them, after transferring their leadership.
     fn empty(&mut self, broker: usize) {
         let id = number(broker);
         let controller_leader = self.metadata_leader();
@@ -62,7 +62,7 @@ impl Story {
         }
     }
 
-    /// Error that this broker returns to the hello of a client. `None`: it accepts the client.
+    /// The error that this broker returns to a client's hello, or `None` if it accepts the client.
     fn refusal_of(&mut self, broker: usize) -> Option<ErrorCode> {
         let client = self.cluster.world(broker).connect(0);
         self.cluster.world(broker).ask(client, 1, &Hello::new("test"));
@@ -89,7 +89,7 @@ fn joined_broker_gets_the_metadata_and_can_lead_lanes() {
             assert!(are_reachable, "reported by {asked}, who knew {knows:?}: {status:?}");
             assert_eq!(story.members(asked), (ids(&[1, 2, 3]), ids(&[4])));
         }
-        // A broker joins only at its first start. After that it starts from its own metadata.
+        // A broker joins only at its first startup. After that it starts from its own metadata.
         story.cluster.kill(3);
         story.run_under_load(20);
         story.cluster.restart(3);
@@ -150,7 +150,7 @@ fn cluster_grown_from_one_to_three_brokers_survives_the_loss_of_any_one() {
     let mut story = Story::of(1);
     // The single broker leads, and its startup work is complete.
     story.run_under_load(100);
-    // The second broker gets no vote by itself: its stop would stop the first one.
+    // The second broker does not become a voter on its own, because stopping it would then also stop the first.
     for (joins, voters, learners) in [(1, &[1][..], &[2][..]), (2, &[1, 2, 3], &[])] {
         assert_eq!(story.cluster.join(&[0]), joins);
         story.run_under_load(60);
@@ -406,7 +406,7 @@ fn two_brokers_removed_together_both_leave_the_metadata_group() {
 }
 
 /// Removes broker 4 while it is still needed as a voter: its replacement, broker 5, has just died. Only broker 4's own
-/// configuration contains its address. Returns also the metadata leader and the third voter.
+/// configuration contains its address. Also returns the metadata leader and the third voter.
 fn removed_and_needed() -> (Story, usize, usize) {
     let mut story = Story::with_a_fourth(&[0, 1, 2]);
     let controller_leader = story.metadata_leader();
@@ -432,7 +432,7 @@ fn removed_and_needed() -> (Story, usize, usize) {
 #[test]
 fn removed_voter_keeps_voting_until_its_replacement_is_available() {
     let (mut story, controller_leader, other) = removed_and_needed();
-    // All three voters have links to each other, also after a restart.
+    // All three voters have links to each other, even after a restart.
     story.cluster.kill(other);
     story.run_under_load(20);
     assert_eq!(story.metadata_leader(), controller_leader, "it has the vote of 4");
@@ -465,8 +465,8 @@ fn broker_with_failed_metadata_does_not_reject_a_removed_voter() {
     assert_eq!(story.metadata_leader(), controller_leader, "it has the vote of 4");
 }
 
-/// The isolated broker learns of the new one only by its handshake. The new broker may soon lead the metadata and need
-/// its vote.
+/// The isolated broker learns of the new one only from its handshake. The new broker may soon lead the metadata and
+/// need its vote.
 #[test]
 fn broker_cut_off_from_the_metadata_still_links_to_a_joining_broker() {
     let mut cluster = corelog_sim::cluster::Cluster::new(3);

@@ -1,4 +1,4 @@
-//! I19: a broker that is out of date gives no final answer.
+//! I19: a broker that is out of date never sends a definitive response.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
@@ -38,7 +38,7 @@ fn leader(cluster: &Cluster, seen_by: usize) -> usize {
     (0..3).find(|broker| Some(number(*broker)) == leader).expect("a leader")
 }
 
-/// Freezes broker 0 until lane 1 has another leader. Returns that one.
+/// Freezes broker 0 until lane 1 has another leader. Returns the new leader.
 fn depose(cluster: &mut Cluster) -> usize {
     cluster.freeze(0);
     cluster.pass(SECONDS);
@@ -106,7 +106,7 @@ fn ask_shard(cluster: &mut Cluster, broker: usize, shard: usize, message: &impl 
     client
 }
 
-/// Waits for the answers to these clients of broker 0, and returns those that are no retriable errors.
+/// Waits for the replies to these clients of broker 0, and returns those that are not retriable errors.
 fn final_answers(cluster: &mut Cluster, clients: &[Client]) -> Vec<(FrameKind, Option<ErrorCode>)> {
     cluster.pass(SECONDS);
     let frames: Vec<Frame> =
@@ -206,7 +206,8 @@ fn deposed_leader_that_reaches_only_a_follower_releases_its_idle_consumers() {
     let (mut cluster, partition) = begun(1);
     let consumer = cluster.ask(0, &fetch(partition, 0, 30_000));
     let successor = depose(&mut cluster);
-    // The follower's link brings heartbeats, so broker 0 keeps its quorum. It must not reach the controller either.
+    // The follower's link still delivers heartbeats, so broker 0 keeps its quorum. Broker 0 must not reach the
+    // controller either.
     let follower = 3 - successor;
     if cluster.metadata_leader() == Some(follower) {
         cluster.kill(follower);
@@ -254,7 +255,7 @@ fn broker_whose_disk_hangs_says_that_it_is_out_of_date_and_changes_nothing() {
         error_of(&cluster.call(hung, &end_of(created), Nanos(0))),
         Some(ErrorCode::NotLeader)
     );
-    // The first request waits for the disk. Later ones are refused at once.
+    // The first request waits for the disk. Later ones are refused immediately.
     let refusals = [
         cluster.call(hung, &describe("u"), SECONDS),
         cluster.call(hung, &topic_create("v", 1), Nanos(0)),

@@ -16,7 +16,7 @@ use corelog_sim::cluster::{Cluster, Said, address, number};
 
 use super::world::{CLUSTER, Client, World, codes, frame};
 
-/// Sends a lane message with a payload, whose buffer is released at once.
+/// Sends a lane message with a payload, whose buffer is released immediately.
 fn say(cluster: &mut Cluster, from: usize, to: usize, control: &[u8], payload: &[u8]) -> bool {
     cluster
         .world(from)
@@ -170,7 +170,7 @@ fn broker_of_another_cluster_or_with_a_replaced_disk_is_rejected() {
             if shard.broker == BrokerId(2) && !wiped {
                 shard.cluster = ClusterId(0xbad);
             }
-            // Only the second and later processes have another disk.
+            // Only the second and later processes have a different disk.
             if shard.broker == BrokerId(2) && wiped && shard.life > 2_001 {
                 shard.incarnation = Incarnation(999);
             }
@@ -336,7 +336,7 @@ fn broker_with_an_outdated_disk_copy_is_rejected_until_its_newest_disk_is_back()
         view.broker(number(1)).map(|record| record.age)
     };
     assert_eq!(known(&cluster), Some(1));
-    // The age grows while the broker runs. So a copy made now is outdated a little later.
+    // The age increases while the broker runs, so a copy made now is soon outdated.
     cluster.grow_older(1);
     cluster.pass(Nanos::from_secs(2));
     assert_eq!(known(&cluster), Some(2));
@@ -387,7 +387,7 @@ fn broker_with_an_outdated_disk_copy_is_disconnected_when_peers_learn_of_it() {
 fn broker_believes_its_removal_only_from_shard_0_of_another_broker() {
     let mut cluster = Cluster::with(&[1, 2, 2], |_| {});
     cluster.pass(Nanos::from_secs(3));
-    // Restarts the broker. The test answers its connection attempts.
+    // Restarts the broker. The test responds to its connection attempts.
     let world = cluster.world(0);
     world.crash_and_restart(1);
     let dials = world.take_dials();

@@ -1,4 +1,4 @@
-//! Pools of reserved cores: the lanes and topics that they get, and the requests that are refused.
+//! Tests pools of reserved cores: which lanes and topics they get, and which requests are refused.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub fn growth(name: &str, partitions: u32) -> TopicAlter {
     TopicAlter { name: name.into(), changes, configs: Vec::new(), timeout_ms: 0 }
 }
 
-/// The shards of a topic's partitions, sorted and without repeats.
+/// The shards of a topic's partitions, sorted and deduplicated.
 pub fn shards_of(world: &mut World, topic: &str) -> Vec<u16> {
     let client = world.client(0);
     let shards: BTreeSet<u16> =
@@ -104,7 +104,7 @@ fn given_lanes_keep_their_records_and_take_new_topics_only_after_their_return() 
     let (client, partitions) = world.orders(2);
     world.commit(client, partitions[0], &batch("kept", 3));
 
-    // These are all lanes of the broker, so it needs a further one.
+    // These are all the broker's lanes, so it needs an additional one.
     pools.replace(vec![Pool { lanes: vec![LaneId(1), LaneId(2)], ..fast(2) }]);
     world.crash_and_restart(3);
     let client = world.client(1);

@@ -1,4 +1,5 @@
-//! Overload: first back-pressure, then refusals. Every request is answered, and the memory budget is never exceeded.
+//! Overload causes backpressure first, then refusals. Every request gets a reply, and the memory budget is never
+//! exceeded.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
@@ -33,7 +34,7 @@ fn count_replies(world: &mut World, client: Client) -> (usize, usize) {
     (acks, frames.len() - acks)
 }
 
-/// Holds the disk and sends batches until the lane is busy. Returns their number.
+/// Holds the disk and sends batches until the lane is busy. Returns the number of batches.
 pub fn fill_pipeline(world: &mut World, client: Client, partition: PartitionId) -> u64 {
     world.is_disk_held = true;
     let large = batch(&"z".repeat(200 << 10), 1);

@@ -62,13 +62,13 @@ impl Scene {
         reply.lease
     }
 
-    /// Answers as worker 1. Returns the cause of a refusal.
+    /// Acknowledges as worker 1. Returns the cause if the acknowledgment is refused.
     fn ack(&mut self, client: Client, lease: u64, action: AckAction) -> Option<LeaseEnd> {
         let acks = vec![QueueAck { lease, count: 1, action, ..QueueAck::default() }];
         self.call(client, &QueueFetch { acks, ..self.request(1, 0) }).refusal_at(0)
     }
 
-    /// Waits, and then returns the delivery with which another worker gets the job.
+    /// Waits, then returns the delivery count with which another worker receives the job.
     fn delivery_after(&mut self, seconds: u64) -> Option<u32> {
         self.world.pass(Nanos::from_secs(seconds));
         let other = self.world.client(0);
@@ -111,7 +111,7 @@ fn detached_lease_outlives_its_worker_and_a_crash_of_the_broker() {
     scene.world.hang_up(worker);
     assert_eq!(scene.delivery_after(50), None);
     scene.world.crash_and_restart(2);
-    // The first request loads the queue, and is refused meanwhile.
+    // The first request loads the queue, and is refused while it loads.
     let other = scene.world.client(0);
     scene.world.call(other, 1, &scene.request(2, 0));
     assert_eq!([1, 55, 6].map(|seconds| scene.delivery_after(seconds)), [None, None, Some(2)]);
@@ -164,14 +164,14 @@ impl Jobs {
         assert_eq!(self.world.call(self.client, 1, &create).kind, FrameKind::QueueDescribeReply);
     }
 
-    /// Sends ten jobs of 1,000 bytes so many times.
+    /// Sends `batches` batches of ten 1,000-byte jobs.
     fn send(&mut self, batches: u32) {
         for _ in 0..batches {
             self.world.commit(self.client, self.partition, &batch(&"x".repeat(1_000), 10));
         }
     }
 
-    /// Takes all jobs, and accepts those that `keeps` does not want to hold. Returns the offsets.
+    /// Leases all jobs, and accepts those for which `keeps` returns false. Returns the offsets.
     fn work(&mut self, queue: &str, keeps: impl Fn(u64) -> bool) -> Vec<u64> {
         let (partition, mut acks, mut offsets) = (self.partition, Vec::new(), Vec::new());
         loop {

@@ -7,7 +7,7 @@ use corelog_sim::cluster::number;
 
 use super::leadership_transfer::Story;
 
-/// Replaces one of the lane's followers by a broker without a copy. All brokers are given by index.
+/// Replaces one of the lane's followers with a broker that has no replica. All brokers are given by index.
 struct Reassignment {
     lane: LaneId,
     leader: usize,
@@ -17,7 +17,8 @@ struct Reassignment {
 }
 
 impl Reassignment {
-    /// Chooses a lane whose leader and new replica do not lead the metadata. So the link between these two can be cut.
+    /// Chooses a lane where neither the leader nor the new replica leads the metadata, so that the link between them
+    /// can be cut.
     fn of(story: &mut Story) -> Self {
         let controller_leader = story.metadata_leader();
         let found = story.partitions.iter().find_map(|&(_, lane)| {

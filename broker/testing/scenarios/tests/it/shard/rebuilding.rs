@@ -10,7 +10,7 @@ use corelog_sim::cluster::{Cluster, number};
 use super::data::{fetch_of, records};
 use super::world::{batch, produce};
 
-/// Starts a cluster and creates a topic with three partitions, each led by another broker.
+/// Starts a cluster and creates a topic with three partitions, each led by a different broker.
 fn begun(retention_bytes: Option<u64>) -> (Cluster, Vec<PartitionId>) {
     begun_with(retention_bytes, 0)
 }
@@ -104,7 +104,7 @@ fn replica_behind_the_leaders_log_start_is_rebuilt_and_can_lead() {
     cluster.pass(Nanos::from_secs(5));
     assert!(cluster.counter(away, 0, "lane_rebuilds") > 0);
     fill(&mut cluster, partition, 200..210);
-    // The test needs the rebuilt broker as leader: kills the current one.
+    // The test needs the rebuilt broker to be the leader, so kill the current one.
     let leader_now = leader(&mut cluster, partition);
     if leader_now != away {
         cluster.kill(leader_now);
@@ -119,8 +119,8 @@ fn replica_behind_the_leaders_log_start_is_rebuilt_and_can_lead() {
     assert!(found == expected, "each is there, and as it was");
 }
 
-/// Broker 2 returns with an uncommitted record. Retention has removed that record's LSN from the leader's epoch history,
-/// while the leader's tail cache still has the entries behind it.
+/// Broker 2 returns with an uncommitted record. Retention has removed that record's LSN from the leader's epoch list,
+/// while the leader's tail cache still has the entries after it.
 #[test]
 fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
     let mut cluster = Cluster::with(&[1; 3], |config| {
@@ -140,7 +140,7 @@ fn stale_tail_below_the_leaders_epoch_history_is_truncated() {
     cluster.kill(2);
     cluster.reconnect(2);
     cluster.pass(Nanos::from_secs(3));
-    // A second election, so that an epoch begins right behind the stale record.
+    // A second election, so that an epoch begins right after the stale record.
     let second = leader(&mut cluster, expiring);
     cluster.kill(second);
     cluster.restart(second);

@@ -1,5 +1,5 @@
-//! Bit rot on several replicas. An entry that one replica can read is repaired everywhere. An entry that none can read
-//! loses only its own offsets.
+//! Bit rot on several replicas. An entry that one replica can read is repaired everywhere. If no replica can read an
+//! entry, only that entry's offsets are lost.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::entry::EntryHeader;
@@ -71,7 +71,7 @@ fn restart_all(cluster: &mut Cluster) {
     cluster.pass(Nanos::from_secs(8));
 }
 
-/// A partition with so many values on all replicas. `scrub`: bytes per second.
+/// A partition with `values` values on all replicas. `scrub` is the scrub rate in bytes per second.
 fn filled(values: u64, scrub: u64) -> (Cluster, PartitionId) {
     let (mut cluster, partitions) = begun_with(None, scrub);
     fill(&mut cluster, partitions[0], 0..values);
@@ -127,7 +127,7 @@ fn different_corrupt_entries_on_each_replica_are_all_repaired() {
         }
         cluster.pass(Nanos::from_secs(130));
         check(&mut cluster, partition, 62, &[]);
-        // Each broker has a complete copy: the partition stays readable whichever broker is down.
+        // Each broker has a complete replica, so the partition stays readable whichever broker is down.
         for at in 0..3 {
             let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
             cluster.kill(others[0]);
@@ -139,7 +139,8 @@ fn different_corrupt_entries_on_each_replica_are_all_repaired() {
     }
 }
 
-/// On two replicas, a destroyed header hides the second entry of a commit. The third replica has only the first one.
+/// On two replicas, a destroyed header hides the second entry of a write group. The third replica has only the first
+/// one.
 #[test]
 fn entry_behind_a_destroyed_header_is_not_given_up_before_that_header_is_repaired() {
     let (mut cluster, partition) = filled(2, 0);
@@ -165,8 +166,8 @@ fn entry_behind_a_destroyed_header_is_not_given_up_before_that_header_is_repaire
         }
     }
 
-    // The leader's reader meets the damage first. The other replicas learn of theirs from its requests, but their
-    // repair of the first entry is delayed.
+    // The leader's reader hits the damage first. The other replicas discover their own damage through its requests, but
+    // their repair of the first entry is delayed.
     let first = name(2);
     cluster
         .withhold(move |said| said.payload.windows(first.len()).any(|it| it == first.as_bytes()));

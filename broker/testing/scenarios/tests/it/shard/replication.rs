@@ -103,7 +103,7 @@ fn duplicate_is_acknowledged_at_once_if_its_level_is_already_reached() {
     }
 }
 
-/// The followers receive entries but flush none. Without a limit, the leader's memory would fill up.
+/// The followers receive entries but fsync none. Without a limit, the leader's memory would fill up.
 #[test]
 fn leader_refuses_batches_when_its_commit_backlog_is_full() {
     let (mut cluster, partition) = begun_with(SHARD_MEMORY_BYTES_MIN);
@@ -202,8 +202,8 @@ fn lanes_of_a_killed_broker_fail_over_before_the_detection_timeout() {
     }
 }
 
-/// The log of one lane stops at once, while another lane's log waits for the disk. Meanwhile the first lane learns that
-/// it has to truncate its tail.
+/// The log of one lane stops immediately, while another lane's log waits for the disk. Meanwhile the first lane learns
+/// that it has to truncate its tail.
 #[test]
 fn stop_completes_when_a_stopped_log_has_entries_to_truncate() {
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 2);

@@ -1,4 +1,5 @@
-//! The open requests of a connection: each kind counts, each gets one reply, and none outlives the connection.
+//! Tests a connection's outstanding requests: every kind counts toward the limit, each gets one reply, and none
+//! outlives the connection.
 
 use corelog_base::account::share;
 use corelog_base::io::memory::Memory;
@@ -191,7 +192,7 @@ fn shards_with_watches_forwarded_to_each_other_stop_at_once() {
     assert_eq!(codes(&world.take(first)), [(2, ErrorCode::NotLeader)]);
 }
 
-/// Creates the topic of the groups, and returns the name of a group whose home is on shard 1.
+/// Creates the groups topic, and returns the name of a group whose coordinator partition is on shard 1.
 fn group_on_second_shard(world: &mut World, client: Client) -> String {
     let describe = TopicDescribe { name: GROUPS_TOPIC.into() };
     assert_eq!(world.call(client, 1, &describe).error().code, ErrorCode::NotLeader);
@@ -229,7 +230,7 @@ fn forwarded_replies_for_a_client_that_does_not_read_stay_within_the_budget() {
         FrameKind::GroupChanged
     );
 
-    // Each request has 64 bytes, and each reply 200 KB.
+    // Each request is 64 bytes, and each reply 200 KB.
     let request =
         Encoder::new().encode(&GroupOffsets { group, ..GroupOffsets::default() }, 4).to_vec();
     world.link(client).is_stalled = true;

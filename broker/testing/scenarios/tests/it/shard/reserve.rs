@@ -1,4 +1,5 @@
-//! A full disk refuses only new records. Groups and queues go on in the reserve, and leave the cleaner its part.
+//! A full disk refuses only new records. Groups and queues keep working in the disk reserve, but leave the cleaner its
+//! part of it.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BLOCK_BYTES;
@@ -18,7 +19,7 @@ use super::data::{fetch_of, records};
 use super::rebuilding::leader;
 
 const SEGMENT_BYTES: u64 = 128 << 10;
-/// Four segments each for the metadata, the cleaner and the state.
+/// Four segments each for the metadata, the cleaner, and group and queue state.
 const RESERVE_BYTES: u64 = 12 * SEGMENT_BYTES;
 const CLEANER_LEVEL_BYTES: u64 = 8 * SEGMENT_BYTES;
 /// Each commit writes at least one block, so these write ten times the reserve.
@@ -48,12 +49,13 @@ fn commit(partition: PartitionId, offset: u64) -> GroupCommit {
     GroupCommit { group: "g".into(), offsets: vec![offset], ..GroupCommit::default() }
 }
 
-/// Lets another program take some space. So the disk stays full although the cleaner finds padding among the records.
+/// Simulates another program taking up space, so that the disk stays full even though the cleaner reclaims padding
+/// between the records.
 fn keep_full(world: &mut World) {
     world.disk_bytes_max -= world.free_bytes().saturating_sub(RESERVE_BYTES - SEGMENT_BYTES);
 }
 
-/// Leases one job after the other, and answers each with the next request.
+/// Leases one job at a time, and acknowledges each in the next request.
 struct Worker {
     next: QueueFetch,
 }
@@ -73,7 +75,7 @@ impl Worker {
     }
 }
 
-/// A lone broker whose disk is full of jobs.
+/// A single broker whose disk is full of jobs.
 struct FullBroker {
     world: World,
     client: Client,
@@ -91,7 +93,7 @@ impl FullBroker {
         while broker.produce().is_ok() {}
         broker.call(&TopicDescribe { name: GROUPS_TOPIC.into() });
         broker.world.pass(Nanos::from_secs(1));
-        // These commits bring the lane checkpoint below which the cleaner takes the padding of the jobs.
+        // These commits trigger the lane checkpoint below which the cleaner can reclaim the jobs' padding.
         for offset in 0..30 {
             broker.call(&GroupCommit { group: "early".into(), ..commit(partition, offset) });
         }
@@ -180,7 +182,7 @@ fn state_leaves_the_cleaner_its_part_of_the_reserve_and_goes_on_after_cleaning()
     assert_ne!(reply.kind, FrameKind::Error);
 }
 
-/// Three brokers, and a queue on a partition that takes no more jobs.
+/// Three brokers, and a queue on a partition that accepts no more jobs.
 struct FullCluster {
     cluster: Cluster,
     partition: PartitionId,
@@ -239,7 +241,7 @@ impl FullCluster {
         replies.next().expect("each request is answered")
     }
 
-    /// Works off jobs. The leadership may move once to each replica that still has room in its last segment.
+    /// Processes jobs. Leadership may move once to each replica that still has space in its last segment.
     fn work(&mut self, jobs: u64) {
         let (mut worker, mut moves) = (Worker::new(self.partition), 0);
         for job in 0..jobs {

@@ -1,4 +1,4 @@
-//! Kafka's share groups on three brokers, of which each leads two partitions of the topic "t".
+//! Tests Kafka share groups on three brokers, each of which leads two partitions of the topic "t".
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FETCH_WAIT_MS_MAX, STEP_WORK_MAX};
@@ -96,7 +96,7 @@ impl Scene {
         );
     }
 
-    /// Sets a config of the group, or deletes it.
+    /// Sets or deletes a group config.
     fn configure(&mut self, name: &str, value: Option<&str>) -> KafkaError {
         let config = IncrementalAlterConfigsRequestAlterableConfig {
             name: name.into(),
@@ -309,7 +309,7 @@ fn waiting_fetch_gets_a_record_as_soon_as_it_is_appended() {
     let mut scene = Scene::new();
     let mut session = scene.session("a", 1);
     assert_eq!(scene.fetch(&mut session), []);
-    // The wait outlasts a watch, which ends after 5 s.
+    // The wait outlasts a watch, which expires after 5 s.
     let request = scene.fetch_request(&mut session, 60_000);
     scene.cluster.world(session.broker).kafka_ask(session.client, 2, 1, &request);
     scene.cluster.pass(Nanos::from_secs(7));

@@ -11,7 +11,7 @@ use super::world::{Client, World, batch, batch_of, codes, produce};
 
 const DURABLE: Durability = Durability::QuorumDurable;
 
-/// A broker with a partition, and a connection with its name.
+/// A broker with a partition, and a connection together with the name that the broker assigned to it.
 fn connected() -> (World, PartitionId, Client, u64) {
     let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
     let client = world.connect(0);

@@ -1,4 +1,4 @@
-//! Progress is never punished, and slow clients keep no other client out.
+//! A client that makes progress is never penalized, and slow clients do not lock other clients out.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -122,7 +122,7 @@ struct Socket {
     /// The bytes that have not reached the broker. The first `buffered_bytes` of them are in the kernel.
     unsent: VecDeque<u8>,
     buffered_bytes: usize,
-    /// The rest of the preamble, which a driver takes.
+    /// The remaining bytes of the preamble, which a driver would consume.
     preamble_bytes: usize,
 }
 
@@ -246,17 +246,18 @@ fn native_client_writes_and_reads_large_records_over_a_slow_link_without_repeati
     }
 }
 
-/// A connection that sends the start of a frame at once, and then one byte a second.
+/// A connection that sends the start of a frame immediately, and then one byte a second.
 struct Trickler {
     client: Client,
-    /// Another connection may take the place of a closed one.
+    /// Another connection may reuse the slot of a closed one.
     generation: u32,
     frame_start: Vec<u8>,
     sent_bytes: usize,
 }
 
 impl Trickler {
-    /// Every second one never completes its hello. The others announce batches of up to 1 MB, each under its own client id.
+    /// Every other connection never completes its hello. The rest announce batches of up to 1 MB, each under its own
+    /// client id.
     fn connect(
         world: &mut World,
         number: usize,
@@ -317,7 +318,7 @@ fn thousands_of_trickling_connections_keep_out_no_other_client() {
         }
         let frames = [2_000, 30_000, 200_000, 1_000_000]
             .map(|bytes| produce(partition, DURABLE, 2, &batch(&"z".repeat(bytes), 1)));
-        // Without logins, only the address tells one tenant from another.
+        // Without logins, only the address distinguishes tenants.
         let address = if is_secured { CLIENT_ADDRESS } else { [9; 16] };
 
         let mut tricklers: Vec<Option<Trickler>> = (0..2_000).map(|_| None).collect();

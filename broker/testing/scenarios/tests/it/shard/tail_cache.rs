@@ -87,7 +87,7 @@ fn surplus_is_given_back_when_the_shard_needs_its_memory() {
     broker.write(0, 40, 40);
     assert!(broker.used_bytes() >= 10 * MIB);
 
-    // Together with the surplus, these buffers would leave no room for a batch.
+    // Together with the tail caches' borrowed memory, these buffers would leave no space for a batch.
     for _ in 0..16 {
         broker.world.nodes[0].memory.allocate(MIB);
         broker.write(1, 1, 1);
@@ -116,7 +116,7 @@ fn leases_of_a_queue_do_not_stay_as_surplus() {
     broker.world.pass(Nanos::from_secs(7));
     let before = broker.used_bytes();
 
-    // Each lease is a commit of one block, so these take 4 MiB.
+    // Each lease is a one-block write group, so these take 4 MiB.
     let lease = QueueFetch {
         partition,
         queue: "q".into(),

@@ -1,4 +1,4 @@
-//! Searches for records by their timestamps, which are in no order and unrelated to the append times.
+//! Tests searches by record timestamp. The timestamps are unordered, and unrelated to the append times.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
@@ -69,7 +69,7 @@ fn search_finds_the_first_matching_record_inside_a_batch_of_each_codec() {
         let found = searches.map(|search| find(&mut world, client, partition, search));
         assert_eq!(found, [Some((0, 20)), Some((2, 50)), Some((2, 50)), None, Some((2, 50))]);
 
-        // The header of the first batch still promises 50.
+        // The header of the first batch still claims 50.
         delete_before(&mut world, client, partition, 3);
         let found = searches.map(|search| find(&mut world, client, partition, search));
         assert_eq!(found, [Some((3, 30)), Some((3, 30)), Some((6, 50)), None, Some((6, 50))]);
@@ -161,7 +161,7 @@ fn records_that_compaction_has_removed_are_not_found() {
     let mut settings = topic_create("t", 1).settings;
     (settings.cleanup.policy, settings.cleanup.lag_ms_max) = (CleanupPolicy::Compact, Some(1_000));
     let partition = world.create_topic_with(client, "t", settings).places[0].partition;
-    // The last record supersedes that with 91. Each batch has an index point of its own.
+    // The last record supersedes the one with timestamp 91. Each batch has its own index entry.
     for timestamps in [&[52][..], &[91, 13], &[21]] {
         world.commit(client, partition, &stamped(timestamps, &[0; 70_000]));
     }

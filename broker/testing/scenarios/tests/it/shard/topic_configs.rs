@@ -1,4 +1,4 @@
-//! Each topic config of Kafka 4.4 is obeyed, refused, or marked as without effect.
+//! Each Kafka 4.4 topic config is honored, refused, or marked as having no effect.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use self::Fate::{Marked, Obeyed, Refused, Warned};
 
 #[derive(Clone, Copy, Debug)]
 enum Fate {
-    /// With the file and the name of the test that shows the effect.
+    /// Holds the file and name of the test that shows the effect.
     Obeyed(&'static str, &'static str),
     Refused,
     Marked,
@@ -62,7 +62,7 @@ const KAFKA_CONFIGS: [(&str, &str, Fate); 38] = [
     ("message.timestamp.type", "LogAppendTime", Obeyed(BATCHES, "append_time_is_in_every_record_and_every_acknowledgment_also_of_a_retry")),
     ("min.cleanable.dirty.ratio", "0.01", Obeyed(COMPACTION, "partition_is_compacted_again_once_its_dirty_ratio_is_reached")),
     ("min.compaction.lag.ms", "5", Obeyed(COMPACTION, "records_younger_than_the_least_lag_supersede_nothing")),
-    // A value up to the quorum holds by itself. One broker has a quorum of 1.
+    // Any value up to the quorum size is satisfied automatically. A single broker has a quorum of 1.
     ("min.insync.replicas", "2", Refused),
     ("preallocate", "true", Marked),
     ("remote.copy.lag.bytes", "5", Marked),

@@ -1,4 +1,5 @@
-//! Users, roles and rules in the metadata: their native requests, the first admin, and the wait for other brokers.
+//! Tests users, roles and ACL rules in the metadata: their native requests, the first admin, and waiting for other
+//! brokers.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -168,7 +169,7 @@ fn lists_and_explanation_show_a_change_at_once() {
     }
 }
 
-/// Three brokers with a key. Returns the controller leader and the two followers too.
+/// Three brokers with a key. Also returns the controller leader and the two followers.
 fn secured_cluster() -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::with(&[2; 3], |config| {
         config.security = Some(security());
@@ -194,7 +195,7 @@ fn has_shop(cluster: &mut Cluster, broker: usize) -> bool {
 #[test]
 fn change_is_answered_only_when_every_broker_has_it() {
     let (mut cluster, [leader, asked, slow]) = secured_cluster();
-    // The slow broker still answers the one that was asked, but does not hear of the change.
+    // The slow broker still responds to the broker that received the request, but does not hear of the change.
     cluster.cut(leader, slow);
     let client = ask_to_create_shop(&mut cluster, asked);
     assert!(has_shop(&mut cluster, asked) && !has_shop(&mut cluster, slow));

@@ -1,5 +1,5 @@
-//! Membership in a classic group: JoinGroup, SyncGroup, then heartbeats. A member gives up all its partitions before it
-//! joins again. The leader deals the partitions out in turn.
+//! Membership in a classic group: JoinGroup, SyncGroup, then heartbeats. A member revokes all its partitions before it
+//! rejoins. The leader assigns the partitions round-robin.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ const HEARTBEAT_INTERVAL: u64 = 100 * MILLIS;
 
 #[derive(Debug)]
 pub struct Classic {
-    /// Empty until the coordinator has drawn one.
+    /// Empty until the coordinator has assigned a member id.
     member: String,
     instance: Option<String>,
     /// Length of the opaque subscription.
@@ -49,14 +49,14 @@ impl Classic {
         Self {
             member: String::new(),
             instance: is_static.then(|| format!("host-{}", cx.below(2))),
-            // A large subscription takes several records of the coordinator's journal.
+            // A large subscription spans several records in the coordinator's journal.
             metadata_bytes: if cx.chance(1, 32) { 15_000 } else { 20 },
             generation: -1,
             state: State::Joining,
         }
     }
 
-    /// `None` during a rebalance.
+    /// Returns `None` during a rebalance.
     pub fn identity(&self) -> Option<Identity> {
         matches!(self.state, State::Stable { .. }).then(|| Identity {
             member: self.member.clone(),
@@ -121,7 +121,7 @@ impl Classic {
         )
     }
 
-    /// `None`: the connection has ended.
+    /// Returns `None` if the connection has closed.
     pub fn on_reply(
         &mut self,
         cx: &mut Cx,
@@ -140,7 +140,7 @@ impl Classic {
                 return Some(Change::None);
             }
             SyncGroupRequest::KEY => {
-                // After any failure of SyncGroup, Java joins again.
+                // The Java client rejoins after any SyncGroup failure.
                 self.state = State::Joining;
                 let response = reply.response::<SyncGroupRequest>()?;
                 if response.error_code == KafkaError::NONE {
@@ -191,7 +191,8 @@ impl Classic {
             .generations
             .on_received(self.generation, &self.member, is_static, assignment)
             .unwrap_or_else(|violation| {
-                // A group whose records a disk has lost counts its generations again. A real member takes its assignment.
+                // If a disk has lost a group's records, the group's generations start over. A real member would accept
+                // the assignment.
                 check_unless_lost(cx, Err(violation));
                 check.generations.partitions_in(assignment)
             })

@@ -1,4 +1,4 @@
-//! The connections of one Kafka client. Checks that responses come in the order of their requests.
+//! The connections of one Kafka client. Checks that responses arrive in request order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use crate::users::Password;
 use crate::workload::login::{Login, Progress};
 use crate::world::Cx;
 
-/// A connection is closed if its oldest request has no response after this. A rebalance takes less.
+/// A connection is closed if its oldest request has had no response for this long. A rebalance takes less time.
 const REQUEST_TIMEOUT: u64 = 2_500 * MILLIS;
 const METADATA_AGE_MAX: u64 = 1_000 * MILLIS;
 
@@ -28,38 +28,38 @@ pub struct Node {
     port: u16,
 }
 
-/// A client has a second connection to its coordinator, so that no heartbeat waits behind a fetch.
+/// A client has a second connection to its coordinator, so that heartbeats do not queue behind a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Route {
     Data(Node),
     Coordinator(Node),
 }
 
-/// The versions that a client uses.
+/// The API versions that a client uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Age {
-    /// Any version of each API that names topics by their names.
+    /// Any version of each API that identifies topics by name.
     BeforeTopicIds,
-    /// Knows the ids of topics, and uses any version that fits.
+    /// Knows topic ids, and uses any suitable version.
     Mixed,
     Latest,
 }
 
 #[derive(Debug)]
 pub struct Client {
-    /// The number of this client among all clients of the run.
+    /// The index of this client among all clients of the run.
     number: usize,
     age: Age,
-    /// Chooses the version of each API.
+    /// Determines which version of each API is used.
     salt: u64,
     connections: BTreeMap<Route, Connection>,
     next_correlation: i32,
     replies: Vec<Reply>,
-    /// The node that gets the requests which any node can answer.
+    /// The node that receives the requests that any node can handle.
     any_node: Node,
-    /// `None` while a request for metadata is open.
+    /// `None` while a metadata request is pending.
     refresh_at: Option<u64>,
-    /// `None`: the brokers have no cluster key.
+    /// `None` if the brokers have no cluster key.
     user: Option<&'static str>,
     pub metadata: Metadata,
 }
@@ -68,13 +68,13 @@ pub struct Client {
 struct Connection {
     stream: usize,
     received: Vec<u8>,
-    /// The replies that are still to come, oldest first.
+    /// The outstanding replies, oldest first.
     open: VecDeque<Reply>,
-    /// The login in progress, and the requests that wait for its end.
+    /// The login in progress, and the requests that are waiting for it to finish.
     login: Option<(Login, Vec<u8>)>,
 }
 
-/// The end of a request.
+/// The outcome of a request.
 #[derive(Debug)]
 pub struct Reply {
     pub key: i16,
@@ -82,13 +82,13 @@ pub struct Reply {
     pub route: Route,
     pub sent_at: u64,
     version: i16,
-    /// `None`: the connection has ended first.
+    /// `None` if the connection closed before the response arrived.
     message: Option<Vec<u8>>,
 }
 
 impl Node {
     /// # Panics
-    /// If no broker of the simulator has this address.
+    /// If no simulated broker has this address.
     pub fn at(host: &str, port: i32) -> Self {
         let broker = host.strip_prefix("broker-").and_then(|number| number.parse().ok());
         Self { broker: broker.expect("an advertised host"), port: port as u16 }
@@ -110,14 +110,14 @@ impl Age {
 }
 
 impl Reply {
-    /// Decodes the response. `None`: the connection has ended first.
+    /// Decodes the response. Returns `None` if the connection closed before it arrived.
     pub fn response<R: Api>(&self) -> Option<R::Response> {
         assert_eq!(self.key, R::KEY);
         let decoded = decode_response::<R>(self.message.as_ref()?, self.version);
         Some(decoded.expect("a valid response").1)
     }
 
-    /// Reports an error that would end a Java application. After damage to a disk, any error may come.
+    /// Reports an error that would be fatal to a Java application. After disk damage, any error is tolerated.
     pub fn unexpected(&self, cx: &mut Cx, error: KafkaError) {
         if !cx.is_damaged() {
             let Self { key, version, route, .. } = self;
@@ -138,7 +138,7 @@ impl Connection {
                 }
                 self.login = None;
             }
-            // That would end a Java application.
+            // This would be fatal to a Java application.
             Progress::Refused => cx.violated(Violation::new(
                 "Kafka error",
                 "a login with the right password has failed",
@@ -168,7 +168,7 @@ impl Client {
         let (first, last) = match (self.age, R::KEY) {
             (Age::Latest, _) => (last, last),
             (Age::Mixed, MetadataRequest::KEY) => (10, last),
-            // Members of KIP-848 cannot commit with older versions.
+            // KIP-848 members cannot commit with older versions.
             (Age::Mixed, OffsetCommitRequest::KEY) => (9, last),
             (Age::BeforeTopicIds, ProduceRequest::KEY | FetchRequest::KEY) => (first, 12),
             (
@@ -180,13 +180,13 @@ impl Client {
         first + (self.salt.rotate_left(R::KEY as u32) % (last - first + 1) as u64) as i16
     }
 
-    /// Whether the client says that it is librdkafka. It then reports the answers that librdkafka does not survive.
+    /// Whether the client identifies as librdkafka. If so, it reports responses that would be fatal to librdkafka.
     pub fn is_librdkafka(&self) -> bool {
-        // Earlier versions of the request have no name.
+        // Earlier versions of the request do not carry the software name.
         self.software_name() == "librdkafka" && self.version::<ApiVersionsRequest>() >= 3
     }
 
-    /// The oldest clients send no ApiVersions, and so no name.
+    /// The oldest clients do not send ApiVersions, and therefore no software name.
     fn software_name(&self) -> &'static str {
         match self.age {
             Age::BeforeTopicIds => "",
@@ -194,12 +194,12 @@ impl Client {
         }
     }
 
-    /// The route for a request that any node can answer.
+    /// The route for a request that any node can handle.
     pub fn any_route(&self) -> Route {
         Route::Data(self.any_node)
     }
 
-    /// Number of requests without a response on this route.
+    /// Number of pending requests on this route.
     pub fn open_count(&self, route: Route) -> usize {
         self.connections.get(&route).map_or(0, |connection| connection.open.len())
     }
@@ -233,7 +233,7 @@ impl Client {
         correlation
     }
 
-    /// Returns the stream of a route, which is opened if necessary.
+    /// Returns the stream of a route, opening it if necessary.
     pub fn connect(&mut self, cx: &mut Cx, route: Route) -> usize {
         if let Some(connection) = self.connections.get(&route) {
             return connection.stream;
@@ -313,7 +313,7 @@ impl Client {
         }
     }
 
-    /// Ends overdue requests, and returns the replies for the application.
+    /// Times out overdue requests, and returns the replies for the application.
     pub fn take_replies(&mut self, cx: &mut Cx) -> Vec<Reply> {
         let now = cx.now();
         self.close_where(cx, |connection| {
@@ -334,12 +334,12 @@ impl Client {
         replies
     }
 
-    /// Asks for metadata soon.
+    /// Schedules a metadata refresh soon.
     pub fn doubt_metadata(&mut self, now: u64) {
         self.refresh_at = self.refresh_at.map(|at| at.min(now + BACKOFF));
     }
 
-    /// The leader of a partition. If it is unknown, the client asks for it soon.
+    /// Returns the leader of a partition. If the leader is unknown, schedules a metadata refresh.
     pub fn leader(&mut self, cx: &Cx, place: PartitionRef) -> Option<Node> {
         let leader = self.metadata.leader(place);
         if leader.is_none() {

@@ -10,7 +10,7 @@ use crate::check::history::PartitionRef;
 #[derive(Debug, Default)]
 pub struct FetchSession {
     id: i32,
-    /// The epoch of the next or open request. 0: it is a full one.
+    /// The epoch of the next or pending request. 0 means a full fetch.
     epoch: i32,
     /// The offset and leader epoch that the broker has for each partition.
     sent: BTreeMap<PartitionRef, (i64, i32)>,
@@ -25,7 +25,7 @@ impl FetchSession {
         self.epoch
     }
 
-    /// Drops the parts that the broker knows already. Returns the partitions that it must forget.
+    /// Drops the partitions whose state the broker already knows. Returns the partitions that the broker must forget.
     pub fn keep_changes(
         &mut self,
         parts: &mut Vec<(PartitionRef, FetchRequestPartition)>,
@@ -39,7 +39,7 @@ impl FetchSession {
         before.into_keys().collect()
     }
 
-    /// Returns whether the response continues the session, so that a missing partition is an unchanged one.
+    /// Returns whether the response continues the session, in which case an omitted partition is unchanged.
     pub fn on_response(&mut self, response: &FetchResponse) -> bool {
         if response.error_code != KafkaError::NONE || response.session_id == 0 {
             *self = Self::default();

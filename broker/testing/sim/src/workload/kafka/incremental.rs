@@ -1,4 +1,5 @@
-//! Membership in a group of KIP-848: heartbeats only. The coordinator assigns, and the member reports what it owns.
+//! Membership in a KIP-848 group, which uses only heartbeats. The coordinator assigns partitions, and the member
+//! reports what it owns.
 
 use std::collections::BTreeSet;
 
@@ -30,12 +31,12 @@ pub struct Incremental {
     next: Report,
 }
 
-/// The fields of the next heartbeat. Java sends only those that have changed.
+/// The fields to include in the next heartbeat. The Java client sends only those that have changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Report {
     Nothing,
     Partitions,
-    /// At a join, and after a failure.
+    /// Used when joining, and after a failure.
     Everything,
 }
 
@@ -51,7 +52,7 @@ impl Incremental {
         }
     }
 
-    /// `None` until it has joined.
+    /// Returns `None` until the member has joined.
     pub fn identity(&self) -> Option<Identity> {
         (self.epoch > JOIN).then(|| Identity {
             member: self.member.clone(),
@@ -71,7 +72,7 @@ impl Incremental {
             return None;
         }
         let mut request = self.heartbeat(self.epoch);
-        // This stays unless the heartbeat succeeds.
+        // Unless this heartbeat succeeds, the next one reports everything.
         let report = std::mem::replace(&mut self.next, Report::Everything);
         if report != Report::Nothing {
             let topics = by_topic(self.owned.iter().map(|place| (*place, place.partition as i32)));
@@ -102,7 +103,7 @@ impl Incremental {
         client.send(cx, route, &self.heartbeat(LEAVE))
     }
 
-    /// `None`: the connection has ended.
+    /// Returns `None` if the connection has closed.
     pub fn on_reply(
         &mut self,
         cx: &mut Cx,

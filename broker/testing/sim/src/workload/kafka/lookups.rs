@@ -1,4 +1,5 @@
-//! Asks with ListOffsets where partitions end (I19), and searches them by time, while the faults strike.
+//! Uses ListOffsets to query the end offsets of partitions (I19) and to search by timestamp, while faults are being
+//! injected.
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
@@ -27,7 +28,7 @@ struct Lookup {
     correlation: i32,
     place: PartitionRef,
     timestamp: i64,
-    /// End of the records that were committed before the request.
+    /// End offset of the records that were committed before the request.
     end_min: u64,
 }
 
@@ -41,7 +42,8 @@ impl Lookups {
         let place = places[cx.below(places.len() as u64) as usize];
         let Some(leader) = client.leader(cx, place) else { return };
         let end_min = cx.checks().history.high_watermark_at_least(place);
-        // The timestamp of a record, or just after it. The response does not tell which records retention has removed.
+        // Search for a record's timestamp, or for a time just after it. The response does not reveal which records
+        // retention has removed.
         let (offset, later) = (cx.below(end_min + 1), cx.below(2) as i64);
         let of_record = cx.checks().history.timestamp_at(place, offset);
         let timestamp = of_record
@@ -95,7 +97,8 @@ pub fn list_offset(
     client.send(cx, Route::Data(leader), &request)
 }
 
-/// The answer to [`list_offset`]. `None` after an error: Java retries all that this broker can give.
+/// Decodes the response to [`list_offset`]. Returns `None` after an error, because the Java client retries every error
+/// that this broker can return.
 pub fn listed_offset(cx: &mut Cx, reply: &Reply) -> Option<ListOffsetsResponsePartition> {
     let answer = reply.response::<ListOffsetsRequest>()?.topics.remove(0).partitions.remove(0);
     if answer.error_code == KafkaError::UNKNOWN_SERVER_ERROR {

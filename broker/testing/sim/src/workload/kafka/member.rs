@@ -1,7 +1,7 @@
-//! A member of a group: it finds the coordinator, resumes at the committed offsets, reads, and commits.
+//! A group member. It finds the coordinator, resumes from the committed offsets, reads, and commits.
 //!
-//! Now and then it seeks back and commits the lower offset, or fetches the offsets of all partitions. It has one request
-//! open at its coordinator. `classic.rs` and `incremental.rs` decide which partitions it owns.
+//! Occasionally it seeks back and commits the lower offset, or fetches the offsets of all partitions. It has one
+//! request at a time in flight to its coordinator. `classic.rs` and `incremental.rs` decide which partitions it owns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,14 +39,14 @@ pub struct Member {
     life: Life,
     reader: Reader,
     coordinator: Option<Node>,
-    /// The correlation id of its open request about the group.
+    /// The correlation id of the pending group request.
     request: Option<i32>,
     retry_at: u64,
     commit_at: u64,
     committing: Option<OpenCommit>,
-    /// The offsets that it has last committed or fetched for its partitions.
+    /// The offsets that the member last committed or fetched for its partitions.
     stored: BTreeMap<PartitionRef, u64>,
-    /// The member fetches all offsets next, for the checker.
+    /// Whether the member should fetch all offsets next, for the checker.
     wants_audit: bool,
 }
 
@@ -68,11 +68,11 @@ enum Life {
 struct OpenCommit {
     /// The offset and the serial number of each partition.
     parts: BTreeMap<PartitionRef, (u64, usize)>,
-    /// A member had received the assignment of a later generation before.
+    /// Whether some member had already received an assignment of a later generation when this commit was sent.
     is_stale: bool,
 }
 
-/// The fields by which a commit names its member.
+/// The fields that identify the member in an offset commit.
 #[derive(Debug)]
 pub struct Identity {
     pub member: String,
@@ -80,15 +80,15 @@ pub struct Identity {
     pub generation: i32,
 }
 
-/// The consequence of a reply about the membership.
+/// The effect of a reply on the membership.
 #[derive(Debug)]
 pub enum Change {
     None,
     /// The member owns exactly these partitions now.
     Owns(BTreeSet<PartitionRef>),
-    /// A newer member has its instance id.
+    /// A newer member has taken over this member's instance id.
     Fenced,
-    /// An error that is not about the membership.
+    /// An error unrelated to membership.
     Failed(KafkaError),
 }
 
@@ -103,7 +103,7 @@ impl GroupKind {
     }
 }
 
-/// Reports a broken promise of a group, unless the disks may have lost the group's records.
+/// Reports a violated group guarantee, unless the disks may have lost the group's records.
 pub fn check_unless_lost(cx: &mut Cx, checked: Checked) {
     let has_losses = || {
         cx.counted("group_losses") > 0 || cx.shards().any(|shard| shard.counters().group_losses > 0)
@@ -166,7 +166,7 @@ impl Member {
         self.reader.send_due(cx, client);
     }
 
-    /// Sends the most urgent request about the group, if any, and returns its correlation id.
+    /// Sends the most urgent group request, if any, and returns its correlation id.
     fn send_group_request(
         &mut self,
         cx: &mut Cx,
@@ -179,7 +179,8 @@ impl Member {
                 FindCoordinatorRequest { coordinator_keys: vec![key.clone()], key, key_type: 0 };
             return Some(client.send(cx, client.any_route(), &request));
         };
-        // A group without members and offsets is forgotten, and counts its generations anew. So it gets an offset first.
+        // Commit an offset first, because a group without members and offsets is forgotten and its generations start
+        // over.
         if !check.offsets.has_acknowledged() {
             let stranger = Identity { member: String::new(), instance: None, generation: -1 };
             let first =
@@ -273,7 +274,7 @@ impl Member {
         client.send(cx, route, &request)
     }
 
-    /// Asks for the offsets of all partitions, in the fields of the old versions and of the new ones.
+    /// Requests the offsets of all partitions, filling in the fields of both the old and the new request versions.
     fn fetch_offsets(&self, cx: &mut Cx, client: &mut Client, route: Route) -> i32 {
         let group_id = self.kind().name().to_owned();
         let places = cx.places().into_iter().map(|place| (place, place.partition as i32));
@@ -323,7 +324,7 @@ impl Member {
                 incremental.on_reply(cx, client, check, reply)
             }
         };
-        // A connection that has ended counts as a coordinator that is not available.
+        // A closed connection is treated as an unavailable coordinator.
         match change.unwrap_or(Change::Failed(KafkaError::COORDINATOR_NOT_AVAILABLE)) {
             Change::None => {}
             Change::Owns(places) => {
@@ -436,7 +437,8 @@ impl Member {
             }
         }
         if let Some(&error) = errors.iter().find(|error| **error != KafkaError::NONE) {
-            // Java before 3.9 throws the first error. After the second, librdkafka never reads its partitions.
+            // Java clients before 3.9 throw on `COORDINATOR_NOT_AVAILABLE`. After `NOT_COORDINATOR`, librdkafka never
+            // reads its partitions.
             let stalls = error == KafkaError::NOT_COORDINATOR
                 && client.is_librdkafka()
                 && client.version::<OffsetFetchRequest>() >= 2
@@ -461,7 +463,7 @@ impl Member {
     }
 }
 
-/// Whether this error says that a commit was not stored. The next heartbeat tells the member what to do.
+/// Whether this error means that a commit was not stored. The next heartbeat tells the member what to do.
 fn is_refusal(error: KafkaError) -> bool {
     matches!(
         error,

@@ -1,4 +1,5 @@
-//! A client's knowledge of nodes, topics and leaders. Like Java's, it ignores a leader with a lower epoch than it has seen.
+//! A client's view of nodes, topics and leaders. Like the Java client, it ignores a leader whose epoch is lower than
+//! one it has already seen.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +26,9 @@ pub struct Metadata {
 
 #[derive(Clone, Copy, Debug)]
 struct Leader {
-    /// -1: unknown.
+    /// -1 if unknown.
     node_id: i32,
-    /// -1: the broker or the version tells no epochs.
+    /// -1 if the broker or the API version does not report epochs.
     epoch: i32,
 }
 
@@ -54,7 +55,7 @@ impl Metadata {
         }
 
         for answer in &response.topics {
-            // I19: every topic existed before the request, so no broker may call it unknown.
+            // I19: every topic existed before the request, so no broker may report it as unknown.
             if !matches!(answer.error_code, KafkaError::NONE | KafkaError::LEADER_NOT_AVAILABLE) {
                 reply.unexpected(cx, answer.error_code);
             }
@@ -69,7 +70,8 @@ impl Metadata {
         }
     }
 
-    /// librdkafka's transactions hang if a coordinator's broker leaves the list. Only a removal or a long absence may cause that.
+    /// librdkafka's transactions hang if the coordinator's broker disappears from the broker list. That is only allowed
+    /// after a removal or a long absence.
     fn check_no_broker_is_dropped(&self, cx: &mut Cx, before: &BTreeMap<i32, Node>) {
         let is_removed = |broker| cx.latest_metadata().is_removed(number(broker));
         if let Some(dropped) = self.dropped_member(before, is_removed)
@@ -97,14 +99,14 @@ impl Metadata {
         }
     }
 
-    /// Takes the leader that an error of Produce or Fetch names, if it is news.
+    /// Adopts the leader named in a Produce or Fetch error, if the information is new.
     pub fn on_leader_hint(&mut self, place: PartitionRef, node_id: i32, epoch: i32) {
         if node_id >= 0 && epoch > self.epoch(place) {
             self.on_leader(place, node_id, epoch);
         }
     }
 
-    /// Takes the epoch of a committed offset. The leader is unknown until the metadata has reached that epoch.
+    /// Records the epoch of a committed offset. The leader is unknown until the metadata has reached that epoch.
     pub fn on_committed_epoch(&mut self, place: PartitionRef, epoch: i32) {
         if (0..epoch).contains(&self.epoch(place)) {
             self.on_leader(place, -1, epoch);
@@ -127,7 +129,7 @@ impl Metadata {
         self.topic_ids.len() == cx.plan().topics.len()
     }
 
-    /// All zeros if the client's version of Metadata has no ids.
+    /// Returns all zeros if the client's Metadata version has no topic ids.
     pub fn topic_id(&self, topic: usize) -> Uuid {
         self.topic_ids.get(&topic).copied().unwrap_or_default()
     }
@@ -150,7 +152,7 @@ pub fn by_topic<T>(parts: impl IntoIterator<Item = (PartitionRef, T)>) -> BTreeM
     topics
 }
 
-/// Whether Java's clients refresh their metadata after this error of a partition, and try again.
+/// Whether the Java clients refresh their metadata and retry after this partition error.
 pub fn is_retriable(error: KafkaError) -> bool {
     matches!(
         error,

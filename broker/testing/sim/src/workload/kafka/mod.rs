@@ -1,17 +1,17 @@
-//! The workload of Kafka's clients, on the same topics as the native ones. No real client runs in virtual time, so these
-//! imitate Java's: they retry what it retries, and any error that it would throw is a violation.
+//! The Kafka client workload, which uses the same topics as the native clients. No real client runs in virtual time, so
+//! these imitate the Java client: they retry what it retries, and any error that it would throw is a violation.
 //!
 //! | file | subject |
 //! | --- | --- |
 //! | `client.rs`, `metadata.rs` | connections, versions, the order of responses; leaders and their epochs |
 //! | `producer.rs` | pipelined producers, most of them idempotent |
-//! | `reader.rs`, `lookups.rs` | positions and fetches; the ends of partitions, and searches by time |
+//! | `reader.rs`, `lookups.rs` | positions and fetches; end offsets, and searches by timestamp |
 //! | `member.rs` | the coordinator and the offsets of a group |
-//! | `classic.rs`, `incremental.rs` | membership in the classic protocol, and in that of KIP-848 |
+//! | `classic.rs`, `incremental.rs` | membership in the classic and KIP-848 protocols |
 //! | `share.rs` | the members of a share group, in runs with queues |
 //!
-//! The records pass the same checkers as native ones. After the faults, consumers and groups must reach the end of each
-//! partition. After the last power cut, new ones must do so again.
+//! The records go through the same checkers as native ones. After the faults, consumers and groups must reach the end
+//! of each partition. After the last power cut, new ones must do so again.
 
 mod classic;
 mod client;
@@ -43,11 +43,11 @@ use crate::world::Cx;
 use crate::world::plan::Plan;
 
 const MILLIS: u64 = 1_000_000;
-/// Each client looks at its timers this often.
+/// Interval at which each client checks its timers.
 const TICK: u64 = 20 * MILLIS;
-/// The pause before a retry.
+/// The backoff before a retry.
 const BACKOFF: u64 = 30 * MILLIS;
-/// Time after the faults in which every consumer and group must have reached the end.
+/// Time limit after the faults for every consumer and group to reach the end of each partition.
 const RECOVERY: u64 = 30_000 * MILLIS;
 pub const PRODUCERS: usize = 2;
 const MEMBERS_MAX: usize = 6;
@@ -56,7 +56,7 @@ const SHARE_MEMBERS: usize = 3;
 #[derive(Debug, Default)]
 pub struct Kafka {
     phase: Phase,
-    /// The running applications, by the number of their client.
+    /// The running applications, by client number.
     applications: BTreeMap<usize, Application>,
     groups: BTreeMap<GroupKind, KafkaGroupCheck>,
     share_group: ShareCheck,
@@ -87,7 +87,7 @@ enum Work {
     ShareMember(ShareMember),
 }
 
-/// An event of a connection that no engine reads.
+/// An event on a connection that is not handled by a client engine.
 #[derive(Debug)]
 pub enum StreamEvent {
     Received(Vec<u8>),
@@ -95,7 +95,7 @@ pub enum StreamEvent {
 }
 
 impl Kafka {
-    /// Starts the applications, and disturbs the groups.
+    /// Starts the applications, and disrupts the groups.
     pub fn director_work(&mut self, cx: &mut Cx, director: usize) {
         if self.phase == Phase::Waiting {
             self.phase = Phase::Running;
@@ -169,7 +169,7 @@ impl Kafka {
         let has_room = self.members().count() < MEMBERS_MAX;
         let chosen = cx.below(self.applications.len() as u64) as usize;
         let Some((&number, application)) = self.applications.iter_mut().nth(chosen) else { return };
-        // Some seeds leave their groups alone for long, so that no later rebalance hides a missing one.
+        // Some seeds leave their groups alone for a long time, so that a later rebalance cannot hide a missing one.
         match (cx.below(12 << (2 * (cx.plan().seed / 3 % 2))), &mut application.work) {
             (roll @ 0..=3, _) if has_room => self.add_member(cx, GroupKind::ALL[roll as usize % 2]),
             (4 | 5, Work::Member(member)) => member.leave(),
@@ -210,7 +210,7 @@ impl Kafka {
         self.advance(cx, client);
     }
 
-    /// Gives an application its replies, and lets it send what is due.
+    /// Delivers an application's replies, and lets it send any requests that are due.
     fn advance(&mut self, cx: &mut Cx, number: usize) {
         let Some(Application { client, work }) = self.applications.get_mut(&number) else { return };
         let replies = client.take_replies(cx);
@@ -246,8 +246,8 @@ impl Kafka {
         client.refresh_metadata_if_due(cx);
     }
 
-    /// Whether the consumer has read everything, and each group has committed everything. It is a violation if that takes
-    /// too long. The applications are closed then, and the next call starts new ones.
+    /// Whether the consumer has read everything, and each group has committed everything. Reports a violation if that
+    /// takes too long. Once they have recovered, the applications are closed, and the next call starts new ones.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         if cx.plan().kafka.is_none() {
             return true;
@@ -294,7 +294,7 @@ impl Kafka {
 }
 
 impl Plan {
-    /// Adds Kafka's clients to the workload.
+    /// Adds Kafka clients to the workload.
     #[must_use]
     pub fn with_kafka(self) -> Self {
         let layout = if self.seed / 2 % 3 == 2 { NodeLayout::Shards } else { NodeLayout::Brokers };

@@ -1,8 +1,8 @@
-//! A Kafka producer. It has up to five requests open on a connection, each with batches for several partitions.
+//! A Kafka producer. It has up to five requests in flight per connection, each with batches for several partitions.
 //!
-//! An idempotent producer retries the oldest batch of a partition first, and takes error 46 for a success. If that batch
-//! is out of order or too old, it gives up the batches that it has sent, and goes on in a new epoch. Other producers
-//! never retry.
+//! An idempotent producer retries a partition's oldest batch first, and treats error 46 as success. If that batch is
+//! out of order or too old, the producer abandons the batches that it has sent, and continues in a new epoch. Other
+//! producers never retry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +25,7 @@ use crate::world::Cx;
 use crate::world::plan::Theme;
 
 const OPEN_REQUESTS_MAX: usize = 5;
-/// The mean time between two bursts lets these fill the time of the faults.
+/// The mean interval between bursts is chosen so that this many bursts span the fault phase.
 const BURSTS: u64 = 30;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub struct Producer {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mode {
-    /// Idempotent, and without an id so far. `None`: the request is open.
+    /// Idempotent, but without a producer id yet. `ask_at` is `None` while the request is pending.
     NeedsId { ask_at: Option<u64> },
     /// `acks=all`.
     Idempotent(ProducerId),
@@ -50,14 +50,14 @@ enum Mode {
     NoAcks,
 }
 
-/// The batches of one partition that have no result, oldest first.
+/// The unresolved batches of one partition, oldest first.
 #[derive(Debug, Default)]
 struct Queue {
     batches: VecDeque<Batch>,
     epoch: u16,
     next_sequence: u32,
     retry_at: u64,
-    /// The sequences cannot go on. A new epoch begins when no batch is in flight.
+    /// Whether the sequence numbers cannot continue. A new epoch starts once no batch is in flight.
     needs_epoch: bool,
 }
 
@@ -74,9 +74,9 @@ struct Batch {
 struct Flight {
     node: Node,
     correlation: i32,
-    /// All earlier batches had their result when this attempt began.
+    /// Whether all earlier batches were resolved when this attempt began.
     was_oldest: bool,
-    /// The same node has refused the oldest batch, with a retriable error, while this attempt was in flight.
+    /// Whether the same node rejected the oldest batch with a retriable error while this attempt was in flight.
     is_behind_refused: bool,
 }
 
@@ -111,7 +111,7 @@ impl Producer {
         }
         if self.burst_at <= cx.now() && !cx.is_ending() {
             self.burst_at = cx.now() + cx.below(2 * cx.plan().end / BURSTS);
-            // Often several batches for one partition, so that they are pipelined.
+            // Often create several batches for one partition, so that they are pipelined.
             let places = cx.places();
             let mut place = places[0];
             for count in 0..1 + cx.below(8) {
@@ -132,7 +132,7 @@ impl Producer {
         let mut builder = BatchBuilder::new(16 << 10, 100);
         let (mut ids, mut value) = (Vec::new(), Vec::new());
         for _ in 0..1 + cx.below(4) {
-            // The timestamps of an application need not be in order.
+            // An application's timestamps need not be in order.
             let timestamp = cx.wall_ms() - if cx.chance(1, 4) { cx.below(300) as i64 } else { 0 };
             let bytes = VALUE_BYTES_MIN + cx.below(400) as usize;
             let id = cx.checks_mut().history.on_send(self.number, place.topic, bytes, timestamp);
@@ -147,7 +147,7 @@ impl Producer {
         Batch { ids, bytes, deadline, sequence: None, flight: None }
     }
 
-    /// Returns a node that has room for a request, and its partitions that have a batch to send.
+    /// Returns a node that has capacity for another request, and those of its partitions that have a batch to send.
     fn next_request(&self, cx: &Cx, client: &mut Client) -> Option<(Node, Vec<PartitionRef>)> {
         let mut ready = BTreeMap::<Node, Vec<PartitionRef>>::new();
         for (place, queue) in &self.queues {
@@ -155,7 +155,7 @@ impl Producer {
                 continue;
             }
             let Some(leader) = client.leader(cx, *place) else { continue };
-            // Without sequences, only a connection keeps batches in order.
+            // Without sequence numbers, batches stay in order only within one connection.
             let is_elsewhere =
                 |batch: &Batch| batch.flight.is_some_and(|flight| flight.node != leader);
             let must_wait = self.mode == Mode::LeaderAcks && queue.batches.iter().any(is_elsewhere);
@@ -215,7 +215,7 @@ impl Producer {
                 is_behind_refused: false,
             });
             if self.mode == Mode::NoAcks {
-                // The producer cannot tell when a batch has arrived, so a change of leaders may reorder its records.
+                // The producer cannot tell when a batch has arrived, so a leader change may reorder its records.
                 queue.batches[index].ids.iter().for_each(|id| cx.checks_mut().order.excuse(*id));
                 queue.deliver(cx, place, index, None, self.mode);
             }
@@ -279,7 +279,7 @@ impl Queue {
         (is_due && index < if is_retry { 1 } else { OPEN_REQUESTS_MAX }).then_some(index)
     }
 
-    /// Gives a batch its sequence, unless it is a retry.
+    /// Assigns a sequence number to a batch, unless it is a retry.
     fn prepare(&mut self, cx: &mut Cx, index: usize, mode: Mode) -> &Batch {
         let batch = &mut self.batches[index];
         match (mode, batch.sequence) {
@@ -321,7 +321,7 @@ impl Queue {
         }
     }
 
-    /// Java reports such a batch as delivered, without an offset. So a disk must have had it.
+    /// The Java client reports such a batch as delivered, without an offset, so it must have been on a disk.
     fn on_duplicate(&mut self, cx: &mut Cx, place: PartitionRef, index: usize, mode: Mode) {
         let batch = &self.batches[index];
         if !cx.checks().disks.has_had_batch(&batch.bytes) {
@@ -353,7 +353,7 @@ impl Queue {
                 }
                 self.needs_epoch = true;
             }
-            // librdkafka would begin a new epoch, and store its unanswered batches twice.
+            // librdkafka would start a new epoch, and its unacknowledged batches would be stored twice.
             (KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER, Some(sequence))
                 if flight.is_behind_refused
                     && sequence + batch.ids.len() as u32 == self.next_sequence =>
@@ -376,7 +376,7 @@ impl Queue {
         }
     }
 
-    /// Fails the batches whose time is over, and begins a new epoch if the sequences cannot go on.
+    /// Fails the batches that have timed out, and starts a new epoch if the sequence numbers cannot continue.
     fn give_up_overdue(&mut self, cx: &mut Cx) {
         let now = cx.now();
         let is_overdue = |batch: &Batch| batch.deadline < now && batch.flight.is_none();
@@ -385,7 +385,7 @@ impl Queue {
         if self.needs_epoch && self.batches.iter().all(|batch| batch.flight.is_none()) {
             cx.count("Kafka producer epochs raised");
             while let Some(batch) = self.batches.pop_front_if(|batch| batch.sequence.is_some()) {
-                // A lane that has forgotten the new epoch takes a late batch of the old one.
+                // A lane that has forgotten the new epoch accepts a delayed batch from the old one.
                 if cx.plan().may_forget_producers() {
                     batch.ids.iter().for_each(|id| cx.checks_mut().order.excuse(*id));
                 }
@@ -402,7 +402,7 @@ impl Queue {
 }
 
 impl Batch {
-    /// `is_definite`: the batch was never sent, or the broker has said that it is not stored.
+    /// `is_definite` is set if the batch was never sent, or the broker has confirmed that it is not stored.
     fn fail(self, cx: &mut Cx, is_definite: bool) {
         for id in self.ids {
             let checked = cx.checks_mut().history.on_failed(id, is_definite);

@@ -1,6 +1,7 @@
-//! The positions of a Kafka consumer, and its fetches. Checks that it skips nothing, and gets committed batches only.
+//! The positions and fetches of a Kafka consumer. Checks that the consumer skips nothing, and receives only committed
+//! batches.
 //!
-//! Like Java's consumer, it validates its position with each new leader, and resets it after `OFFSET_OUT_OF_RANGE`.
+//! Like the Java consumer, it validates its position with each new leader, and resets it after `OFFSET_OUT_OF_RANGE`.
 //! Only retention may cause a reset.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +32,12 @@ const SESSIONS_FROM: i16 = 7;
 
 #[derive(Debug)]
 pub struct Reader {
-    /// Empty: reads from leaders only.
+    /// If empty, the consumer reads only from leaders.
     rack: String,
     wait_ms: i32,
     partition_bytes_max: i32,
     partitions: BTreeMap<PartitionRef, Partition>,
-    /// The nodes with an open fetch.
+    /// The nodes with a fetch in flight.
     fetching: BTreeSet<Node>,
     sessions: BTreeMap<Node, FetchSession>,
 }
@@ -44,14 +45,14 @@ pub struct Reader {
 #[derive(Debug, Default)]
 struct Partition {
     state: State,
-    /// The correlation id of its open request.
+    /// The correlation id of the pending request.
     request: Option<i32>,
     retry_at: u64,
     /// The follower that the leader has recommended.
     follower: Option<Node>,
     /// The epoch of the last leader that has confirmed the position.
     validated_epoch: i32,
-    /// A fetch at the current position has succeeded.
+    /// Whether a fetch at the current position has succeeded.
     has_fetched: bool,
 }
 
@@ -60,11 +61,12 @@ enum State {
     /// Waits for [`Reader::start_at`].
     #[default]
     Assigned,
-    /// Looks for the log start. `refused`: the offset that was out of range.
+    /// Looking up the log start offset. `refused` is the offset that was out of range.
     Resetting {
         refused: Option<u64>,
     },
-    /// Looks for the end, since a damaged disk has left a corrupt range. Kafka's protocol cannot tell where that ends.
+    /// Looking up the end offset, because a damaged disk has left a corrupt range. The Kafka protocol cannot report
+    /// where that range ends.
     Skipping,
     Reading(Position),
 }
@@ -73,7 +75,7 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
     pub offset: u64,
-    /// The leader epoch of the batch before it. -1: unknown.
+    /// The leader epoch of the preceding batch, or -1 if unknown.
     pub epoch: i32,
 }
 
@@ -89,7 +91,7 @@ impl Reader {
         }
     }
 
-    /// Reads exactly these partitions from now on. Those that it has already keep their positions.
+    /// Reads exactly these partitions from now on. Partitions that are already assigned keep their positions.
     pub fn assign(&mut self, places: &BTreeSet<PartitionRef>) {
         self.partitions.retain(|place, _| places.contains(place));
         for place in places {
@@ -105,7 +107,7 @@ impl Reader {
             .filter_map(move |(place, partition)| is_unstarted(partition).then_some(*place))
     }
 
-    /// Sets the position of an assigned partition. `None`: the log start.
+    /// Sets the position of an assigned partition. `None` means the log start offset.
     pub fn start_at(&mut self, place: PartitionRef, position: Option<Position>) {
         let state = position.map_or(State::Resetting { refused: None }, State::Reading);
         self.partitions.insert(place, Partition { state, ..Partition::default() });
@@ -196,7 +198,7 @@ impl Reader {
         let has_sessions = client.version::<FetchRequest>() >= SESSIONS_FROM;
 
         let topics = by_topic(parts).into_iter().map(|(topic, mut partitions)| {
-            // Only the first partition may exceed the limits, so each must come first now and then.
+            // Only the first partition may exceed the limits, so each partition must come first occasionally.
             let first = cx.below(partitions.len() as u64) as usize;
             partitions.rotate_left(first);
             FetchRequestTopic {
@@ -298,7 +300,7 @@ impl Partition {
         let State::Reading(position) = self.state else { return false };
         let Some(response) = reply.response::<OffsetForLeaderEpochRequest>() else { return false };
         let answer = &response.topics[0].partitions[0];
-        // Java retries after every error of this request.
+        // The Java client retries this request after any error.
         if answer.error_code != KafkaError::NONE {
             return false;
         }
@@ -334,7 +336,7 @@ impl Partition {
                     position.read(cx, place, &batch, answer.high_watermark);
                 }
             }
-            // Java asks the leader before it believes a follower.
+            // The Java client checks with the leader before it trusts a follower's error.
             KafkaError::OFFSET_OUT_OF_RANGE if self.follower.is_some() => return false,
             KafkaError::OFFSET_OUT_OF_RANGE => {
                 cx.count("Kafka positions reset");
@@ -362,7 +364,7 @@ impl Partition {
 }
 
 impl Position {
-    /// Checks the records of a batch from this position on, and moves behind it.
+    /// Checks the records of a batch from this position on, and advances past the batch.
     fn read(
         &mut self,
         cx: &mut Cx,
@@ -378,7 +380,7 @@ impl Position {
             return cx.violated(Violation::new("I3", text));
         }
 
-        // Compaction and damage change what the disks have.
+        // Compaction and damage change what is on the disks.
         if compacted_partition(&cx.checks().commits.expired, place).is_none() && !cx.is_damaged() {
             let checked = cx.checks_mut().on_served_to_kafka(
                 &topic_name(place.topic),
@@ -394,7 +396,7 @@ impl Position {
             let offset = batch.base_offset + u64::from(record.offset_delta);
             if offset >= self.offset {
                 self.skip_to(cx, place, offset);
-                // A tombstone has its identity in a header.
+                // A tombstone carries its identity in a header.
                 let value = record.value.or_else(|| record.headers().next()?.value);
                 cx.read_record(
                     place,

@@ -1,7 +1,8 @@
-//! A member of a share group, which answers its records at random. Like Java's, it has one session for each node, and forgets
-//! the records that it holds when their session or their leader changes.
+//! A share group member that acknowledges its records at random. Like the Java client, it has one session per node, and
+//! forgets the records that it holds when their session or their leader changes.
 //!
-//! Each member first sets the group's configs, as an operator would. After the faults it also asks for the group's offsets.
+//! Each member first sets the group's configs, as an operator would. After the faults, it also queries the group's
+//! offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,8 @@ use crate::world::Cx;
 const GROUP: &str = "share";
 const GROUP_RESOURCE: i8 = 32;
 const LEASE: u64 = 300 * MILLIS;
-/// After a change of leaders, requests to the former ones may be in flight for so long. They give back the member's records.
+/// How long requests to former leaders may still be in flight after a leader change. Such requests release the member's
+/// records.
 const SETTLING: u64 = 3_000 * MILLIS;
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -43,13 +45,13 @@ pub struct ShareMember {
     has_set_configs: bool,
     coordinator: Option<Node>,
     epoch: i32,
-    /// When the next request outside the sessions is due. `None` while one is open.
+    /// When the next request outside the sessions is due. `None` while one is pending.
     control_at: Option<u64>,
-    /// The member's heartbeats and its questions about offsets take turns.
+    /// The member alternates between heartbeats and offset queries.
     asks_for_offsets: bool,
     assigned: BTreeSet<PartitionRef>,
     sessions: BTreeMap<Node, Session>,
-    /// The leases that were asked for from this time on must last their time.
+    /// Leases requested from this time on must last their full duration.
     settled_at: u64,
     /// The group's first unfinished offset in each partition, as last described.
     finished: BTreeMap<PartitionRef, u64>,
@@ -60,7 +62,7 @@ struct Session {
     next_epoch: i32,
     partitions: BTreeSet<PartitionRef>,
     held: Vec<Held>,
-    /// The answers in the open request. `None`: no request is open.
+    /// The acknowledgments in the pending request. `None` if no request is pending.
     answered: Option<Vec<(Held, i8)>>,
     send_at: u64,
 }
@@ -72,7 +74,8 @@ struct Held {
     asked_at: u64,
 }
 
-/// The topics of the group. A second queue on a topic with the policy queue would rightly miss the jobs that are gone.
+/// The group's topics. Topics with the `queue` policy are excluded, because a second queue would legitimately miss the
+/// jobs that are already gone.
 pub fn share_topics(cx: &Cx) -> Vec<usize> {
     let topics = &cx.plan().topics;
     (0..topics.len())
@@ -219,7 +222,7 @@ impl ShareMember {
         }
     }
 
-    /// Like the next two functions, returns the error of the response. `None`: the connection has ended.
+    /// Like the next two functions, returns the response's error code, or `None` if the connection has closed.
     fn on_coordinator(&mut self, reply: &Reply) -> Option<KafkaError> {
         let response = reply.response::<FindCoordinatorRequest>()?;
         let (error, host, port) = match response.coordinators.first() {
@@ -347,7 +350,7 @@ impl ShareMember {
     }
 }
 
-/// Checks the result of the answers in one partition.
+/// Checks the result of the acknowledgments for one partition.
 fn check_answers(
     cx: &mut Cx,
     check: &mut ShareCheck,
@@ -378,7 +381,8 @@ fn check_answers(
 }
 
 impl Session {
-    /// Answers most of the held records, with a fetch or by themselves. Now and then it closes the session.
+    /// Acknowledges most of the held records, either with a fetch or in a separate request. Occasionally closes the
+    /// session.
     fn send(
         &mut self,
         cx: &mut Cx,
@@ -453,7 +457,7 @@ impl Session {
         client.send(cx, Route::Data(node), &request);
     }
 
-    /// Answers most of the held records at random. After the faults it accepts all.
+    /// Picks random acknowledgments for most of the held records. After the faults, accepts all of them.
     fn choose_answers(
         &mut self,
         cx: &mut Cx,
@@ -524,7 +528,7 @@ impl Session {
                 };
                 cx.check(checked);
                 check_unless_unreadable(cx, check.on_delivered(place, offset, asked_at));
-                // A record whose lease has expired may come again.
+                // A record whose lease has expired may be redelivered.
                 self.held.retain(|held| (held.place, held.offset) != (place, offset));
                 self.held.push(Held { place, offset, asked_at });
             }

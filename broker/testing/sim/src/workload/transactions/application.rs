@@ -1,5 +1,5 @@
-//! An application of the client that ships. It runs one *task* at a time, which is a future of that client, and tells the
-//! checker each outcome that the client reports. It repeats no request itself.
+//! An application built on the real client library. It runs one task (a future of that client) at a time, and passes
+//! each outcome that the client reports to the checker. It never retries a request itself.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,18 +29,18 @@ type Producer = TransactionalProducer<SimDriver>;
 
 pub struct Application {
     client: usize,
-    /// None: the application makes atomic writes.
+    /// `None` if the application makes atomic writes.
     transactional_id: Option<String>,
     driver: SimDriver,
     transport: Transport,
     task: Option<Pin<Box<dyn Future<Output = TaskResult>>>>,
     resume_at: u64,
-    /// None before the start, and while a task has it.
+    /// `None` before the producer has started, and while a task owns it.
     producer: Option<Producer>,
     member: Option<ConsumerId>,
-    /// The transaction that has the member's latest records, until it is reported as committed.
+    /// The transaction that holds the member's latest records, until it is reported as committed.
     claimed_by: Option<u32>,
-    /// Commits with an unknown outcome, each with the number of its transaction.
+    /// Commits with an unknown outcome, each with its transaction number.
     pending: Vec<(u32, PendingCommit<SimDriver>)>,
     /// The number of the latest transaction.
     latest: u32,
@@ -51,22 +51,22 @@ pub struct Application {
 }
 
 enum TaskResult {
-    /// None: the coordinator has not answered.
+    /// `None` if the coordinator has not responded.
     Started(Option<Producer>),
     Leased {
         jobs: Vec<Job>,
         asked_at: u64,
     },
-    /// A transaction has ended, and gives its producer back.
+    /// A transaction has ended, and returns its producer.
     Ended(Producer, Option<Outcome<SimDriver>>),
-    /// An atomic write, or the repeated commit of the transaction with this number, has returned.
+    /// An atomic write, or the retried commit of the transaction with this number, has returned.
     Reported(u32, Outcome<SimDriver>),
 }
 
 impl Application {
     /// Adds a client, and returns its number and its application.
     pub fn new(cx: &mut Cx, is_atomic: bool) -> (usize, Self) {
-        // The short timeouts end within an outage, which leaves outcomes unknown.
+        // The short timeouts expire during an outage, which leaves outcomes unknown.
         let delivery_nanos = [100, 400, 3_000][cx.below(3) as usize] * MILLIS;
         let client = cx.add_client(Role::Transactions, |config| {
             config.producer.delivery_nanos_max = delivery_nanos
@@ -132,7 +132,8 @@ impl Application {
     }
 
     fn choose_task(&mut self, cx: &mut Cx, check: &mut TransactionCheck) {
-        // A producer may go on first. Its next transaction then asks for the outcome, and must keep it for this call.
+        // A producer may also continue without resolving first. Its next transaction then queries the outcome, and must
+        // keep it for this call.
         let resolves = self.is_atomic() || cx.is_ending() || cx.chance(2, 3);
         if resolves && let Some((number, pending)) = self.pending.pop() {
             return self
@@ -162,11 +163,12 @@ impl Application {
         }
     }
 
-    /// The client draws a new producer id after each failed atomic write. That must not push producers out of a lane if
-    /// the plan promises that none is forgotten.
+    /// The client picks a new producer id after each failed atomic write. That must not evict producers from a lane if
+    /// the plan guarantees that none is forgotten.
     fn would_overfill_lanes(&self, cx: &Cx) -> bool {
         let Some(spare) = cx.plan().spare_sequences() else { return false };
-        // The plan has counted one id in both topics. A run has up to two atomic writers, and a write up to two batches.
+        // The plan already counts one id in both topics. A run has up to two atomic writers, and a write has up to two
+        // batches.
         let share = 2 * PARTITIONS as usize + spare / 2;
         self.is_atomic() && self.sequences.len() + 2 > share
     }
@@ -218,7 +220,8 @@ impl Application {
         }
     }
 
-    /// Runs the task until it waits for the world. The transport may fail a request at once, so each one costs another poll.
+    /// Runs the task until it blocks on the world. The transport may fail a request immediately, so each request needs
+    /// another poll.
     fn poll(&mut self, cx: &mut Cx, check: &mut TransactionCheck) {
         while let Some(task) = &mut self.task {
             let polled = self
@@ -241,7 +244,7 @@ impl Application {
         }
     }
 
-    /// Tells the checker which offsets the client stages, and from when on a transaction may take effect.
+    /// Tells the checker which offsets the client stages, and the earliest time at which a transaction may take effect.
     fn overhear(&mut self, cx: &mut Cx, check: &mut TransactionCheck, attempt: &Attempt) {
         let number = match attempt.message() {
             Some(TransactionMessage::Write(write)) => {
@@ -311,7 +314,7 @@ impl Application {
             Outcome::Indeterminate(cause) => {
                 let fate = match final_code(&cause) {
                     Some(ErrorCode::DuplicateForgotten) => Fate::InDoubt,
-                    // A lane must recognize the retry of a committed write before it looks for a reason to refuse it.
+                    // A lane must recognize the retry of a committed write before it looks for a reason to reject it.
                     Some(_) if self.is_atomic() => Fate::Aborted,
                     None | Some(ErrorCode::TransactionAborted) => {
                         let text = format!(

@@ -1,6 +1,8 @@
-//! Prepares the topics, and reads their committed records again and again, from any replica. It filters with its own code.
+//! Prepares the topics, and repeatedly reads their committed records from any replica. It uses its own code to filter
+//! the records.
 //!
-//! After the faults it makes one full read, and compares the records, the groups and the queue with the committed transactions.
+//! After the faults, it reads everything once, and compares the records, the groups and the queue with the committed
+//! transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,10 +29,11 @@ use crate::workload::kafka::StreamEvent;
 use crate::world::Cx;
 
 const FETCH_VERSION: i16 = 12;
-/// Time after the faults in which everything must have ended: the longest timeout, T5's 5 s, and the full read.
+/// Time limit after the faults for everything to finish. It covers the longest timeout, the 5 s of T5, and the full
+/// read.
 const RECOVERY: u64 = 20_000 * MILLIS;
-/// Time that the audit itself needs. It may begin late, behind those of other workloads. Its own request may load a queue,
-/// whose leases then begin again.
+/// Time that the audit itself needs. It may start late, after the audits of other workloads. Its own request may also
+/// load a queue, which restarts the queue's leases.
 const AUDIT: u64 = 2_000 * MILLIS;
 
 type Place = (&'static str, u32);
@@ -38,17 +41,17 @@ type Place = (&'static str, u32);
 #[derive(Debug)]
 pub struct Auditor {
     client: usize,
-    /// The native requests that are still to be answered, the next one last.
+    /// The native requests that still need a response, in reverse order.
     requests: Vec<AdminRequest>,
     is_asking: bool,
-    /// The answers of the audit, in the order of its requests. `None`: the group is unknown.
+    /// The audit's responses, in request order. `None` means that the group is unknown.
     answers: Vec<Option<AdminReply>>,
     phase: Phase,
     wire: Wire,
-    /// The partition of the open fetch.
+    /// The partition of the fetch in flight.
     fetching: Place,
     positions: BTreeMap<Place, u64>,
-    /// The time that the world had waited at its last question. A lower one begins the next audit.
+    /// How long the world had been waiting when it last called `audit`. A lower value starts the next audit.
     waited: u64,
     /// The value of `waited` at the beginning of the latest audit.
     begun_after: u64,
@@ -58,12 +61,12 @@ pub struct Auditor {
 enum Phase {
     Preparing,
     Sampling,
-    /// Reads these partitions to their end, the next one last.
+    /// Reads these partitions to their end, starting with the last one in the list.
     FullRead {
         unread: Vec<Place>,
         found: BTreeSet<(PartitionId, u64)>,
     },
-    /// Asks the groups and the queue.
+    /// Queries the groups and the queue.
     Comparing,
     Satisfied,
 }
@@ -157,7 +160,7 @@ impl Auditor {
         cx.plan_work(self.client, pause);
     }
 
-    /// With a rack, followers answer too.
+    /// With a rack, followers serve the fetch too.
     fn fetch(&mut self, cx: &mut Cx, place: Place, broker: usize, rack: &str) {
         let mut request = kafka_fetch(
             place.0,
@@ -210,7 +213,7 @@ impl Auditor {
             (self.fetching, partition_id(cx, self.fetching.0, self.fetching.1));
         let (from, mut offsets) = (self.positions[&place], Vec::new());
         let mut next = from;
-        // As Kafka's clients do: a producer counts as aborted from the first offset of its range up to its abort marker.
+        // As in Kafka clients, a producer counts as aborted from the first offset of its range up to its abort marker.
         let mut listed = answer.aborted_transactions.clone().unwrap_or_default();
         let mut aborted = BTreeSet::new();
         for batch in batches_of(&answer.records) {
@@ -298,7 +301,7 @@ impl Auditor {
                 judge(cx, check.check_consumed(GROUPS[0], found));
                 self.ask_for_state();
             }
-            // The outcome reaches groups and queues with a commit of their own.
+            // The outcome reaches groups and queues in a separate commit.
             Phase::Comparing if self.requests.is_empty() => match self.difference(cx, check) {
                 Some(difference) if has_had_time && waited > RECOVERY / 2 => {
                     cx.violated(Violation::new("T1", difference))

@@ -1,4 +1,4 @@
-//! The steps of a transaction as Kafka's requests, and their answers in common terms.
+//! Maps the steps of a transaction to Kafka requests, and their responses to a common result type.
 
 use corelog_base::producer::ProducerEpoch;
 use corelog_kafka::KafkaError;
@@ -17,7 +17,7 @@ use crate::world::Cx;
 
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// With a producer: it keeps the id only if it still has it.
+    /// If `current` is set, the producer keeps the transactional id only if it still owns it.
     Init {
         timeout_ms: u32,
         current: Option<ProducerEpoch>,
@@ -31,7 +31,7 @@ pub enum Call {
         index: u32,
         batch: Vec<u8>,
     },
-    /// The next offset of the partition of `PLAIN` with this number.
+    /// The next offset for the `PLAIN` partition with this number.
     Offset {
         index: u32,
         offset: u64,
@@ -43,13 +43,13 @@ pub enum Call {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// With the producer id and epoch for further calls, if the answer names them.
+    /// Carries the producer id and epoch for later calls, if the response includes them.
     Done(Option<ProducerEpoch>),
-    /// The call should be repeated, and may have taken effect.
+    /// The call should be retried, and may have taken effect.
     Again,
-    /// A successor has the id, or the transaction has timed out. Kafka's errors do not say which.
+    /// A successor has taken over the id, or the transaction has timed out. Kafka's errors do not say which.
     Fenced,
-    /// The broker does not take this part.
+    /// The broker rejects this part of the transaction.
     Refused,
 }
 
@@ -62,7 +62,7 @@ pub struct Sender {
 }
 
 impl Call {
-    /// The version of the call's request in version 1 or 2 of Kafka's transactions.
+    /// The request version that this call uses under version 1 or 2 of Kafka's transaction protocol.
     fn version(&self, is_two: bool) -> i16 {
         match self {
             Self::Init { .. } => 4,
@@ -165,7 +165,8 @@ impl Call {
                     topics,
                     ..Default::default()
                 };
-                // In version 1, a late write that has no sequence enters the producer's next transaction, as it does in Kafka.
+                // In version 1, a delayed write without a sequence number becomes part of the producer's next
+                // transaction, as it does in Kafka.
                 let leader = leader_of(cx, GROUPS_TOPIC, group_home(sender.id));
                 wire.send(cx, client, leader, version, &request, is_two);
             }

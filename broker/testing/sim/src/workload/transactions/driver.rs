@@ -1,7 +1,7 @@
-//! The simulator as a driver of the client's transactions.
+//! The simulator's driver for the client's transactions.
 //!
-//! A future outlives every [`Cx`], so it cannot reach the world. It leaves requests and effects in its [`SimDriver`], and
-//! the application passes them on after each poll.
+//! A future outlives every [`Cx`], so it cannot access the world. It queues requests and effects in its [`SimDriver`],
+//! and the application forwards them after each poll.
 
 use core::time::Duration;
 use std::cell::{Cell, RefCell};
@@ -40,7 +40,7 @@ struct Shared {
     unsent: RefCell<Vec<Attempt>>,
 }
 
-/// A request of a future, and the place for its answer.
+/// A request made by a future, and the slot for its response.
 #[derive(Debug)]
 pub struct Attempt {
     pub request: AdminRequest,
@@ -48,10 +48,10 @@ pub struct Attempt {
     answer: Rc<RefCell<Option<Answer>>>,
 }
 
-/// A job of `QUEUE`. Its lease is not renewed, so it ends under a slow transaction.
+/// A job of `QUEUE`. Its lease is not renewed, so it expires during a slow transaction.
 #[derive(Debug)]
 pub struct Job {
-    /// None once a transaction has decided about the job.
+    /// `None` once a transaction has settled the job.
     driver: Option<SimDriver>,
     receipt: Receipt,
     pub value: Option<Vec<u8>>,
@@ -69,7 +69,7 @@ impl SimDriver {
         }))
     }
 
-    /// Runs code that uses this driver, at the world's time, and carries out the engine's effects.
+    /// Runs code that uses this driver at the world's current time, and executes the engine's effects.
     pub fn enter<R>(&self, cx: &mut Cx, run: impl FnOnce() -> R) -> R {
         self.0.now.set(cx.client_now());
         let result = run();
@@ -85,7 +85,7 @@ impl SimDriver {
         _ = self.request(AdminRequest::Sleep, Duration::from_nanos(nanos)).await;
     }
 
-    /// Leases jobs of one partition. Returns none after an error.
+    /// Leases jobs from one partition. Returns no jobs after an error.
     pub async fn lease(&self, partition: u32, records_max: u32) -> Vec<Job> {
         let fetch = QueueFetch { records_max, bytes_max: 1 << 14, ..Default::default() };
         let Ok(AdminReply::Queue(QueueReply::Fetch(reply))) = self.fetch(partition, fetch).await
@@ -118,7 +118,7 @@ impl Driver for SimDriver {
         self.0.random.borrow_mut().next_u64()
     }
 
-    /// The future needs no waker, since the application polls after each answer.
+    /// The future needs no waker, since the application polls after each response.
     fn request(
         &self,
         request: AdminRequest,
@@ -162,7 +162,8 @@ impl Attempt {
         }
     }
 
-    /// A copy that may arrive after the retry. Without `sent_before`, a lane that has forgotten its producer would store it again.
+    /// Returns a copy of the request that may arrive after the retry. It sets `sent_before`, because otherwise a lane
+    /// that has forgotten the producer would store it again.
     pub fn late_copy(&self) -> AdminRequest {
         let mut copy = self.request.clone();
         if let AdminRequest::Transaction { request, .. } = &mut copy
@@ -173,7 +174,7 @@ impl Attempt {
         copy
     }
 
-    /// Whether the future of the answer still exists.
+    /// Whether the future that awaits the response still exists.
     pub fn is_awaited(&self) -> bool {
         Rc::strong_count(&self.answer) > 1
     }

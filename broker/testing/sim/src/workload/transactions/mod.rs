@@ -1,16 +1,16 @@
-//! Transactions in all their forms, beside readers of committed records. `check/transactions.rs` judges them.
-//! The producers share a few transactional ids, and so fence each other.
+//! All forms of transactions, running alongside read-committed consumers. `check/transactions.rs` verifies them. The
+//! producers share a few transactional ids, and so fence each other.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `application.rs` | applications of the client that ships. They write records, accept jobs, and move offsets |
+//! | `application.rs` | applications built on the real client library. They write records, accept jobs, and move offsets |
 //! | `script.rs` | the calls that make one of their transactions |
 //! | `driver.rs` | requests, time and random numbers for the client's futures |
-//! | `transport.rs` | delays those requests, and loses their answers |
+//! | `transport.rs` | delays those requests, and drops their responses |
 //! | `producer.rs` | an imitation of Kafka's producer, since no real one runs in virtual time |
 //! | `calls.rs` | its requests, in versions 1 and 2 of Kafka's transactions |
 //! | `auditor.rs` | creates the topics, reads them from any replica, and compares everything after the faults |
-//! | `wire.rs` | connections to Kafka's port, on which a request may be delivered much later |
+//! | `wire.rs` | connections to the Kafka port, on which a request may be delivered much later |
 
 mod application;
 mod auditor;
@@ -40,11 +40,11 @@ use crate::world::plan::Theme;
 const MILLIS: u64 = 1_000_000;
 /// This topic keeps everything, and its records are the jobs of `QUEUE`.
 const PLAIN: &str = "ledger";
-/// A compacted topic beside it.
+/// A compacted topic, used in addition to `PLAIN`.
 const KEYED: &str = "accounts";
 const PARTITIONS: u32 = 3;
 const QUEUE: &str = "transfers";
-/// Consumer groups: the first for the native applications, then one for each transactional id of Kafka's producers.
+/// Consumer groups: the first for the native applications, then one for each transactional id of the Kafka producers.
 pub(super) const GROUPS: [&str; 4] = ["copiers", "id-0", "id-1", "id-2"];
 
 #[derive(Debug, Default)]
@@ -129,7 +129,7 @@ impl Transactions {
         }
     }
 
-    /// Whether all transactions have ended, and the auditor has found everything as they left it.
+    /// Whether all transactions have ended, and the auditor has confirmed that the state matches their outcomes.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         let Some(auditor) = &mut self.auditor else { return true };
         let application = self.applications.values().find(|application| !application.is_idle());
@@ -141,7 +141,8 @@ impl Transactions {
     }
 }
 
-/// Whether entries are lost on every replica. An outcome may be among them, and then only an operator can end the transaction.
+/// Whether entries were lost on every replica. They may include a transaction's outcome, in which case only an operator
+/// can end the transaction.
 fn is_beyond_promises(cx: &Cx) -> bool {
     cx.is_damaged() || cx.plan().theme == Theme::Decay
 }
@@ -167,7 +168,7 @@ fn draw_records(
     let partition = partition_id(cx, topic, index);
     let count = 1 + cx.below(3);
     let draw = |_| DrawnRecord {
-        // The range of keys moves on with the transactions, so the last record of an old key is never replaced.
+        // The key range advances with the transactions, so the last record of an old key is never replaced.
         key: (cx.below(4) + u64::from(number / 8)).to_le_bytes(),
         value: check.add_record(number, partition, topic == KEYED).value(),
     };
@@ -181,7 +182,7 @@ fn partition_id(cx: &Cx, topic: &str, index: u32) -> PartitionId {
         .expect("the auditor has created it")
 }
 
-/// The broker that leads a partition, or any broker while none does.
+/// Returns the leader of a partition, or any broker while the partition has no leader.
 fn leader_of(cx: &mut Cx, topic: &str, index: u32) -> usize {
     let state = cx.latest_metadata();
     let leader = state

@@ -1,4 +1,5 @@
-//! A transactional producer of Kafka's protocol. It makes one call at a time, and repeats it until the answer is definite.
+//! A transactional producer that uses the Kafka protocol. It makes one call at a time, and retries it until the
+//! response is definite.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,9 +37,9 @@ enum Position {
 
 #[derive(Clone, Copy, Debug)]
 struct OpenTransaction {
-    /// The checker's number.
+    /// The transaction's number in the checker.
     number: u32,
-    /// The offset that it commits for the group.
+    /// The offset that the transaction commits for the group.
     next_offset: Option<u64>,
 }
 
@@ -48,7 +49,7 @@ pub struct Producer {
     dialect: Dialect,
     sequences: BTreeMap<(&'static str, u32), u32>,
     calls: VecDeque<Call>,
-    /// The first call was sent before, and may have taken effect.
+    /// Whether the first call was sent before, and so may have taken effect.
     is_repeated: bool,
     resume_at: u64,
     wire: Wire,
@@ -135,7 +136,7 @@ impl Producer {
         };
     }
 
-    /// Draws the parts and the end of a transaction. The group is at `offset`.
+    /// Draws the parts of a transaction and how it ends. The group is at `offset`.
     fn begin(&mut self, cx: &mut Cx, check: &mut TransactionCheck, offset: u64) {
         let number = check.begin();
         let must_add = self.dialect == Dialect::KafkaOne;
@@ -219,7 +220,8 @@ impl Producer {
         let was_repeated = std::mem::replace(&mut self.is_repeated, answer == Answer::Again);
         let is_end = matches!(call, Call::End { .. });
         let commits = matches!(call, Call::End { commit: true });
-        // Kafka's retry would be stored twice by a lane that has forgotten its producer. Its offsets have no sequence at all.
+        // A lane that has forgotten the producer would store a Kafka retry twice, and offset commits have no sequence
+        // number at all.
         let must_give_up = match call {
             Call::Write { .. } => cx.plan().may_forget_producers(),
             Call::Offset { .. } => self.dialect == Dialect::KafkaOne,

@@ -1,4 +1,4 @@
-//! One transaction of an application: drawn in advance, and then run through the client's own calls.
+//! One transaction of an application. It is drawn in advance, and then run through the real client API.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,7 +15,7 @@ use crate::world::Cx;
 
 #[derive(Debug)]
 pub struct Script {
-    /// The checker's number of the transaction.
+    /// The transaction's number in the checker.
     pub number: u32,
     pub end: End,
     jobs: Vec<Job>,
@@ -30,14 +30,14 @@ enum Step {
         record: DrawnRecord,
     },
     Flush,
-    /// Waits for so many ns, perhaps beyond the transaction's timeout, a lease or a membership.
+    /// Waits this many ns, possibly long enough for the transaction, a lease or a membership to expire.
     Stall(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
     Commit,
-    /// Drops the future of the commit after so many ns.
+    /// Drops the commit's future after this many ns.
     CancelCommit(u64),
     Abort,
     Drop,
@@ -76,7 +76,7 @@ impl Script {
             4 | 5 => End::CancelCommit(cx.draw_delay(80 * MILLIS)),
             _ => End::Commit,
         };
-        // Brokers notice an abort or a stall only if they have got a part of the transaction.
+        // Brokers only notice an abort or a stall if they have received part of the transaction.
         if cx.chance(1, 16) {
             script.steps.extend([Step::Flush, Step::Stall(cx.below(700 * MILLIS))]);
         } else if script.end.is_abort() {
@@ -103,7 +103,8 @@ impl Script {
         write.commit().await
     }
 
-    /// `member`: the transaction also commits its offsets. Returns None if no commit has returned.
+    /// If `member` is set, the transaction also commits that member's offsets. Returns `None` if no commit call
+    /// returned.
     pub async fn run_coordinated(
         self,
         driver: &SimDriver,

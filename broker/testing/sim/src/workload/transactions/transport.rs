@@ -1,6 +1,7 @@
-//! Carries the requests of the client's transactions to its engine, and judges the brokers' refusals.
+//! Carries the requests of the client's transactions to its engine, and checks the brokers' rejections.
 //!
-//! The world's faults seldom hit a commit. So this file adds its own: late requests, lost answers, and short outages.
+//! The world's faults rarely hit a commit, so this file adds its own: delayed requests, lost responses, and short
+//! outages.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,9 @@ use crate::world::Cx;
 
 #[derive(Debug, Default)]
 pub struct Transport {
-    /// None: a late request, whose answer reaches no future.
+    /// `None` for a delayed request, whose response no future is waiting for.
     in_flight: BTreeMap<RequestId, Option<Attempt>>,
-    /// Requests that the client has given up, each with the time of its delivery.
+    /// Requests that the client has abandoned, each with its delivery time.
     late: Vec<(u64, AdminRequest)>,
     /// Until this time, requests fail without being sent.
     outage_end: u64,
@@ -32,7 +33,8 @@ impl Transport {
         if let Some(message) = attempt.message() {
             cx.line(|| format!("client {client} asks {:.300}", format!("{message:?}")));
             if cx.is_ending() {
-                // With a timeout below the time of a slow disk, a commit would stay unknown for ever.
+                // With a timeout shorter than a slow disk's latency, the outcome of a commit would stay unknown
+                // forever.
                 attempt.timeout = PATIENCE;
             } else if cx.now() < self.outage_end {
                 return attempt.finish(Err(Error::DeadlineExceeded { sent: false }));
@@ -81,7 +83,7 @@ impl Transport {
     }
 }
 
-/// The code of a refusal that a repetition would get again.
+/// Returns the error code of a rejection that a retry would get again.
 pub fn final_code(error: &Error) -> Option<ErrorCode> {
     let Error::Refused(refusal) = error else { return None };
     let is_final = match refusal.code {
@@ -106,7 +108,7 @@ fn judge_refusal(cx: &mut Cx, message: &TransactionMessage, code: ErrorCode) {
                 judge(cx, Err(Violation::new("I6", text)));
             }
         }
-        // A lease or a membership may have ended.
+        // A lease or a membership may have expired.
         (_, TransactionMessage::Write(_)) => {}
         _ => judge(cx, Err(Violation::new("T3", format!("{message:?} is refused with {code}")))),
     }

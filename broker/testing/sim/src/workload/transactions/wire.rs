@@ -1,4 +1,4 @@
-//! A client's connections to Kafka's port, with one request at a time.
+//! A client's connections to the Kafka port, with one request at a time.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ const TIMEOUT: u64 = 1_500 * MILLIS;
 pub struct Wire {
     /// The stream to each broker.
     streams: BTreeMap<usize, usize>,
-    /// The stream with the open request, and when the client gives that up.
+    /// The stream with the pending request, and the time at which that request times out.
     awaited: Option<(usize, u64)>,
     received: Vec<u8>,
-    /// Requests that the network has held back: the time of the delivery, the abandoned stream, and the bytes.
+    /// Requests that the network has held back: the delivery time, the abandoned stream, and the bytes.
     delayed: Vec<(u64, usize, Vec<u8>)>,
 }
 
@@ -27,7 +27,7 @@ impl Wire {
         self.awaited.is_some()
     }
 
-    /// With `may_be_delayed`, the request sometimes arrives only after the client has given it up, and has gone on.
+    /// With `may_be_delayed`, the request sometimes arrives only after the client has timed out and moved on.
     pub fn send<R: Api>(
         &mut self,
         cx: &mut Cx,
@@ -61,7 +61,7 @@ impl Wire {
         }
     }
 
-    /// Delivers delayed requests. Returns true if the open request has just been given up.
+    /// Delivers delayed requests. Returns true if the pending request has just been abandoned.
     pub fn poll(&mut self, cx: &mut Cx) -> bool {
         let now = cx.now();
         for (_, stream, bytes) in self.delayed.extract_if(.., |(at, ..)| *at <= now) {
@@ -77,7 +77,7 @@ impl Wire {
         true
     }
 
-    /// Returns the response to the open request. A closed connection makes the next poll give it up.
+    /// Returns the response to the pending request. If the connection has closed, the next poll abandons the request.
     pub fn on_event(&mut self, stream: usize, event: StreamEvent) -> Option<Vec<u8>> {
         let is_awaited = self.awaited.is_some_and(|(awaited, _)| awaited == stream);
         match event {

@@ -8,18 +8,19 @@ use super::{FaultKind, MILLIS, Plan, SECOND, Theme, pick};
 pub struct BucketPlan {
     pub local_retention_ms: u64,
     pub points_kept_ms: u64,
-    /// Longest time of an order, and of its answer, ns.
+    /// Maximum latency of a request, and of its response, in ns.
     pub latency: u64,
-    /// One order in so many meets a fault, until the faults end. 0: none does.
+    /// One in this many requests hits a fault, until the faults end. 0 means none.
     pub fault_period: u64,
-    /// Every order fails between these times.
+    /// Every request fails between these times.
     pub outage: (u64, u64),
-    /// Lasting damage follows one in so many writes.
+    /// One in this many writes is followed by permanent damage.
     pub damage_period: Option<u64>,
 }
 
 impl Plan {
-    /// A plan in which the only copy of a record may be damaged gets no bucket: the checks need all committed entries.
+    /// A plan in which the only copy of a record may be damaged gets no bucket, because the checks need all committed
+    /// entries.
     pub fn with_bucket(self) -> Self {
         let is_damaging = |(_, fault): &(u64, FaultKind)| {
             self.brokers == 1
@@ -43,11 +44,11 @@ impl Plan {
             outage: (outage_at, outage_at + pick(random, &[0, 0, SECOND])),
             damage_period: None,
         };
-        // Records leave the disks only with their segment.
+        // Records are only evicted from the disks together with their segment.
         let segment_bytes =
             self.segment_bytes.min(if self.theme == Theme::Flood { 1 << 20 } else { 256 << 10 });
 
-        // Room for the windows of `window_bytes_min`.
+        // Leave space for the windows of `window_bytes_min`.
         let floods_queues = self.theme == Theme::Flood && self.queues > 0;
         let memory_bytes = if floods_queues { 64 << 20 } else { self.memory_bytes };
         Self { bucket: Some(bucket), segment_bytes, memory_bytes, ..self }
@@ -58,16 +59,16 @@ impl Plan {
         let random = &mut Random::new(plan.seed ^ 0x00da_3a6e);
         if let Some(bucket) = &mut plan.bucket {
             bucket.damage_period = Some(pick(random, &[8, 20, 50]));
-            // The disks can make up only for the records that they still have.
+            // The disks can only repair the records that they still have.
             bucket.local_retention_ms = pick(random, &[0, 500, 3_000]);
         }
         plan
     }
 
-    /// Lower bound for the window of a queue.
+    /// Lower bound for a queue's window.
     ///
-    /// A queue reads a whole extent of the bucket for the jobs of one refill. With room for one job, a
-    /// flood so takes a request for each job, and may not end before the run's deadline.
+    /// A queue reads a whole extent from the bucket for each refill. If the window held only one job, a flood would
+    /// need one request per job, and might not finish before the run's deadline.
     pub fn window_bytes_min(&self) -> u32 {
         match self.bucket {
             None => 0,

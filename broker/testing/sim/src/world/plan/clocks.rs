@@ -1,4 +1,4 @@
-//! Gives one broker of a plan a wrong clock. `check/history.rs` then demands that no record expires early (I33).
+//! Gives one broker of a plan a wrong clock. `check/history.rs` then checks that no record expires early (I33).
 
 use corelog_base::io::random::Random;
 use corelog_protocol::message::CleanupPolicy;
@@ -9,12 +9,12 @@ const HOUR_MS: i64 = 3_600_000;
 
 impl Plan {
     pub fn with_wrong_clocks(mut self) -> Self {
-        // These themes promise that no broker restarts.
+        // These themes guarantee that no broker restarts.
         if matches!(self.theme, Theme::Calm | Theme::Silence) {
             return self;
         }
         let random = &mut Random::new(self.seed ^ 0x000c_10c5);
-        // Ordinary jumps may hit a majority, so the checker excuses them.
+        // Remove ordinary clock jumps. They may hit a majority, so the checker tolerates their effects.
         self.faults.retain(|(_, fault)| !matches!(fault, FaultKind::WallJump { .. }));
 
         // No run lasts an hour, so only the wrong clock could expire these records.
@@ -24,7 +24,7 @@ impl Plan {
             }
         }
 
-        // A single broker has no comparison, and takes up to a week for downtime.
+        // A single broker has no other clock to compare with, and treats a jump of up to a week as downtime.
         let hours: &[i64] =
             if self.brokers == 1 { &[9_600, -9_600] } else { &[2, 96, 96, 9_600, -96, -9_600] };
         let ahead_ms = pick(random, hours) * HOUR_MS;
@@ -34,7 +34,7 @@ impl Plan {
         let wrong_at = QUIET_START + random.below(half);
         let right_at = QUIET_START + half + random.below(half);
         for (at, ahead_ms) in [(wrong_at, ahead_ms), (right_at, 0)] {
-            // A replica that runs notices a jump, and so does one that gets fresh entries after its start.
+            // A running replica notices a clock jump, and so does one that receives fresh entries after startup.
             for broker in pick_restarted(random, broker, self.brokers) {
                 let kill =
                     FaultKind::Kill { broker, down: 20 * MILLIS, shards: self.shards[broker] };
@@ -47,7 +47,7 @@ impl Plan {
     }
 }
 
-/// No broker, the one with the wrong clock, or all.
+/// Picks the brokers to restart: none, the one with the wrong clock, or all.
 fn pick_restarted(random: &mut Random, wrong: usize, count: usize) -> std::ops::Range<usize> {
     match random.below(3) {
         0 => 0..0,

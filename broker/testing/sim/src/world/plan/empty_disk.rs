@@ -15,7 +15,7 @@ pub enum BackupStep {
 }
 
 impl Plan {
-    /// Draws such a run for three or more brokers. Every sixteenth ordinary seed is one.
+    /// Draws such a run for three or more brokers. Every sixteenth ordinary seed is such a run.
     pub fn empty_disk(seed: u64, brokers: usize, length: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x0e3b_7d15 ^ ((brokers as u64) << 56));
         let theme = pick(random, &[Theme::Kills, Theme::Network, Theme::Power]);
@@ -32,7 +32,8 @@ impl Plan {
         plan
     }
 
-    /// In half of the runs the former disk returns, before or after its retirement. It may then leave again.
+    /// In half of the runs, the former disk comes back, before or after it has been retired. It may then be removed
+    /// again.
     fn swap_disks(&mut self, broker: usize, mut at: u64, length: u64, random: &mut Random) {
         for _ in 0..pick(random, &[1, 1, 2, 3]) {
             self.faults.push((at, FaultKind::SwapDisk { broker }));
@@ -45,7 +46,7 @@ impl Plan {
         let restore_at = at + length / 2 + random.below(length / 2);
         let end_at = restore_at + 1 + random.below(length / 2);
 
-        // The restart makes the real disk older than its copy.
+        // The restart gives the real disk a higher age than its copy.
         let restart = FaultKind::Kill { broker, down: 1, shards: self.shards[broker] };
         self.faults.extend([
             (at, backup(BackupStep::Take)),

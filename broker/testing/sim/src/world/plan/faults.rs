@@ -7,7 +7,7 @@ use super::{
     Victim, pick,
 };
 
-/// The source of the faults of a plan.
+/// Generates the faults of a plan.
 pub(super) struct Faults<'a> {
     pub random: &'a mut Random,
     pub brokers: usize,
@@ -35,7 +35,7 @@ impl Faults<'_> {
             if let (time, FaultKind::AimedCut(_)) = faults[at]
                 && self.random.chance(3, 4)
             {
-                // A failover, in which replicas promise something.
+                // Trigger a failover, during which replicas make promises.
                 faults.push((time + self.random.below(20 * MILLIS), self.upset()));
             }
         }
@@ -54,7 +54,7 @@ impl Faults<'_> {
             let down = 1 + self.random.below(300 * MILLIS);
             faults.push((at, FaultKind::PowerCutAll { style: CutStyle::Bare, down }));
             if self.random.chance(1, 2) {
-                // The power cut then finds replicas that differ, or a failover.
+                // The power cut then hits diverged replicas, or a failover in progress.
                 faults.push((at - self.random.below(SECOND), self.upset()));
             }
         }
@@ -65,7 +65,7 @@ impl Faults<'_> {
         let upsets = 1 + self.random.below(6);
         let mut faults = self.draw_some(upsets, QUIET_START, length);
         for _ in 0..1 + self.random.below(4) {
-            // Later than the first records.
+            // Schedule this after the first records.
             let at = QUIET_START + length / 4 + self.random.below(length * 3 / 4);
             let is_lost = self.random.chance(1, 2);
             faults.push((
@@ -87,7 +87,7 @@ impl Faults<'_> {
     }
 
     fn length(&mut self) -> u64 {
-        // Below and above the time after which brokers notice.
+        // Draw lengths both below and above the brokers' failure detection timeout.
         match self.random.below(3) {
             _ if self.brokers == 1 => 1 + self.random.below(500 * MILLIS),
             0 => 1 + self.random.below(300 * MILLIS),
@@ -148,9 +148,9 @@ impl Faults<'_> {
         (broker + 1 + self.random.below(self.brokers as u64 - 1) as usize) % self.brokers
     }
 
-    /// The number of a kind in `draw_one`.
+    /// Draws the number of a fault kind, as used in `draw_one`.
     fn draw_kind(&mut self) -> u64 {
-        /// Faults of a single broker, in the order in which themes add them.
+        /// Faults for a single broker. Each theme uses a prefix of this list.
         const SINGLE: [u64; 18] = [1, 1, 1, 1, 1, 1, 0, 4, 5, 18, 18, 19, 17, 9, 10, 20, 21, 12];
         match self.theme {
             Theme::Silence => pick(self.random, &[20, 20, 23]),

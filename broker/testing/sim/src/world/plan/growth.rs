@@ -1,4 +1,4 @@
-//! Draws runs in which a cluster grows and shrinks: in brokers, in replicas, and from disk to disk.
+//! Draws runs in which a cluster grows and shrinks: brokers and replicas come and go, and replicas move between disks.
 
 use corelog_base::io::random::Random;
 
@@ -8,7 +8,8 @@ use super::{
 };
 
 impl Plan {
-    /// Draws such a run. One broker only gets disks and cores. Of several, one may begin alone, without a cluster.
+    /// Draws such a run. A single broker only gains disks and cores. With several brokers, one may start out
+    /// standalone, without a cluster.
     pub fn growth(seed: u64, brokers: usize, length: u64) -> Self {
         use Theme::{Aimed, Calm, Kills, Mixed, Network, Power, Recycling};
         let random = &mut Random::new(seed ^ 0x0006_2047 ^ ((brokers as u64) << 56));
@@ -19,10 +20,10 @@ impl Plan {
             let theme = pick(random, &[Calm, Mixed, Power, Network, Kills, Kills, Aimed]);
             (Self::draw_cluster(seed, brokers, length, theme, random), QUIET_START)
         };
-        // A lane with one copy needs its broker, so no broker stays broken.
+        // A single-replica lane needs its broker, so no broker may stay broken.
         (plan.grows, plan.churns, plan.left, plan.hostile) = (true, true, Left::Nothing, 0);
         plan.directories = pick(random, &[2, 2, 3]);
-        // The files of a replica that has left stay for 30 of these intervals.
+        // The files of a removed replica are kept for 30 of these intervals.
         plan.retention_every = pick(random, &[SECOND / 64, SECOND / 16, SECOND / 4]);
         plan.replicas = pick(random, &[1, plan.replicas]);
         if plan.theme == Calm {
@@ -39,7 +40,7 @@ impl Plan {
         plan
     }
 
-    /// Lets the first broker begin without a cluster. It restarts as a member of one when the others come.
+    /// Starts the first broker without a cluster. It restarts as a cluster member when the others join.
     fn begin_alone(&mut self, random: &mut Random) {
         self.joins = (1..self.brokers).map(|_| QUIET_START + random.below(SECOND)).collect();
         self.replicas = 1;
@@ -53,7 +54,7 @@ impl Plan {
     }
 }
 
-/// A power cut a few disk orders into some step of a move.
+/// Draws a power cut that hits a few disk requests into some step of a move.
 fn draw_cut_at_a_step(random: &mut Random) -> Aimed {
     let (moment, skips, after) = match random.below(5) {
         0 | 1 => (Moment::Placed, 4, pick(random, &[4, 40])),

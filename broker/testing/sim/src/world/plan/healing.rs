@@ -11,19 +11,19 @@ pub struct Healing {
     pub trial: Trial,
 }
 
-/// The faults of such a run, and what they demand of healing besides safety.
+/// The faults of such a run, and what self-healing must achieve in addition to safety.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trial {
-    /// This broker dies for good. When the faults end, it must have no replica.
+    /// This broker dies permanently. When the faults end, it must have no replicas.
     Loss(usize),
-    /// A broker is killed again and again, and soon back each time. No replica may move.
+    /// A broker is killed repeatedly, and comes back quickly each time. No replica may move.
     Flapping,
     /// Any faults, joining brokers and an operator.
     Faults,
 }
 
 impl Plan {
-    /// Draws such a run. It has one broker more than asked for, so that a replica has somewhere to go.
+    /// Draws such a run. It has one broker more than requested, so that a replica has somewhere to go.
     pub fn healing(seed: u64, brokers: usize, length: u64) -> Self {
         use Theme::{Aimed, Kills, Mixed, Network, Power};
         let random = &mut Random::new(seed ^ 0x0004_ea11 ^ ((brokers as u64) << 56));
@@ -33,7 +33,7 @@ impl Plan {
         let mut plan = Self::draw_cluster(seed, first, length, theme, random);
         plan.grows = true;
         plan.directories = pick(random, &[1, 2]);
-        // The files of a replica that has left stay for 30 of these intervals.
+        // The files of a removed replica are kept for 30 of these intervals.
         plan.retention_every = pick(random, &[SECOND / 64, SECOND / 16, SECOND / 4]);
 
         let broker = random.below(first as u64) as usize;
@@ -48,7 +48,7 @@ impl Plan {
         plan
     }
 
-    /// Whether an operator may give commands. They would move replicas, and put healing off.
+    /// Whether an operator may issue commands. Commands would move replicas and postpone self-healing.
     pub fn allows_operator(&self) -> bool {
         self.healing.is_none_or(|healing| healing.trial == Trial::Faults)
     }
@@ -73,7 +73,7 @@ impl Plan {
         Healing { replace_after: 3 * SECOND, trial: Trial::Flapping }
     }
 
-    /// Makes all brokers equal, so that none is due a share.
+    /// Makes all brokers identical, so that none is owed additional replicas.
     fn make_even(&mut self) {
         self.brokers = self.first();
         self.joins.clear();

@@ -6,7 +6,7 @@ use super::{FaultKind, Plan, QUIET_START, Theme, pick};
 use crate::disk::loss::Loss;
 
 impl Plan {
-    /// Draws such a run for any number of brokers. Every sixteenth ordinary seed is one.
+    /// Draws such a run for any number of brokers. Every sixteenth ordinary seed is such a run.
     pub fn lost_files(seed: u64, brokers: usize, length: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x0105_7f11 ^ ((brokers as u64) << 56));
         let (mut plan, start) = if brokers == 1 {

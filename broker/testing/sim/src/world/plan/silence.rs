@@ -5,11 +5,11 @@ use corelog_base::io::random::Random;
 use super::faults::Faults;
 use super::{MILLIS, Plan, ProducerPlan, QUIET_START, SECOND, Theme};
 
-/// Time between faults: longer than the pause that each may cause.
+/// Time between faults. It is longer than the stall that each fault may cause.
 const SPACING: u64 = 4 * SECOND;
 
 impl Plan {
-    /// Draws a run of [`Theme::Silence`], for any number of brokers. Every sixteenth ordinary seed is one.
+    /// Draws a run of [`Theme::Silence`], for any number of brokers. Every sixteenth ordinary seed is such a run.
     pub fn silence(seed: u64, brokers: usize, length: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x0051_1e27 ^ ((brokers as u64) << 56));
         let count = length.div_ceil(SPACING).max(1);

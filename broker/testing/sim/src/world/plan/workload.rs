@@ -30,7 +30,7 @@ impl ProducerPlan {
         Self {
             records,
             burst,
-            // The bursts fill the time of the faults.
+            // The bursts span the whole fault phase.
             pause: (2 * length * burst / u64::from(records)).max(MILLIS),
             value_bytes_max: 1 << (5 + random.below(8)),
             window: 1 + random.below(5) as usize,
@@ -71,7 +71,7 @@ impl ProducerPlan {
         }
     }
 
-    /// More than a shard may hold, at once.
+    /// A producer that sends more in one burst than a shard can hold.
     pub(super) fn flood(frame_bytes: usize, length: u64) -> Self {
         Self {
             records: ((10 << 20) / (frame_bytes / 8)) as u32,
@@ -104,10 +104,11 @@ impl ConsumerPlan {
 }
 
 impl Plan {
-    /// Adds consumers that seek, rewind and pause single partitions.
+    /// Adds consumers that seek, rewind and pause individual partitions.
     ///
-    /// Their rewinds reach records that have left the caches, and their fetches are small. So they always have a backlog,
-    /// and the reply for a sought partition often overtakes a cold fetch that still names it.
+    /// Their rewinds reach records that are no longer cached, and their fetches are small. As a result they always have
+    /// a backlog, and after a seek, the partition's reply often overtakes a cold fetch that still includes that
+    /// partition.
     #[must_use]
     pub fn with_seeks(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ 0x5ee4_5ee4);

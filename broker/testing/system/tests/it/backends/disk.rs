@@ -1,4 +1,4 @@
-//! A disk that cuts a write short, or hangs. `broker/tests/it/backends.rs` has failed writes and flushes.
+//! A disk that does a short write, or hangs. `broker/tests/it/backends.rs` covers failed writes and fsyncs.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -25,9 +25,9 @@ fn short_write_of_a_large_commit_is_not_acknowledged() -> Result<()> {
     on_both_backends(|brokers| cut_a_write_short(brokers, 600_000))
 }
 
-/// The kernel cuts a write short at the process's limit for the size of files.
+/// The kernel does a short write when it reaches the process's file size limit.
 fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
-    // The first start leaves the configuration. A write that begins beyond the limit also raises SIGXFSZ.
+    // The first startup leaves the configuration file behind. A write that begins beyond the limit also raises SIGXFSZ.
     start(brokers)?;
     brokers.stop(0)?;
     brokers.set_command_line(0, "env --ignore-signal=XFSZ corelogd --config corelogd.toml");
@@ -37,7 +37,7 @@ fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
     // This record is large enough to keep the broker's own log below the limit.
     let before = ".".repeat(50_000) + "the first record";
     producer.store(&before)?;
-    // An idle lane adds an empty commit, and finishes its zero-filling. The limit would fail both.
+    // An idle lane appends an empty write group, and finishes zero-filling. The limit would make both fail.
     thread::sleep(Duration::from_secs(3));
     let segments = Segments::read(&data)?;
     let first = segments.find("the first record").context("no segment has the first record")?;
@@ -60,7 +60,7 @@ fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Needs root, and Linux 6.12: before it, a frozen file system blocks the thread that enters io_uring.
+/// Needs root and Linux 6.12. On older kernels, a frozen file system blocks the thread that enters io_uring.
 #[test]
 fn hanging_disk_holds_back_acknowledgments_but_not_the_shard() -> Result<()> {
     on_both_backends(|brokers| {
@@ -70,7 +70,8 @@ fn hanging_disk_holds_back_acknowledgments_but_not_the_shard() -> Result<()> {
             (0..8).map(|number| Producer::connect(&target, number)).collect::<Result<_>>()?;
         producers.iter().try_for_each(|producer| producer.store("before"))?;
 
-        // The shard has one commit in flight at first, and then more and more. Each time it must answer a new connection.
+        // The shard starts with one write group in flight, and accumulates more and more. Each time, it must respond on
+        // a new connection.
         let frozen = Frozen::new(brokers.folder(0).join("disk"))?;
         for (number, producer) in producers.iter().enumerate() {
             let bytes = if number % 3 == 2 { 600_000 } else { 100 };
@@ -99,7 +100,7 @@ struct Frozen(PathBuf);
 
 impl Frozen {
     fn new(mount_point: PathBuf) -> Result<Self> {
-        // Given another folder, `fsfreeze` would freeze the host's file system.
+        // If the folder were not a mount point, `fsfreeze` would freeze the host's file system.
         os::run(Command::new("mountpoint").arg(&mount_point))?;
         os::run(Command::new("fsfreeze").arg("--freeze").arg(&mount_point))?;
         Ok(Self(mount_point))

@@ -1,6 +1,6 @@
-//! A broker's dealings with the kernel, on io_uring and on threads.
+//! How a broker interacts with the kernel, on the io_uring and thread backends.
 //!
-//! The producers here use bare sockets. A client library would hide a lost wake-up behind its retries.
+//! The producers here use raw sockets, because a client library's retries would hide a lost wake-up.
 
 mod disk;
 mod order;
@@ -31,7 +31,7 @@ use crate::support::{corelogd, in_folder};
 const LANES: u32 = 4;
 const VOLUME_BYTES: u64 = 4 << 30;
 
-/// Calls `test` for each backend, with a broker of one shard that is not started yet.
+/// Calls `test` for each backend, with a single-shard broker that has not been started yet.
 fn on_both_backends(test: impl Fn(&mut Brokers) -> Result<()>) -> Result<()> {
     for (io, name) in [(IoChoice::Threads, "threads"), (IoChoice::IoUring, "io_uring")] {
         if let Err(error) = ChosenIo::new(io) {
@@ -65,7 +65,7 @@ struct Producer {
 }
 
 impl Producer {
-    /// Producers with successive numbers take the partitions in turn.
+    /// Producers are assigned to partitions round-robin by their number.
     fn connect(target: &Target, number: usize) -> Result<Self> {
         // One address gets only a share of the broker's connections.
         let socket = connections::connect(connections::source(number / 100), target.address)?;
@@ -128,7 +128,7 @@ impl Segments {
         Ok(Self(segments))
     }
 
-    /// The length of a segment without the zeros at its end.
+    /// The length of a segment, excluding trailing zeros.
     fn written_bytes(&self, inode: u64) -> u64 {
         let segment = self.0.iter().find(|segment| segment.inode == inode).unwrap();
         segment.bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)

@@ -1,4 +1,4 @@
-//! The order of write, flush and acknowledgment, in a [trace](super::trace) of the kernel.
+//! Checks the order of write, fsync and acknowledgment in a kernel [trace](super::trace).
 
 use std::thread;
 
@@ -11,7 +11,8 @@ use super::trace::{Trace, Tracer};
 use super::{Producer, Segments, VOLUME_BYTES, on_both_backends, start};
 
 const RECORDS: usize = 480;
-/// The first records go one at a time. Later records come from several threads, and so arrive during writes and flushes.
+/// The first records are sent one at a time. Later records come from several threads, so they arrive during writes and
+/// fsyncs.
 const LONE_RECORDS: usize = 80;
 const THREADS: usize = 16;
 /// The last level is the control: the trace must show that its acknowledgments come early.
@@ -40,7 +41,7 @@ fn durable_record_is_written_then_flushed_then_acknowledged() -> Result<()> {
             let threads: Vec<_> = shares.map(|share| scope.spawn(|| send(share))).collect();
             threads.into_iter().try_for_each(os::join)
         })?;
-        // A durable record in each lane flushes the control's last records.
+        // A durable record in each lane forces an fsync of the control's last records.
         for number in 0..target.partitions.len() {
             Producer::connect(&target, number)?.store("last")?;
         }
@@ -74,7 +75,7 @@ fn send(records: &[Record]) -> Result<()> {
     Ok(())
 }
 
-/// Each record has a connection of its own, so the first traced packet on that connection is its acknowledgment.
+/// Each record has its own connection, so the first traced packet on that connection is its acknowledgment.
 struct Record {
     producer: Producer,
     level: Durability,
@@ -86,7 +87,7 @@ struct Record {
 impl Record {
     fn new(target: &Target, number: usize) -> Result<Self> {
         let name = format!("record-{number:04}");
-        // Large writes take another way to the kernel than small ones.
+        // Large writes take a different path to the kernel than small ones.
         let padding = if number.is_multiple_of(11) { 600_000 } else { 100 };
         let value = name.clone() + &".".repeat(padding);
         Ok(Self {

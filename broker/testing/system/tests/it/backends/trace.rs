@@ -1,7 +1,7 @@
 //! A trace of one ext4 file system and one TCP port, from the kernel's tracepoints. Needs root and Linux 6.4.
 //!
-//! These tracepoints lie below system calls and io_uring, so they see each write and flush, however it was ordered.
-//! A *moment* is the number of a line in the trace.
+//! These tracepoints are below both system calls and io_uring, so they see every write and fsync, however it was
+//! submitted. Points in time are expressed as line numbers in the trace.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ const TRACEFS: &str = "/sys/kernel/tracing";
 const DISK_EVENTS: [&str; 3] =
     ["iomap/iomap_dio_complete", "ext4/ext4_sync_file_enter", "ext4/ext4_sync_file_exit"];
 
-/// A trace buffer of its own, which leaves other users of tracefs alone.
+/// A private trace buffer, which does not affect other users of tracefs.
 pub struct Tracer {
     instance: PathBuf,
 }
@@ -37,14 +37,14 @@ impl Tracer {
         let instance = Path::new(TRACEFS).join(format!("instances/corelog-{}", std::process::id()));
         fs::create_dir(&instance).with_context(|| instance.display().to_string())?;
         let tracer = Self { instance };
-        // One counter gives the events of all cores an exact order.
+        // A single counter puts the events of all cores in an exact order.
         tracer.set("trace_clock", "counter")?;
 
         let (major, minor) = os::device_of(data)?;
         for event in DISK_EVENTS {
             tracer.enable(event, &format!("dev == {}", major << 20 | minor))?;
         }
-        // This tracepoint is the receiver's. Over loopback, a packet reaches it within the sender's call.
+        // This tracepoint is on the receive side. Over loopback, a packet reaches it during the sender's system call.
         tracer.enable("tcp/tcp_probe", &format!("dport == {port} && data_len > 0"))?;
         Ok(tracer)
     }
@@ -58,7 +58,7 @@ impl Tracer {
         fs::write(self.instance.join(file), value).with_context(|| format!("cannot set {file}"))
     }
 
-    /// Leaves a copy of the trace in `file`.
+    /// Also saves a copy of the trace in `file`.
     pub fn finish(self, file: &Path) -> Result<Trace> {
         self.set("tracing_on", "0")?;
         let text = fs::read_to_string(self.instance.join("trace"))?;
@@ -76,9 +76,9 @@ impl Drop for Tracer {
 #[derive(Default)]
 pub struct Trace {
     writes: Vec<Write>,
-    /// Only successful ones, in the order of their ends.
+    /// The successful fsyncs, in completion order.
     flushes: Vec<Flush>,
-    /// The moment of the first packet to each client.
+    /// The trace line of the first packet to each client.
     replies: BTreeMap<SocketAddr, usize>,
 }
 
@@ -138,7 +138,8 @@ impl Trace {
         Ok(trace)
     }
 
-    /// The moment from which these bytes are durable: the end of the first flush that began after their last write.
+    /// Returns the trace line from which these bytes are durable: the end of the first fsync that began after their
+    /// last write.
     pub fn durable_at(&self, inode: u64, bytes: Range<u64>) -> Option<usize> {
         let mut writes = self.writes.iter().filter(|write| write.inode == inode);
         let write =
@@ -152,7 +153,7 @@ impl Trace {
         self.replies.get(&client).copied()
     }
 
-    /// Counts the flushes during which a flush of another file has ended.
+    /// Counts the fsyncs during which an fsync of another file completed.
     pub fn overlapping_flushes(&self) -> usize {
         let overlaps = |[first, second]: &&[Flush; 2]| {
             first.inode != second.inode && second.began < first.ended

@@ -1,4 +1,4 @@
-//! A shard must miss no wake-up: neither across SIGSTOP, nor among many connections.
+//! A shard must never miss a wake-up, whether across SIGSTOP or with many connections.
 
 use std::thread;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use corelog_rig::os;
 use super::{Producer, on_both_backends, start, stored};
 use crate::support::{scaled, seed};
 
-/// Leaves the broker stopped, after more than the 100 ms of glommio's time slice.
+/// Suspends the broker for longer than glommio's 100 ms time slice, and leaves it suspended.
 fn pause(injector: &mut Injector, brokers: &mut Brokers) -> Result<()> {
     injector.begin(brokers, Fault::Pause, 0)?;
     injector.sleep(110..=200);
@@ -27,7 +27,8 @@ fn busy_broker_answers_all_requests_after_each_pause() -> Result<()> {
         let mut injector = Injector::new(seed());
         let span = Span { warm_up: Duration::ZERO, measured: Duration::from_millis(100) };
 
-        // Each load ends during its pause, and then only waits for its answers. So no later request wakes the shard.
+        // Each load stops sending during the pause and then only waits for responses, so no later request wakes the
+        // shard.
         let shapes = [Shape::ONE_AT_A_TIME, Shape::SINGLES, Shape::BATCHES];
         for shape in shapes.iter().cycle().take(scaled(9, 60, 600)) {
             thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! The broker's orders to a store of S3's kin.
+//! The broker's requests to an S3-compatible store.
 
 use std::env;
 use std::process::Command;
@@ -23,7 +23,7 @@ fn s3_obeys_all_orders() -> Result<()> {
         return Ok(());
     }
 
-    // The worker takes its keys from the environment, so the test runs itself again in a process that has them.
+    // The worker takes its keys from the environment, so the test re-runs itself in a process that has them.
     in_folder(|folder| {
         let store = MinIo::running(folder)?;
         let mut test = Command::new(env::current_exe()?);
@@ -38,7 +38,7 @@ fn check_store(url: &str) {
     let execute = |url: &str, order| worker.execute_all([(url.into(), order)]).remove(0);
     check_orders(|order| execute(url, order));
 
-    // S3 lists and deletes 1,000 objects in one request.
+    // S3 lists or deletes up to 1,000 objects per request.
     let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
     let put = |name: &str| BucketOrder::Put { name: name.into(), parts: vec!["records".into()] };
     let list = || execute(url, BucketOrder::List { folder: "many".into() });

@@ -1,4 +1,4 @@
-//! Clusters that lose all their disks, and come back from their bucket.
+//! Clusters that lose all their disks, and are restored from their bucket.
 
 use std::path::Path;
 
@@ -141,7 +141,7 @@ pub fn prepare(folder: &Path, count: usize, store: &MinIo) -> Result<(Brokers, S
     Ok((brokers, shell))
 }
 
-/// Sends numbered records of 10 KB, with their numbers as keys.
+/// Sends numbered 10 KB records, with their numbers as keys.
 fn produce(shell: &Shell, topic: &str, first: u32, last: u32) -> Result<()> {
     shell.run(&format!(
         "paste -d : <(seq {first} {last}) <(seq -f %-10000.0f {first} {last}) |

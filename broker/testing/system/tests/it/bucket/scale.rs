@@ -23,7 +23,7 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const RESERVE_BYTES: u64 = 256 << 20;
 /// Threads that create or read topics.
 const THREADS: usize = 8;
-/// Records that are in flight at once.
+/// Number of records in flight at a time.
 const PORTION: usize = 500;
 
 #[test]
@@ -42,13 +42,14 @@ fn objects_for(folder: &Path, topics: usize) -> Result<usize> {
     let client = start(&mut brokers)?;
     create_topics(&client, topics)?;
 
-    // Each upload adds a catalog and a root. Beside a producer, the number of uploads would depend on the speed of both.
+    // Each upload adds a catalog and a root. With a concurrent producer, the number of uploads would depend on the
+    // speed of both.
     send(&client, topics, 0..(1 << 30) / VALUE_BYTES)?;
     attach(&brokers, &format!("file://{}/bucket", folder.display()), Some(1))?;
     checkpoint(&client)?;
     brokers.stop(0)?;
 
-    // No point has expired, so the bucket has every object that was written.
+    // No restore point has expired, so the bucket still has every object that was written.
     let sizes = Shell::new(&brokers).run("find bucket -type f -printf '%s\\n'")?;
     let objects = sizes.lines().count();
     let bytes: u64 = sizes.lines().map(str::parse::<u64>).sum::<Result<_, _>>()?;
@@ -69,7 +70,7 @@ fn small_disks_keep_a_month_through_kills_and_their_own_loss() -> Result<()> {
         brokers.separate_disks(RESERVE_BYTES + scaled(400, 400, 2_000) * 1_000_000)?;
         let client = start(&mut brokers)?;
         create_topics(&client, topics)?;
-        // With the default of a day, only the lack of space evicts records.
+        // With the default of one day, records are only evicted when space runs low.
         attach(&brokers, &url, None)?;
 
         let began = Instant::now();
@@ -115,7 +116,7 @@ fn start(brokers: &mut Brokers) -> Result<Client> {
     Ok(brokers.client_builder().delivery_timeout(2 * PATIENCE).connect()?)
 }
 
-/// Calls `visit` with the numbers of all topics.
+/// Calls `visit` with each topic number.
 fn each_topic(topics: usize, visit: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
     thread::scope(|scope| {
         let visit = &visit;
@@ -136,7 +137,7 @@ fn value(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(VALUE_BYTES / 8)
 }
 
-/// Sends the records with these numbers to the topics in turn.
+/// Sends the records with these numbers to the topics, round-robin.
 fn send(client: &Client, topics: usize, numbers: Range<usize>) -> Result<()> {
     let producer = client.producer();
     let mut deliveries = Vec::new();
@@ -178,7 +179,7 @@ fn read_through_kafka(brokers: &Brokers, client: &Client, topic: &str) -> Result
     let at = brokers.index_of(leader).context("no leader")?;
     let mut connection = Connection::open(brokers.kafka_addresses()[at], "reader")?;
 
-    // The gap of a restore follows the last record.
+    // A restore adds an offset jump after the last record.
     let end = connection.end_offset(topic)? % 1_000_000_000;
     let mut offset = 0;
     let mut numbers = Vec::new();

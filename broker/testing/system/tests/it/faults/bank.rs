@@ -1,4 +1,4 @@
-//! Transactions through kills of their workers and brokers.
+//! Transactions while their workers and brokers are being killed.
 
 use anyhow::Result;
 use corelog_rig::brokers::{Brokers, base_config};
@@ -16,7 +16,7 @@ fn bank_applies_each_transfer_once() -> Result<()> {
         let mut injector = Injector::new(seed());
 
         for round in 1..=scaled(10, 15, 200) {
-            // The worker gets its jobs just before the kill, so that the kill meets it at work.
+            // The worker gets its jobs just before the kill, so that it is killed while working.
             let bank = &mut banks[round % 2];
             bank.send(50)?;
             injector.sleep(0..=300);

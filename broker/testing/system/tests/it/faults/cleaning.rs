@@ -1,7 +1,9 @@
-//! Cleaning, compaction, scrub and retention must all advance beside producers. The test prints their cost.
+//! Cleaning, compaction, scrubbing and retention must all make progress alongside producers. The test prints their
+//! cost.
 //!
-//! Both brokers get the same writes: the measured load, and 5 MB/s to three more topics of its lane. Only their settings
-//! differ. Each measurement has a new broker, so that background work never disturbs the other side.
+//! Both brokers get the same writes: the measured load, plus 5 MB/s to three other topics in the same lane. Only their
+//! settings differ. Each measurement uses a new broker, so that background work never affects the other side of the
+//! comparison.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +20,7 @@ use corelog_rig::rounds::{Sample, Samples, Subject, TOPIC, sampled, time};
 use super::one_lane;
 use crate::support::{corelogd, in_folder, scaled};
 
-/// Interval of the writes to the other topics.
+/// Interval between writes to the other topics.
 const TICK: Duration = Duration::from_millis(10);
 /// Retention, and maximum compaction lag.
 const AGE_MS: u64 = 3_000;
@@ -89,7 +91,7 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     for (topic, settings) in [("kept", kept), ("expiring", expiring), ("keyed", keyed)] {
         client.admin().create_topic_with(topic, settings)?;
     }
-    // The scrub rests for a minute when it has read everything. These old records keep it busy throughout.
+    // The scrub sleeps for a minute once it has read everything. These old records keep it busy throughout.
     let (mut producer, old) = (client.producer(), vec![7; 256 << 10]);
     let scrub_seconds = 2 * (LEAD_TIME.as_secs() + 10);
     for _ in 0..scrub_seconds * scrub_bytes_per_second / old.len() as u64 {
@@ -117,7 +119,8 @@ fn measure(background: Background, folder: &Path, options: &Options) -> Result<(
     })
 }
 
-/// Continues a load until each kind of work has advanced beside it. On a slow host, one measurement is too short for that.
+/// Keeps a load running until each kind of background work has made progress. On a slow host, one measurement is too
+/// short for that.
 fn await_work(subject: &Subject, shape: &Shape, measured: &Sample) -> Result<()> {
     let begin = Instant::now();
     let mut awaited = WORK.to_vec();

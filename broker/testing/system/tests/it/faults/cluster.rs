@@ -1,5 +1,5 @@
-//! The brokers of a cluster suffer one fault after another. First come planned operations, then kills, frozen processes,
-//! cut networks and full disks in random order.
+//! Injects one fault after another into a cluster's brokers. Planned operations come first, followed by kills, frozen
+//! processes, network partitions and full disks in random order.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Inflicted {
     /// Partitions that the broker led.
     led: Vec<Partition>,
     from: u64,
-    /// End of the calm time after the fault.
+    /// End of the quiet period after the fault.
     until: u64,
 }
 
@@ -33,7 +33,7 @@ fn records_of_a_quorum_survive_one_fault_after_another() -> Result<()> {
         let mut injector = Injector::new(seed());
         let faults = shuffled_faults(&mut injector.random);
 
-        // One address more, for a broker that replaces another.
+        // One extra address, for a replacement broker.
         let network = if faults.contains(&Fault::Isolate) {
             Network::namespaces(BROKERS + 1)?
         } else {
@@ -100,7 +100,7 @@ fn shuffled_faults(random: &mut Random) -> Vec<Fault> {
     faults
 }
 
-/// Chooses a broker, inflicts the fault, and waits until all partitions serve again.
+/// Chooses a broker, inflicts the fault, and waits until all partitions are available again.
 fn inflict(
     number: usize,
     kind: Fault,
@@ -112,7 +112,7 @@ fn inflict(
     let members = brokers.members();
     let mut at = injector.random.below(members.len() as u64) as usize;
     let mut led = led_by(driver, brokers.id(members[at]))?;
-    // Three of four faults hit a broker that leads partitions.
+    // Three out of four faults hit a broker that leads partitions.
     while led.is_empty() && injector.random.below(4) > 0 {
         at = (at + 1) % members.len();
         led = led_by(driver, brokers.id(members[at]))?;
@@ -129,7 +129,7 @@ fn inflict(
     Ok(Inflicted { kind, led, from, until: run.now() })
 }
 
-/// Records sent so far have met planned operations alone. Within two seconds they are on all disks.
+/// The records sent so far were only exposed to planned operations. Within two seconds, they are on all disks.
 fn end_operations(run: &Run<'_>, begin: u64) {
     run.results().history.expect_no_loss(begin..run.now());
     std::thread::sleep(std::time::Duration::from_secs(2));

@@ -1,4 +1,5 @@
-//! Records with deadlines go to three brokers, which are killed and paused. The topic must agree with each result.
+//! Sends records with deadlines to three brokers, which are killed and paused. The topic's contents must match each
+//! reported result.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -25,7 +26,7 @@ const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The result of each record, by its number. Even numbers are those of the polled producer.
+/// The result of each record, by record number. Even numbers belong to the polled producer.
 type Results = BTreeMap<u64, Result<Option<Offset>, Error>>;
 
 #[test]
@@ -76,7 +77,7 @@ fn disturb(brokers: &mut Brokers) -> Result<()> {
     Ok(())
 }
 
-/// Every third record has time for any outage, and must not fail with its neighbours.
+/// Every third record has a deadline long enough for any outage, and must not fail along with its neighbours.
 fn is_patient(number: u64) -> bool {
     number.is_multiple_of(3)
 }
@@ -134,7 +135,8 @@ fn judge(results: &Results, stored: &BTreeMap<u64, Offset>) -> Result<()> {
     Ok(())
 }
 
-/// Also prints the medians of the producer and of a raw socket, which take turns. Both sleep for their answers.
+/// Also prints the median latencies of the producer and of a raw socket, which run alternately. Both sleep while
+/// waiting for responses.
 #[test]
 fn polled_producer_starts_no_thread() -> Result<()> {
     in_folder(|folder| {
@@ -148,7 +150,7 @@ fn polled_producer_starts_no_thread() -> Result<()> {
         Hello::new("raw").encode(1, &mut hello);
         call(&mut socket, &hello, FrameKind::HelloReply)?;
 
-        // Without a flush, whose variance would hide the difference.
+        // Avoid the fsync, whose variance would hide the difference.
         let durability = Durability::LeaderMemory;
         let record = Record::to(TOPIC).value(&[7; 100]).level(durability);
         let mut builder = BatchBuilder::new(1 << 10, 1);
@@ -189,7 +191,7 @@ fn polled_producer_starts_no_thread() -> Result<()> {
     })
 }
 
-/// The broker writes a short reply at once, so one read returns it.
+/// The broker writes a short reply in one piece, so a single read returns it.
 fn call(socket: &mut TcpStream, request: &[u8], expected: FrameKind) -> Result<()> {
     socket.write_all(request)?;
     let mut reply = [0; 1 << 10];

@@ -1,5 +1,5 @@
-//! Fills the brokers' file systems with records, and frees them, again and again. Every segment also gets a record that is
-//! kept for ever, so no file can simply be removed.
+//! Repeatedly fills the brokers' file systems with records, and frees them. Every segment also gets a record that is
+//! kept forever, so no file can simply be removed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +19,8 @@ use crate::support::{corelogd, in_folder, scaled};
 const SEGMENT_BYTES: u64 = 2 << 20;
 /// Free space of each file system at the start. The broker keeps half of it in reserve.
 const DISK_BYTES: u64 = 96 << 20;
-/// Service counts as back when the brokers have taken this much: more than fits into the rest of their segments.
+/// Service counts as restored once the brokers have accepted this much, which is more than fits in the rest of their
+/// segments.
 const SERVICE_BYTES: usize = 16 << 20;
 
 const KEPT: &str = "kept";
@@ -30,7 +31,7 @@ struct Load {
     client: Client,
     /// One per lane.
     partitions: u32,
-    /// Acknowledged records of the topic that is kept: their values, by partition and offset.
+    /// The values of the acknowledged records in the topic that is kept, by partition and offset.
     kept: BTreeMap<(u32, Offset), [u8; 8]>,
     errors: BTreeMap<ErrorCode, u64>,
 }
@@ -45,9 +46,10 @@ fn full_disks_of_three_brokers_free_themselves() -> Result<()> {
     in_folder(|folder| fill_and_free(folder, 3))
 }
 
-/// Fails if a broker exits, an error is not one of a full disk, service stays away, or a kept record is missing.
+/// Fails if a broker exits, an error is not explained by a full disk, service does not resume, or a kept record is
+/// missing.
 fn fill_and_free(folder: &Path, broker_count: u32) -> Result<()> {
-    // Three cycles free the disks once in each way.
+    // It takes three cycles to use each method of freeing the disks once.
     let cycles = scaled(3, 3, 50);
     let mut brokers =
         Brokers::new(corelogd(), folder, broker_count as usize, &one_lane(SEGMENT_BYTES))?;
@@ -90,7 +92,7 @@ fn fill_and_free(folder: &Path, broker_count: u32) -> Result<()> {
     brokers.check()
 }
 
-/// Repeats a request that a change of leaders may interrupt.
+/// Retries a request that a leader change may interrupt.
 fn retry<T>(request: impl Fn() -> Result<T, Error>) -> Result<T> {
     let begin = Instant::now();
     loop {
@@ -112,7 +114,7 @@ impl Load {
         .map(drop)
     }
 
-    /// Gives up the records of a topic, in one of three ways. Returns which.
+    /// Discards a topic's records by one of three methods, and returns the method's name.
     fn free(&self, topic: &str, cycle: usize) -> Result<&'static str, Error> {
         let admin = self.client.admin();
         let shorter = TopicChanges { retention_ms: Some(1_000), ..TopicChanges::default() };
@@ -127,8 +129,8 @@ impl Load {
         }
     }
 
-    /// Writes rounds of one kept record and a quarter of a segment to each lane. `is_done` gets the bytes of the rounds
-    /// without an error, and whether the last round met a full disk.
+    /// Writes in rounds, each with one kept record and a quarter of a segment per lane. `is_done` receives the bytes
+    /// written by error-free rounds, and whether the last round hit a full disk.
     fn write_until(
         &mut self,
         brokers: &mut Brokers,
@@ -182,7 +184,7 @@ impl Load {
                 format!("topic {KEPT}, partition {partition}: offset {offset} is lost or changed")
             };
             let record = match consumer.next_record(PATIENCE) {
-                // After a restart, the elections may outlast the client's timeout. The consumer continues by itself.
+                // After a restart, the elections may outlast the client's timeout. The consumer recovers on its own.
                 Err(ConsumeError { error: Error::Unreachable(_), .. })
                     if begin.elapsed() < PATIENCE =>
                 {
@@ -199,7 +201,7 @@ impl Load {
     }
 }
 
-/// A full disk refuses batches, moves leaders, and lets batches wait that a full follower cannot take.
+/// A full disk causes rejected batches and leader changes, and stalls batches that a full follower cannot accept.
 fn expected_code(error: Error) -> Result<ErrorCode> {
     use ErrorCode::{
         DeadlineExceeded, Expired, NotLeader, OutOfOrder, OutcomeUnknown, StorageFull,

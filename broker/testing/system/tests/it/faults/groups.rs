@@ -30,10 +30,10 @@ const TOPIC: &str = "work";
 const GROUP: &str = "workers";
 const SESSION: Duration = Duration::from_secs(6);
 const RECORD_INTERVAL: Duration = Duration::from_millis(200);
-/// Time without a rebalance after each one, for comparison.
+/// Quiet time after each rebalance, which serves as a baseline.
 const CALM: Duration = Duration::from_secs(1);
 
-/// A line of a member's log, after its time.
+/// A line in a member's log, excluding its timestamp.
 #[derive(Serialize, Deserialize)]
 enum Event {
     Assigned(Vec<u32>),
@@ -78,12 +78,12 @@ fn member() -> Result<()> {
 struct Pool<'a> {
     brokers: &'a Brokers,
     admin: Admin,
-    /// The processes that run, each with the number of its log.
+    /// The running processes, each with the number of its log.
     running: Vec<(usize, TestProcess)>,
     started: usize,
-    /// Time from each disturbance until the group was stable again, and the disturbed member.
+    /// The time from each disruption until the group was stable again, and the affected member.
     rebalances: Vec<(Range<u64>, usize)>,
-    /// Members that have joined, or joined again, since the start of the measurement.
+    /// Number of joins and rejoins since the start of the measurement.
     joins: usize,
 }
 
@@ -207,7 +207,7 @@ struct Findings {
     waits: BTreeMap<(u32, u64), u64>,
     processed: usize,
     revoked: usize,
-    /// Records whose partition stayed with an undisturbed member from send to processing.
+    /// Records whose partition stayed with an unaffected member from send to processing.
     calm: Latencies,
     rebalancing: Latencies,
 }

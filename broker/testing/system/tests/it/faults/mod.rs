@@ -1,4 +1,4 @@
-//! Kills, pauses, cut networks, full disks and hostile clients.
+//! Kills, pauses, network partitions, full disks and hostile clients.
 
 mod bank;
 mod cleaning;

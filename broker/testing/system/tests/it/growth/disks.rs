@@ -82,7 +82,7 @@ fn erasure_and_moves_leave_no_bytes_behind() -> Result<()> {
     })
 }
 
-/// A command that prints records of 100 KB, which begin with a mark.
+/// A command that prints 100 KB records that start with `mark`.
 fn records(mark: &str, count: u64) -> String {
     format!("printf '{mark}%0100000d\\n' $(seq {count})")
 }

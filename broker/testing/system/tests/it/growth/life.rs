@@ -1,4 +1,4 @@
-//! The life of one cluster, from the README's first broker, which has no file of settings.
+//! The life cycle of one cluster, starting from the README's first broker, which has no config file.
 
 use anyhow::{Context, Result, ensure};
 
@@ -58,7 +58,7 @@ fn first_broker_is_secured_grown_healed_and_upgraded() -> Result<()> {
     })
 }
 
-/// Adds 100 numbers. All numbers so far must then be there once.
+/// Produces 100 more numbers, and checks that every number so far is present exactly once.
 fn write_and_verify(terminal: &Shell, stage: u32) -> Result<()> {
     let first = 100 * stage;
     let last = first + 99;

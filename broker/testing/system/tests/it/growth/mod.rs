@@ -1,4 +1,4 @@
-//! The manual's commands for growth, healing and recovery, as they are printed, on secured brokers. Needs root and kcat.
+//! Runs the manual's commands for growth, self-healing and recovery verbatim, on secured brokers. Needs root and kcat.
 
 mod disks;
 mod life;
@@ -85,7 +85,8 @@ fn cluster_heals_itself_under_load() -> Result<()> {
         hosts.kill(2)?;
         await_healed(&hosts, &[3, 4, 5])?;
 
-        // An empty disk knows only the brokers in its file. That of broker 3 lists just the two dead ones besides itself.
+        // A broker with an empty disk knows only the brokers in its config file. Broker 3's file lists only itself and
+        // the two dead brokers.
         println!("broker 5 returns with an empty disk");
         hosts.kill(5)?;
         hosts.run_on(5, "rm -r data")?;
@@ -112,7 +113,7 @@ fn last_copy_becomes_a_cluster_of_its_own() -> Result<()> {
         grow_to_three(&mut hosts)?;
         let acknowledged = load.stop()?;
 
-        // Only a quorum has promised the last records, and the status is up to a second old.
+        // The last records are only guaranteed to be on a quorum, and the status is up to a second old.
         thread::sleep(Duration::from_secs(2));
         let has_everything = |status: &Value| replicas(status).all(|copy| copy["behind"] == 0);
         hosts.operator.await_json(STATUS, has_everything)?;
@@ -174,13 +175,13 @@ fn start_added(hosts: &mut Hosts, from: usize, added: &[usize]) -> Result<()> {
     added.iter().try_for_each(|&host| hosts.await_service(host))
 }
 
-/// Copies the files of an added broker to the place where the manual's further commands expect them.
+/// Copies the files of an added broker to the path where the manual's later commands expect them.
 fn unpack_settings(hosts: &mut Hosts, host: usize) -> Result<()> {
     hosts.brokers.set_command_line(host - 1, START);
     hosts.run_on(host, &format!("cp -a broker-{host}/* .")).map(drop)
 }
 
-/// Edits the file `corelogd.toml` in a folder of the operator's.
+/// Edits `corelogd.toml` in one of the operator's folders.
 fn edit_settings(hosts: &Hosts, folder: &str, edit: impl FnOnce(&mut toml::Table)) -> Result<()> {
     let path = hosts.operator.path(folder).join("corelogd.toml");
     let mut settings = std::fs::read_to_string(&path)?.parse()?;
@@ -188,7 +189,7 @@ fn edit_settings(hosts: &Hosts, folder: &str, edit: impl FnOnce(&mut toml::Table
     Ok(std::fs::write(path, settings.to_string())?)
 }
 
-/// Repeats a line until it succeeds, while the brokers 2 to 6 are killed at random. Returns the number of kills.
+/// Retries a command line until it succeeds, while brokers 2 to 6 are killed at random. Returns the number of kills.
 fn retry_through_kills(hosts: &mut Hosts, injector: &mut Injector, line: &str) -> Result<u32> {
     let operator = hosts.operator.clone();
     thread::scope(|scope| {
@@ -209,7 +210,7 @@ fn await_copies(hosts: &Hosts, copies: u64) -> Result<()> {
     hosts.operator.await_json("corelog topic describe orders", |topic| topic["replicas"] == copies)
 }
 
-/// Waits until exactly these brokers have replicas, all are caught up, and healing has nothing left to do.
+/// Waits until exactly these brokers have replicas, all are caught up, and self-healing has nothing left to do.
 fn await_healed(hosts: &Hosts, brokers: &[u64]) -> Result<()> {
     hosts.operator.await_json(STATUS, |status| {
         let mut holders: Vec<_> =

@@ -1,9 +1,9 @@
-//! One broker with default settings serves the topics, groups and connections for which Corelog is sized.
-//! The broker is then killed, and must serve the same members again.
+//! One broker with default settings serves the topics, groups and connections for which Corelog is sized. The broker is
+//! then killed, and must serve the same members again.
 //!
-//! Each group has one member with a connection of its own. All members have one account, which is the hardest case for
-//! the broker's shares. In a *round*, each member checks its committed offsets, reads one new record of each of its topics,
-//! and commits.
+//! Each group has one member with its own connection. All members share one account, which is the hardest case for the
+//! broker's per-account shares. In each round, every member checks its committed offsets, reads one new record from
+//! each of its topics, and commits.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ const THREADS: usize = 16;
 const MEMBERS_PER_CLIENT: usize = 100;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const TOPIC_PATTERN: &str = r"department\..*";
-/// Topics in one Produce request.
+/// Maximum number of topics in one Produce request.
 const WRITTEN_TOPICS_MAX: usize = 250;
 
 struct Size {
@@ -36,7 +36,7 @@ struct Size {
     topics: usize,
     /// Groups that subscribe to some topics by name.
     groups: usize,
-    /// Topics of each such group.
+    /// Number of topics per such group.
     group_topics: usize,
     /// Groups that subscribe to all topics by a pattern.
     wide_groups: usize,
@@ -53,7 +53,7 @@ fn groups_have_their_members_and_offsets_after_a_kill() -> Result<()> {
     in_folder(|folder| serve_through_a_kill(&size, folder))
 }
 
-/// In a cluster, other brokers take the groups over. These members use Corelog's client, which follows its coordinator.
+/// In a cluster, other brokers take over the groups. These members use Corelog's client, which follows its coordinator.
 #[test]
 fn groups_keep_their_members_through_a_failover() -> Result<()> {
     in_folder(|folder| {
@@ -82,10 +82,10 @@ fn groups_keep_their_members_through_a_failover() -> Result<()> {
             for number in first..first + MEMBERS_PER_CLIENT {
                 let config = GroupConfig::new(&format!("group-{number:05}"), ["work"]);
                 members.push(client.join(config.processing_max(Duration::MAX))?);
-                // Spreads the heartbeats over their interval, as those of independent programs are.
+                // Spreads the heartbeats over their interval, as they would be with independent programs.
                 std::thread::sleep(HEARTBEAT_INTERVAL / 10_000);
             }
-            // Paused partitions are not fetched, so the broker has only the heartbeats to do.
+            // Paused partitions are not fetched, so the broker only has to handle heartbeats.
             until("assignments", || {
                 members[first..].iter().all(|member| member.pause("work", 0).is_ok())
             })?;
@@ -108,7 +108,7 @@ fn groups_keep_their_members_through_a_failover() -> Result<()> {
     })
 }
 
-/// A refusal, a closed connection, or a wrong offset is an error.
+/// A rejection, a closed connection, or a wrong offset is an error.
 fn serve_through_a_kill(size: &Size, folder: &Path) -> Result<()> {
     os::demand_open_files((size.groups + size.wide_groups + 200).try_into()?)?;
     let mut brokers = Brokers::new(corelogd(), folder, 1, &base_config(all_cores().len().min(2)))?;
@@ -279,7 +279,8 @@ impl Member<'_> {
         Ok(())
     }
 
-    /// Fetches until each topic has given its record of this round. The record's number and offset are the round.
+    /// Fetches until each topic has returned its record for this round. The record's number and offset both equal the
+    /// round number.
     fn read(&mut self, round: u64) -> Result<()> {
         let begin = Instant::now();
         let mut unread: BTreeSet<&str> = self.topics.iter().map(String::as_str).collect();

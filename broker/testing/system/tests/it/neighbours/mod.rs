@@ -1,4 +1,5 @@
-//! Many applications on one broker: careless ones, from `corelog-bench neighbours`, and as many as Corelog is sized for.
+//! Many applications on one broker: the noisy ones from `corelog-bench neighbours`, and as many as Corelog is sized
+//! for.
 
 mod full_size;
 
@@ -13,7 +14,7 @@ const SHORT: &str = "--topics 20 --seconds 2 --loads groups";
 
 #[test]
 fn victim_is_unharmed_with_the_default_budget() -> Result<()> {
-    // The gate leaves the other loads to the small budget, which is the harder case.
+    // The release gate runs the other loads only with the small budget, which is the harder case.
     run_bench(scaled(SHORT, "--seconds 4 --loads bulk,frozen,large-records", ""))
 }
 

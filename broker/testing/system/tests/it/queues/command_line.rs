@@ -9,7 +9,7 @@ use corelog_rig::faults::{Fault, Injector};
 use crate::support::shell::{Shell, elements};
 use crate::support::{corelogd, in_folder, scaled, seed};
 
-/// A job is its number and its length in seconds.
+/// Each job consists of its number and its duration in seconds.
 const WORKER: &str =
     "corelog queue work jobs -- sh -c 'read -r job seconds; echo $job >>runs; sleep $seconds'";
 
@@ -22,7 +22,7 @@ fn each_job_runs_once_through_rolling_restarts_and_kills() -> Result<()> {
         let _workers: Vec<_> =
             (0..20).map(|_| shell.spawn(WORKER, "workers.log")).collect::<Result<_>>()?;
 
-        // Each portion has jobs from its longest length down to a millisecond and less.
+        // Each set has job durations ranging from its maximum down to a millisecond or less.
         let mut sent = 0;
         let mut send_jobs = |seconds_max: f64| {
             let mut jobs = String::new();
@@ -135,12 +135,12 @@ fn expect_fresh_jobs(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-/// A command that sends jobs of 10 KB.
+/// A command that sends 10 KB jobs.
 fn send_large_jobs(count: u64) -> String {
     format!("seq -f %010000.0f {count} | corelog queue send jobs")
 }
 
-/// Waits for a count of the queue of a topic with one partition.
+/// Waits until a counter of a single-partition topic's queue reaches `count`.
 fn await_count(shell: &Shell, topic: &str, name: &str, count: u64) -> Result<()> {
     shell.await_json(&format!("corelog queue describe {topic}"), |queue| {
         elements(&queue["partitions"]).any(|partition| partition[name] == count)

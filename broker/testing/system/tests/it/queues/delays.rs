@@ -15,7 +15,7 @@ use super::{create, fill, total};
 use crate::support::{corelogd, in_folder, scaled};
 
 const MILLIS: u64 = 1_000_000;
-/// Allowed growth of the broker's memory: a window of 32 MiB, buffers of the log, and slack of the allocator.
+/// Allowed growth of the broker's memory: a 32 MiB window, log buffers, and allocator slack.
 const GROWTH_BYTES_MAX: u64 = 100_000_000;
 
 #[test]
@@ -25,7 +25,8 @@ fn delayed_jobs_come_in_order_and_take_bounded_memory() -> Result<()> {
         let count = scaled(10_000, 1_000_000, 1_000_000);
         let spread_ms = scaled(2_000, 60_000, 60_000);
 
-        // The order holds only if no job is due before all are stored. A slow host starts again with a longer lead.
+        // The order holds only if no job is due before all are stored. On a slow host, the test retries with a longer
+        // lead time.
         for slowness in [1, 3, 9, 27] {
             let brokers = Brokers::running(
                 corelogd(),
@@ -48,7 +49,7 @@ fn delayed_jobs_come_in_order_and_take_bounded_memory() -> Result<()> {
     })
 }
 
-/// `before`: the broker's resident bytes without the jobs.
+/// `before` is the broker's resident size in bytes without the jobs.
 fn receive(
     brokers: &Brokers,
     client: &Client,

@@ -1,4 +1,5 @@
-//! Workers and leaders are killed while a queue is worked off. The workers' logs then have to explain every redelivery.
+//! Workers and leaders are killed while a queue is being processed. The workers' logs must then explain every
+//! redelivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -39,11 +40,11 @@ enum Event {
 struct Delivery {
     count: u32,
     since: u64,
-    /// `None`: the worker was killed first.
+    /// `None` if the worker was killed first.
     answer: Option<(bool, u64)>,
 }
 
-/// Between two times, a partition got a new epoch.
+/// A time interval during which a partition got a new epoch.
 struct Failover {
     partition: u32,
     after: u64,
@@ -58,7 +59,7 @@ fn config() -> QueueConfig {
     config
 }
 
-/// Now and then a worker takes longer than its lease.
+/// Occasionally a worker takes longer than its lease.
 #[test]
 #[ignore = "a process of the test below"]
 fn worker() -> Result<()> {
@@ -224,7 +225,7 @@ fn explain(
     let show = |it: usize| it.to_string();
     bounds.at_most("deliveries after an acceptance", after_acceptance, 0, show);
     bounds.at_most("redeliveries without a cause", unexplained, 0, show);
-    // A death can lose one reply, and a failover one reply to each worker.
+    // A killed worker can lose one reply, and a failover can lose one reply per worker.
     bounds.at_most(
         "deliveries lost on their way",
         unseen,

@@ -39,7 +39,7 @@ fn fill(
     Ok(())
 }
 
-/// Sums a count over the partitions of a queue.
+/// Sums a counter over the partitions of a queue.
 fn total(
     client: &Client,
     config: &QueueConfig,

@@ -1,4 +1,4 @@
-//! The client's example `bank`, which must apply each transfer exactly once.
+//! The client's `bank` example, which must apply each transfer exactly once.
 
 use anyhow::{Result, ensure};
 use corelog_rig::eventually;
@@ -49,7 +49,7 @@ impl Bank {
 
     /// Waits until no transfer is left. Fails if one is lost, or applied twice.
     pub fn verify(&mut self) -> Result<()> {
-        // The example's check also fails while transfers wait.
+        // The example's check also fails while transfers are pending.
         eventually(|| {
             self.keep_worker()?;
             self.shell.run(&format!("bank {} check", self.mode))
@@ -62,7 +62,8 @@ impl Bank {
         Ok(())
     }
 
-    /// A worker ends when it is fenced, and at an error, as it may while a broker is down.
+    /// Keeps a worker running. A worker exits when it is fenced or hits an error, which can happen while a broker is
+    /// down.
     fn keep_worker(&mut self) -> Result<()> {
         if let Some(worker) = &mut self.worker
             && worker.try_wait()?.is_none()

@@ -20,12 +20,12 @@ const KAFKA_PORT: u16 = 9092;
 pub struct Hosts {
     /// The broker of host N has the index N - 1.
     pub brokers: Brokers,
-    /// A terminal on a further host.
+    /// A terminal on an additional host.
     pub operator: Shell,
 }
 
 impl Hosts {
-    /// Starts no broker. `variables`: settings for all brokers.
+    /// Does not start any broker. `variables` are settings for all brokers.
     pub fn new(folder: &Path, variables: &[(&str, &str)]) -> Result<Self> {
         let network = Network::namespaces(HOSTS)?;
         let mut brokers = Brokers::in_network(corelogd(), folder, HOSTS, &base_config(1), network)?;
@@ -48,7 +48,7 @@ impl Hosts {
         log_in(&mut self.brokers, &mut self.operator, profile)
     }
 
-    /// Replaces the book's addresses and data directory by those of the test.
+    /// Replaces the book's addresses and data directory with those of the test.
     pub fn localize(&self, text: &str) -> String {
         let first = self.brokers.network.address(0).ip().to_string();
         let subnet = first.trim_end_matches('1');
@@ -64,14 +64,14 @@ impl Hosts {
         self.operator.run(&self.localize(&manual(heading, block)?))
     }
 
-    /// Stops the host's broker if it runs, and starts it with this line. Does not wait for it.
+    /// Stops the host's broker if it runs, and starts it with this command line. Does not wait for it.
     pub fn launch(&mut self, host: usize, line: &str) -> Result<()> {
         self.brokers.stop(host - 1)?;
         self.brokers.set_command_line(host - 1, line);
         self.brokers.launch(host - 1)
     }
 
-    /// Restarts a broker with its last line, and waits for it.
+    /// Restarts a broker with its last command line, and waits for it.
     pub fn restart(&mut self, host: usize) -> Result<()> {
         self.brokers.stop(host - 1)?;
         self.brokers.launch(host - 1)?;
@@ -97,7 +97,8 @@ pub fn log_in(brokers: &mut Brokers, shell: &mut Shell, profile: &str) -> Result
     Ok(())
 }
 
-/// Returns a block of commands from the README or from `broker/docs/operating/`. Blocks count from 1 below their heading.
+/// Returns a block of commands from the README or from `broker/docs/operating/`. Blocks are numbered from 1 under each
+/// heading.
 pub fn manual(heading: &str, block: usize) -> Result<String> {
     let mut pages = fs::read_to_string(repository().join("README.md"))?;
     for entry in fs::read_dir(repository().join("broker/docs/operating"))? {

@@ -1,7 +1,8 @@
-//! Six applications at once: producers of both protocols and of a compacted topic, a group, a sender of jobs and a worker.
+//! Six concurrent applications: a producer for each protocol, a producer for a compacted topic, a group, a job sender
+//! and a worker.
 //!
-//! Each runs `corelog` or kcat in *rounds*, so a test can choose the client's release. The rig's [`History`] judges the
-//! records of both producers.
+//! Each runs `corelog` or kcat in repeated rounds, so a test can choose the client's release. The rig's [`History`]
+//! verifies the records of the first two producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl Application {
                 "kcat -F kcat.properties -b $KAFKA -P -t clicks -X enable.idempotence=true".into()
             }
             Self::Compacted => "corelog produce prices --key-separator :".into(),
-            // The group falls behind, and so comes to read from the disks or the bucket.
+            // The group falls behind, so it ends up reading from the disks or the bucket.
             Self::Group => format!("{READ_AS_GROUP} --count 50"),
             Self::JobSender => "corelog queue send jobs".into(),
             // The worker keeps up, since waiting jobs take memory.
@@ -62,7 +63,7 @@ struct Round {
 #[derive(Default)]
 struct Progress {
     is_stopping: AtomicBool,
-    /// Rounds that have moved records, for each application.
+    /// For each application, the number of rounds that have transferred records.
     rounds: [AtomicU64; Application::ALL.len()],
 }
 
@@ -95,7 +96,8 @@ impl MixedLoad {
         Ok(load)
     }
 
-    /// Waits until each application has moved further records. A stalled load loses nothing, and would pass all checks.
+    /// Waits until each application has transferred more records. This matters because a stalled load loses nothing,
+    /// and would pass all checks.
     pub fn await_progress(&self) -> Result<()> {
         let rounds =
             |application| self.progress.rounds[application as usize].load(Ordering::SeqCst);
@@ -157,7 +159,7 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Reads everything, and fails if a record, a commit or an acceptance is lost, repeated or out of order.
+    /// Reads everything, and fails if a record, a commit or an acceptance is lost, duplicated or out of order.
     pub fn verify(&self, shell: &Shell) -> Result<()> {
         let read = |topic| shell.run(&format!("corelog consume {topic} --with partition,offset"));
         let orders = read("orders")?;
@@ -193,7 +195,7 @@ impl Acknowledged {
         Ok(())
     }
 
-    /// Returns the lines that a reader has printed. Only those of failed rounds may have come again.
+    /// Returns the lines that a reader has printed. Only the lines of failed rounds may be duplicated.
     fn received_once<'a>(
         &'a self,
         reader: Application,
@@ -220,7 +222,7 @@ impl Acknowledged {
     }
 }
 
-/// `stored`: the topic's records, as lines of partition, offset and value.
+/// `stored` holds the topic's records, as lines with partition, offset and value.
 fn verify_records(rounds: &[Round], stored: &str) -> Result<()> {
     let mut reading = Reading::new(Reader::Last);
     for line in stored.lines() {
@@ -235,14 +237,15 @@ fn verify_records(rounds: &[Round], stored: &str) -> Result<()> {
     let anomalies: Vec<String> = result.anomalies.iter().map(ToString::to_string).collect();
     ensure!(result.is_clean(), "{:?}\n{}", result.found, anomalies.join("\n"));
 
-    // Each run also proves that it would have failed, had the brokers swapped two of its records.
+    // Each run also proves that it would have failed if the brokers had swapped two of its records.
     swap_two_records(&mut reading)?;
     ensure!(check(rounds, reading).found.contains_key("reordered"), "a swap goes unnoticed");
     println!("verified the order of {} records; a swap of two is noticed", result.held);
     Ok(())
 }
 
-/// The successful rounds are stream 0. A failed round is a stream of its own, since its records may still arrive later.
+/// The successful rounds form stream 0. Each failed round is a separate stream, since its records may still arrive
+/// later.
 fn record_id(rounds: &[Round], round: usize, index: u64) -> Option<RecordId> {
     if !rounds.get(round)?.has_succeeded {
         return Some(RecordId { stream: round as u32 + 1, sequence: index });
@@ -255,7 +258,7 @@ fn check(rounds: &[Round], reading: Reading) -> CheckResult {
     let stream = Stream { topic: 0, keys: 0, level: Durability::QuorumDurable };
     let mut history = History::new(0, &vec![stream; rounds.len() + 1]);
 
-    // The rounds follow each other, so their numbers serve as times.
+    // The rounds are sequential, so their numbers serve as timestamps.
     for (time, round) in (0..).zip(rounds) {
         let stream = if round.has_succeeded { 0 } else { time as u32 + 1 };
         for reply in replies(round) {
@@ -268,7 +271,7 @@ fn check(rounds: &[Round], reading: Reading) -> CheckResult {
 }
 
 fn replies(round: &Round) -> Vec<Reply> {
-    // kcat names no offsets, and the checker then ignores the partition.
+    // kcat reports no offsets, in which case the checker ignores the partition.
     let somewhere = Reply::Acknowledged { partition: 0, offset: None };
     let unnamed = if round.has_succeeded { somewhere } else { Reply::Unknown };
     let mut replies = vec![unnamed; ROUND_RECORDS as usize];

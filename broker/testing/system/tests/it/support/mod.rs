@@ -14,11 +14,11 @@ use corelog_rig::conditions::{self, Watch};
 
 /// Path of `corelogd`, `corelog`, `corelog-bench` or `examples/bank`: in `CORELOG_PROGRAMS`, or else in the build of this test.
 pub fn program(name: &str) -> PathBuf {
-    // Cargo puts a test's program into the folder `deps` of its build.
+    // Cargo puts test binaries in the `deps` folder of the build.
     let own_build = || env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
     let folder = env::var_os("CORELOG_PROGRAMS").map_or_else(own_build, PathBuf::from);
 
-    // Cargo runs a test in the folder of its package, but a relative path is meant from the repository's root.
+    // Cargo runs a test in its package's folder, but relative paths are relative to the repository root.
     let path = repository().join(folder).join(name);
     path.canonicalize().unwrap_or_else(|error| {
         panic!(
@@ -36,7 +36,7 @@ pub fn corelogd() -> Program {
     Program::Binary(program("corelogd"))
 }
 
-/// Runs a test in a new folder on a disk. After a failure or a panic, the folder stays with its data and logs.
+/// Runs a test in a new folder on a disk. After a failure or a panic, the folder is kept with its data and logs.
 pub fn in_folder(test: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let Some(mut folder) = corelog_testhost::real_directory() else { return Ok(()) };
     println!("\n{}; data in {}", conditions::machine(), folder.path().display());
@@ -50,7 +50,8 @@ pub fn in_folder(test: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     result.with_context(|| format!("data and logs are kept in {}", folder.path().display()))
 }
 
-/// Chooses a size by `CORELOG_TEST_SCALE`: for seconds, for the gate of a release (the default), or for a long search.
+/// Chooses a size based on `CORELOG_TEST_SCALE`: for a run of seconds, for the release gate (the default), or for a
+/// long search.
 pub fn scaled<T>(short: T, gate: T, full: T) -> T {
     match env::var("CORELOG_TEST_SCALE").as_deref() {
         Ok("short") => short,
@@ -69,7 +70,7 @@ pub fn seed() -> u64 {
     seed
 }
 
-/// Turns the error of a test that may not mount disks or create networks on this host into a skip.
+/// Turns the error into a skip if the test lacks permission to mount disks or create networks on this host.
 fn skip_without_root(result: Result<()>) -> Result<()> {
     match result {
         Err(error) if error.is::<NeedsRoot>() => {

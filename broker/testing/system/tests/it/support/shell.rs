@@ -18,14 +18,14 @@ use serde_json::Value;
 
 use super::program;
 
-/// Timeout against a command line that hangs, as an argument of `timeout`.
+/// Time limit for a hung command line, as an argument to `timeout`.
 const LINE_TIME_MAX: &str = "15m";
 
 #[derive(Clone)]
 pub struct Shell {
     folder: PathBuf,
     variables: BTreeMap<String, String>,
-    /// The words that start bash, perhaps in a network namespace.
+    /// The command that starts bash, possibly in a network namespace.
     bash: Vec<OsString>,
 }
 
@@ -67,12 +67,12 @@ impl Shell {
         self.folder.join(file)
     }
 
-    /// Returns the output of a line that must succeed.
+    /// Runs a command line that must succeed, and returns its output.
     pub fn run(&self, line: &str) -> Result<String> {
         self.feed(line, "")
     }
 
-    /// Like [`Self::run`], with a text as the line's input.
+    /// Like [`Self::run`], with `input` as stdin.
     pub fn feed(&self, line: &str, input: &str) -> Result<String> {
         let output = self.attempt(line, input)?;
         let text = String::from_utf8(output.stdout)?;
@@ -85,9 +85,9 @@ impl Shell {
         Ok(text)
     }
 
-    /// Runs a line that may fail.
+    /// Runs a command line that may fail.
     pub fn attempt(&self, line: &str, input: &str) -> Result<Output> {
-        // Unlike a pipe, a file cannot block this thread while the line's output waits.
+        // Unlike a pipe, a file cannot block this thread while the command's output is waiting to be read.
         let mut file = tempfile::tempfile()?;
         file.write_all(input.as_bytes())?;
         file.rewind()?;
@@ -96,12 +96,12 @@ impl Shell {
         command.stdin(file).output().with_context(|| format!("cannot start `{line}`"))
     }
 
-    /// Repeats a line until it succeeds.
+    /// Retries a command line until it succeeds.
     pub fn retry(&self, line: &str) -> Result<String> {
         eventually(|| self.run(line))
     }
 
-    /// Runs a line that must fail, with `text` in its error.
+    /// Runs a command line that must fail, with `text` in its error.
     pub fn expect_refusal(&self, line: &str, text: &str) -> Result<()> {
         let output = self.attempt(line, "")?;
         let error = String::from_utf8_lossy(&output.stderr);
@@ -110,7 +110,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Returns a command's result as JSON. Ignores the exit code, with which `cluster status` reports warnings.
+    /// Returns a command's result as JSON. Ignores the exit code, which `cluster status` uses to report warnings.
     pub fn json(&self, line: &str) -> Result<Value> {
         let output = self.attempt(&format!("{line} --json"), "")?;
         serde_json::from_slice(&output.stdout)
@@ -135,7 +135,7 @@ impl Shell {
         Ok(TestProcess::start(&mut command))
     }
 
-    /// Runs a line with `corelog cluster restart`, whose `ssh` asks this thread to restart a broker.
+    /// Runs a `corelog cluster restart` command line, whose `ssh` asks this thread to restart a broker.
     pub fn rolling_restart(&self, line: &str, brokers: &mut Brokers) -> Result<()> {
         let ssh = "#!/bin/sh\ntouch restart-$BROKER_NUMBER\n\
             while [ -e restart-$BROKER_NUMBER ]; do sleep 0.05; done";
@@ -159,7 +159,8 @@ impl Shell {
         })
     }
 
-    /// Works off the queue `jobs`, until no job waits or is leased. Returns the jobs as the command `filter` prints them.
+    /// Processes the queue `jobs` until no job is waiting or leased. Returns the jobs as printed by the command
+    /// `filter`.
     pub fn accept_all_jobs(&self, filter: &str) -> Result<String> {
         let receive =
             format!("corelog queue receive jobs --accept --count 1000000 --wait 1s | {filter}");
@@ -189,7 +190,7 @@ impl Shell {
         })
     }
 
-    /// Fails if a file that matches the pattern, or lies below a match, contains the text.
+    /// Fails if a file that matches the pattern, or is under a matching folder, contains the text.
     pub fn expect_nowhere(&self, text: &str, pattern: &str) -> Result<()> {
         self.run(&format!("ls -d {pattern}"))?;
         let files = self.run(&format!("grep -rlF -e '{text}' {pattern} || true"))?;

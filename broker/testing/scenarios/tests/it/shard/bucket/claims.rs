@@ -47,7 +47,7 @@ fn attachment_names_the_broker_that_cannot_delete_or_that_sees_another_bucket() 
     }
 }
 
-/// In `object_store` 852 and 829 a conditional PUT that had succeeded reported an error.
+/// In `object_store` 852 and 829, a successful conditional PUT reported an error.
 #[test]
 fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
     for kind in [BucketErrorKind::Unavailable, BucketErrorKind::Exists] {

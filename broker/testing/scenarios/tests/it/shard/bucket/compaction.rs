@@ -13,7 +13,7 @@ use corelog_sim::scene::Files;
 use super::reading::evicted;
 use super::scene::{Scene, attachment};
 
-/// Long enough for several rounds of compaction, and for the end of a tombstone.
+/// Long enough for several compaction cycles, and for a tombstone to expire.
 const CLEANING: Nanos = Nanos::from_secs(120);
 
 /// A compacted partition whose value "k=old" is in a restore point.
@@ -39,7 +39,7 @@ fn has_value(scene: &mut Scene, partition: PartitionId, key: &str) -> bool {
         .is_some_and(|value| value != key)
 }
 
-/// For each lane checkpoint that compacts the partition: the offset below which its tombstones may go.
+/// For each lane checkpoint that compacts the partition, returns the offset below which tombstones may be removed.
 fn removable_tombstones(files: &Files, partition: PartitionId) -> Vec<u64> {
     let commits =
         files.values().flat_map(|file| (0..file.len()).step_by(BLOCK_BYTES).map(|at| &file[at..]));

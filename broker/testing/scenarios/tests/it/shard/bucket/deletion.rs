@@ -11,7 +11,7 @@ use corelog_sim::restore::{request, restore};
 use super::reading::evicted;
 use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 
-/// Long enough for a lane to look for dead objects.
+/// Long enough for a lane to check for dead objects.
 const UPKEEP: Nanos = Nanos::from_secs(70);
 
 fn delete_topic(scene: &mut Scene) {
@@ -115,7 +115,8 @@ fn old_point_expires_although_the_clock_is_behind_that_of_the_bucket() {
     let newest = scene.checkpoint();
     assert_eq!(scene.bucket().names("points/").len(), 2);
 
-    // A jump by a whole interval would cause a new point, to which the scene's bucket gives the broker's time.
+    // Jumping by a whole interval would trigger a new restore point, which the simulated bucket would stamp with the
+    // broker's time.
     for member in &mut scene.cluster.brokers {
         member.world.now.wall.0 -= HOUR_MS as i64 / 2;
     }
@@ -130,7 +131,7 @@ fn former_owner_deletes_nothing_once_a_restore_has_claimed_the_bucket() {
     delete_topic(&mut scene);
     scene.checkpoint();
 
-    // The successor has claimed the bucket, and has taken no point yet.
+    // The successor has claimed the bucket, and has not taken a restore point yet.
     let (point, mode) = (PointChoice::Exactly(point), Mode::TakeOver);
     let (cluster, _) =
         restore(&scene.bucket(), &Request { point, mode, ..request(scene.wall()) }, |_| {})

@@ -1,7 +1,7 @@
-//! Deletes, truncates and corrupts each object of a small bucket in turn, and sets the bucket back to
-//! each earlier moment. An operator then does what health advises, with the disks and without them.
+//! Deletes, truncates and corrupts each object of a small bucket in turn, and rolls the bucket back to each earlier
+//! state. An operator then follows the health checks' advice, both with and without the disks.
 //!
-//! The expectations come from the bytes in the packs, and trust no index.
+//! The expected results are derived from the bytes in the packs, without trusting any index.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,14 +33,14 @@ type Values = BTreeMap<PartitionId, Vec<String>>;
 
 #[derive(Clone, Debug)]
 enum Fault {
-    /// To the moment with this index.
+    /// Rolls the bucket back to the state with this index.
     SetBack(usize),
     Delete(Box<str>),
     Truncate(Box<str>),
     Corrupt(Box<str>),
 }
 
-/// The cluster before its faults.
+/// The cluster before any fault is injected.
 struct Original {
     disks: [Backup; 3],
     bucket: SimBucket,
@@ -64,7 +64,7 @@ fn read(scene: &mut Scene, partitions: impl IntoIterator<Item = PartitionId>) ->
     for partition in partitions {
         let start = scene.query(OffsetsQuery::bounds(partition)).log_start.0;
         let mut found = scene.read_from(scene.leader(partition), partition, start).values;
-        // Compaction removes this value at any time. It must never come without its tombstone.
+        // Compaction may remove this value at any time, but it must never appear without its tombstone.
         if found.iter().any(|value| value == "deleted key") {
             found.retain(|value| value != "deleted key=value");
         }
@@ -105,7 +105,7 @@ impl Original {
                     scene.produce(partition, &format!("key {partition} {round} {number}=value"));
                 }
             }
-            // Each transaction has its marker in the next pack. A restore of this point aborts it.
+            // Each transaction has its marker in the next pack. Restoring this restore point aborts the transaction.
             scene.pass(MOMENT);
             let values = read(&mut scene, partitions);
             for partition in [transactional, table] {
@@ -180,7 +180,7 @@ impl Original {
         }
     }
 
-    /// Setting back comes first, since it would undo another fault.
+    /// Rollbacks come first, since they would undo any other fault.
     fn faults(&self) -> Vec<Fault> {
         let mut faults: Vec<_> = (0..self.moments.len()).map(Fault::SetBack).collect();
         for name in self.bucket.names("") {
@@ -214,7 +214,8 @@ impl Original {
         self.bucket.names(kind).iter().all(|name| bucket.content(name) == self.bucket.content(name))
     }
 
-    /// A finding must name no record that readers get, and none at all while every pack is intact.
+    /// A reported problem must not name any record that readers can get, and must name none at all if every pack is
+    /// intact.
     fn assert_exact(&self, scene: &Scene, faults: &[Fault], finding: &str, found: &Values) {
         assert!(
             finding.is_empty() || !self.has_all(&self.damaged(faults), ".pack"),
@@ -230,7 +231,7 @@ impl Original {
         }
     }
 
-    /// Whether a pack has this batch, and all that tells the outcome of its transaction.
+    /// Whether a pack has this batch, and everything needed to determine its transaction's outcome.
     fn is_intact_in(&self, bucket: &SimBucket, batch: &EntryHeader) -> bool {
         let packs = packs(bucket);
         let has_index = self.has_all(bucket, ".catalog") && self.has_all(bucket, ".root");
@@ -314,7 +315,7 @@ impl Original {
         let mut scene = Scene { cluster, partitions: Default::default() };
         scene.pass(Nanos::from_secs(2));
 
-        // Without its coordinator's records a transaction stays open, and health advises an abort.
+        // Without its coordinator's records, a transaction stays open, and the health checks advise aborting it.
         let journals = restored.metadata.topic(TRANSACTIONS_TOPIC).unwrap();
         let mut lost = restored.defects.iter().flat_map(|defect| &defect.offsets);
         if lost.any(|(partition, _)| journals.index_of(*partition).is_some()) {
@@ -340,7 +341,8 @@ impl Original {
         missing.len()
     }
 
-    /// The newest point that is readable, and whose lanes have their states. Only all packs make up for a root.
+    /// The newest restore point that is readable and has all its lane states. A root may be missing only if all packs
+    /// are present.
     fn newest_whole_point(&self, bucket: &SimBucket) -> Option<PointId> {
         let needs_roots = !self.has_all(bucket, ".pack");
         self.at_points.keys().copied().rfind(|id| {
@@ -362,7 +364,7 @@ impl Original {
         })
     }
 
-    /// Uploads, points, eviction and sweeps must go on, and must change no answer.
+    /// Uploads, restore points, eviction and sweeps must continue, and must not change any read result.
     fn read_and_go_on(&self, scene: &mut Scene) -> Values {
         let partitions = || self.values.keys().copied();
         let found = read(scene, partitions());
@@ -406,7 +408,7 @@ fn packs(bucket: &SimBucket) -> Vec<Vec<u8>> {
     bucket.names(".pack").iter().filter_map(|name| bucket.content(name)).map(Vec::from).collect()
 }
 
-/// Returns the finding whose loss was accepted, or an empty text.
+/// Returns the problem whose loss was accepted, or an empty string.
 fn follow_advice(scene: &mut Scene) -> String {
     if scene.verify().is_emptied() {
         scene

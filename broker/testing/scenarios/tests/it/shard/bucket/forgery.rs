@@ -17,8 +17,8 @@ fn batch_with(value: &[u8]) -> Vec<u8> {
     builder.finish().to_vec()
 }
 
-/// A pack that begins with the forger's batch, and goes on with one record of the victim. All catalogs are lost, and
-/// `damage` has changed the forger's entry header. Returns the victim's partition.
+/// Creates a pack with the forger's batch followed by one of the victim's records. All catalogs are lost, and `damage`
+/// has modified the forger's entry header. Returns the victim's partition.
 fn with_damaged_header(damage: fn(&mut [u8])) -> (Scene, PartitionId) {
     let mut scene = Scene::with_bucket();
     let own = scene.partitions[1];

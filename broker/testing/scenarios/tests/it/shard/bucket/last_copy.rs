@@ -14,7 +14,7 @@ use super::compaction::compacted;
 use super::reading::evicted;
 use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 
-/// Long enough for a lane's upkeep, and for several attempts of an upload or an inspection.
+/// Long enough for a lane's housekeeping, and for several upload or inspection attempts.
 const UPKEEP: Nanos = Nanos::from_secs(70);
 
 fn is_read_of_pack(order: &BucketOrder) -> bool {
@@ -37,7 +37,7 @@ fn passing_error_of_the_disk_costs_a_single_copy_no_record() {
     scene.evict(partition);
     scene.restart_all();
 
-    // The scene's disk answers a read behind the end of a file with an error.
+    // The simulated disk returns an error for a read past the end of a file.
     let mut files = scene.cluster.world(0).files.iter_mut();
     let (path, bytes) = files
         .find(|(_, bytes)| String::from_utf8_lossy(bytes).contains("the only copy"))

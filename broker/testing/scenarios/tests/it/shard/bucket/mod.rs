@@ -1,4 +1,5 @@
-//! A cluster with a bucket (I27 to I31). `scene` has the tools. `planted` names the scenario that catches each planted bug.
+//! Tests a cluster with tiered storage (I27 to I31). `scene` contains the helpers. `planted` names the scenario that
+//! catches each planted bug.
 
 mod claims;
 mod compaction;

@@ -1,4 +1,4 @@
-//! Work on new records while the bucket fails or is silent (I29).
+//! Tests that new records are still served while the bucket is failing or unresponsive (I29).
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -41,7 +41,7 @@ impl Scene {
         answer.error.map_or(Ok(answer.offset_at), Err)
     }
 
-    /// Another topic of the same lane, whose fillers evict the records of the second partition.
+    /// Another topic in the same lane, whose filler records cause the second partition's records to be evicted.
     fn neighbor(&mut self) -> PartitionId {
         self.create(&corelog_sim::scene::topic_create("fillers", 3))[1]
     }
@@ -73,7 +73,7 @@ fn new_job_passes_an_evicted_delayed_one_which_follows_when_the_bucket_is_back()
     }
 }
 
-/// Two evictions have taken a record each, with the timestamps 500 and 100.
+/// Two evictions have removed one record each, with timestamps 500 and 100.
 fn with_evicted_timestamps() -> Scene {
     let mut scene = Scene::with_bucket();
     let neighbor = scene.neighbor();
@@ -97,7 +97,7 @@ fn lookup_of_a_later_time_than_all_evicted_ones_needs_no_bucket_after_a_restart(
     assert_eq!(scene.look_up(since_now), Ok(Some(Offset(2))));
     assert_eq!(scene.look_up(OffsetSearch::Timestamp(501)), Ok(Some(Offset(2))));
 
-    // The record on the disks would be a wrong answer.
+    // Returning the record on local disk would be wrong.
     assert_eq!(scene.look_up(OffsetSearch::Timestamp(500)), Err(ErrorCode::StorageUnavailable));
     scene.end_outage();
     scene.pass(FAILOVER);

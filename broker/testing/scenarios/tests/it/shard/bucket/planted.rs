@@ -1,4 +1,4 @@
-//! Each planted bug of the bucket fails a scenario that passes without it.
+//! Each planted tiered storage bug fails a scenario that passes without it.
 
 use std::panic::catch_unwind;
 

@@ -17,8 +17,8 @@ use super::compaction::compacted;
 use super::reading::evicted;
 use super::scene::{MOMENT, Scene};
 
-/// Begins a point, and keeps one of its steps from a lane on another broker. Returns that lane's partition, and the
-/// version of the request.
+/// Begins a restore point, and withholds one of its steps from a lane on another broker. Returns that lane's partition,
+/// and the version of the request.
 fn stall_point(scene: &mut Scene, step: CutStep) -> (PartitionId, u64) {
     let late = (scene.cluster.metadata_leader().unwrap() + 1) % 3;
     scene.cluster.withhold(move |said| {
@@ -94,7 +94,7 @@ fn first_attempt_succeeds_although_compaction_is_due_between_its_cut_and_its_upl
     let before = attempts(&scene);
     scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "k=at the cut"));
 
-    // The repeated step before keeps the lane in the attempt, as if it waited for its turn to upload.
+    // Resending the previous step keeps the lane in the attempt, as if it were waiting for its turn to upload.
     let takes = Rc::new(RefCell::new(Vec::new()));
     let seen = Rc::clone(&takes);
     let late = (scene.cluster.metadata_leader().unwrap() + 1) % 3;

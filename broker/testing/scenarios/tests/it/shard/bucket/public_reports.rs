@@ -1,4 +1,4 @@
-//! Bugs of tiered storage and of restores that other brokers have had. Numbers name issues or pull requests.
+//! Tiered storage and restore bugs reported in other brokers. The numbers refer to issues or pull requests.
 
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
@@ -34,7 +34,7 @@ fn trim(scene: &mut Scene, partition: PartitionId, before: u64) {
     scene.call(partition, &deletion).unwrap();
 }
 
-/// The log start and the high watermark.
+/// The log start offset and the high watermark.
 fn bounds(scene: &mut Scene, partition: PartitionId) -> std::ops::Range<u64> {
     let answer = scene.query(OffsetsQuery::bounds(partition));
     assert_eq!(answer.error, None);
@@ -47,14 +47,14 @@ fn find(scene: &mut Scene, partition: PartitionId, search: OffsetSearch) -> u64 
     scene.query(query).offset_at.expect("the search finds an offset").0
 }
 
-/// In Redpanda 27952 the upkeep of the bucket's index undid a trim.
+/// In Redpanda 27952, housekeeping of the bucket's index undid a trim.
 #[test]
 fn trim_below_the_local_start_outlasts_uploads_a_failover_and_a_restore() {
     let (mut scene, partition) = evicted();
     assert!(find(&mut scene, partition, OffsetSearch::LocalStart) > 5);
     trim(&mut scene, partition, 5);
 
-    // A new leader begins with the upkeep.
+    // A new leader starts by running housekeeping.
     scene.fail_over(1);
     scene.evict(partition);
     scene.checkpoint();
@@ -69,7 +69,7 @@ fn trim_below_the_local_start_outlasts_uploads_a_failover_and_a_restore() {
     }
 }
 
-/// In Redpanda 9815 a lookup by time near the local start skipped records of the bucket.
+/// In Redpanda 9815, a timestamp lookup near the local start offset skipped records in the bucket.
 #[test]
 fn lookup_by_timestamp_is_exact_around_the_local_start_and_in_a_trimmed_batch() {
     const END: u64 = 2 * SEGMENT_FILLERS as u64;
@@ -128,7 +128,7 @@ fn restore_keeps_the_high_watermark_behind_markers_checkpoints_and_epoch_starts(
     restored.assert_settled(partition, &["the first record"]);
 }
 
-/// In Redpanda 14325 and 10297 a restored topic fell back to the default retention, or to an earlier one.
+/// In Redpanda 14325 and 10297, a restored topic fell back to the default retention, or to an earlier setting.
 #[test]
 fn restore_a_month_later_keeps_a_retention_that_was_lifted_before_the_point() {
     let (mut scene, partition) = evicted();

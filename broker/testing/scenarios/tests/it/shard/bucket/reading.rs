@@ -1,4 +1,4 @@
-//! Eviction, and the readers of evicted records (I27, I29).
+//! Tests eviction, and reading evicted records (I27, I29).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use crate::shard::data::{fetch_of, records};
 use crate::shard::fetch_sessions::{Consumer, contents};
 use crate::shard::transactions::reader::{FILLER_BYTES, fetch_committed};
 
-/// Packs that fill a catalog.
+/// Number of packs that fill a catalog.
 const CATALOG_PACKS: usize = 64;
 
 /// A scene whose second partition has the record "the first record" only in the bucket.
@@ -44,7 +44,7 @@ fn release_orders(scene: &mut Scene, broker: usize) {
     scene.cluster.run();
 }
 
-/// In KAFKA-15351 the local start became the log start.
+/// In KAFKA-15351, the local start offset became the log start offset.
 #[test]
 fn evicted_record_leaves_all_disks_and_every_replica_serves_it_after_a_restart() {
     let (mut scene, partition) = evicted();
@@ -138,7 +138,7 @@ pub fn leader_without_a_quorum_uploads_nothing() {
 fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset() {
     let mut scene = Scene::with_bucket();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
-    // Each point stores a pack.
+    // Each restore point stores a pack.
     for _ in 0..CATALOG_PACKS + 2 {
         scene.write(&mut producer, partition, "aborted");
         scene.checkpoint();
@@ -164,7 +164,7 @@ fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset()
     }
 }
 
-/// In KAFKA-16780 committed reads searched all remote indexes.
+/// In KAFKA-16780, read-committed fetches searched all remote indexes.
 #[test]
 fn both_isolation_levels_take_equal_requests() {
     let gets = [false, true].map(|read_committed| {
@@ -204,7 +204,7 @@ fn bytes_from_the_bucket_count_as_more_work_than_their_sending() {
     assert!(work(&mut scene) - work_before > bytes);
 }
 
-/// In KAFKA-14915 a fetch served one remote partition.
+/// In KAFKA-14915, a fetch served only one remote partition.
 #[test]
 fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fifty_cold_ones() {
     let mut scene = Scene::with_bucket();
@@ -221,7 +221,7 @@ fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fif
 
     let mut wanted: Vec<_> = cold.iter().map(|partition| (*partition, 0)).collect();
     wanted.push((live, 2 * SEGMENT_FILLERS as u64));
-    // Both fetches share a connection, since loads end with their client.
+    // Both fetches share a connection, since loads are canceled when their client disconnects.
     let client = scene.cluster.world(1).client(0);
     let served = |scene: &mut Scene| {
         let reply = scene.cluster.world(1).call(client, 2, &fetch_of(&wanted, 500, 1));
@@ -257,7 +257,7 @@ fn thousand_waiting_readers_stay_within_the_budget_while_a_group_fails_over() {
     for reader in readers {
         let shard = scene.cluster.shard(1);
         assert!(shard.held_bytes() < shard.config().memory_bytes);
-        // These clients read no replies meanwhile, so most have to ask again.
+        // These clients read no replies in the meantime, so most have to retry.
         match scene
             .wait(reader)
             .map(|reply| FetchReply::decode(&reply.control).unwrap().partitions.remove(0))
@@ -343,7 +343,7 @@ fn lookups_by_time_and_lag_give_the_same_answers_after_the_eviction() {
     assert!(scene.cluster.shard(1).lane_counters().any(|(_, log)| log.reads_bucket > 0));
 }
 
-/// In KAFKA-20732 and KAFKA-17062 bytes that counted twice deleted records.
+/// In KAFKA-20732 and KAFKA-17062, double-counted bytes caused records to be deleted.
 #[test]
 fn retention_by_size_keeps_its_bytes_through_failed_uploads_and_a_new_leader() {
     const KEPT_FILLERS: usize = 3 * SEGMENT_FILLERS;
@@ -405,7 +405,7 @@ fn slow_consumer_with_a_live_partition_still_gets_its_evicted_one() {
     assert_eq!([has_cold_records(&mut scene), has_cold_records(&mut scene)], [false, true]);
 }
 
-/// Kafka's index of a partition in its topic.
+/// The partition's Kafka index within its topic.
 fn index_of(scene: &Scene, partition: PartitionId) -> i32 {
     let topic = scene.cluster.shard(1).view().state().topic_of(partition).unwrap();
     topic.partitions().position(|(id, _)| id == partition).unwrap() as i32
@@ -468,7 +468,7 @@ fn kafkajs_gets_live_records_without_an_error_while_the_bucket_is_down() {
     let mut request = kafka_fetch("t", cold_index, 0);
     (request.min_bytes, request.max_wait_ms) = (1, 500);
 
-    // The failure alone is answered after a pause, since the client asks again at once.
+    // A response that contains only the failure is delayed, since the client would retry immediately.
     scene.set_bucket_down(true);
     let client = scene.cluster.world(1).connect_kafka(0);
     scene.cluster.world(1).kafka_ask(client, 11, 1, &request);

@@ -1,4 +1,4 @@
-//! The bucket loses objects for good, or seems to. No record that still exists is given up.
+//! The bucket loses objects permanently, or appears to. No record that still exists is abandoned.
 
 use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketOrder};
 use corelog_base::io::random::Random;
@@ -27,7 +27,7 @@ fn has_loss(record: &BucketRecord) -> bool {
 }
 
 impl Scene {
-    /// Writes a record, and ends its pack.
+    /// Writes a record and closes its pack.
     fn upload(&mut self, partition: PartitionId, text: &str) {
         self.produce(partition, text);
         self.checkpoint();
@@ -47,7 +47,7 @@ impl Scene {
         self.bucket().tamper(&name, Some(content.into()));
     }
 
-    /// Sweeps. Readers, and a restore, must then get these values, and meet so many losses.
+    /// Runs a sweep. Both readers and a restore must then get `values`, and encounter `loss_count` losses.
     #[track_caller]
     fn assert_kept(&mut self, partition: PartitionId, values: &[&str], loss_count: usize) {
         self.checkpoint();
@@ -344,7 +344,7 @@ fn record_that_is_corrupt_on_the_only_disk_is_read_from_the_history() {
     (0..2).for_each(|_| scene.restart_all());
     assert!(scene.cluster.world(0).corrupt(b"the corrupt rec") > 0);
 
-    // The first read of the record fails, and clients repeat it.
+    // The first read of the record fails, and clients retry it.
     let end = scene.query(corelog_protocol::message::OffsetsQuery::bounds(partition)).committed_end;
     scene.call(partition, &fetch_committed(partition, end.0 - 2, 0)).unwrap();
     assert_eq!(scene.values(partition), ["the corrupt record", "the next record"]);

@@ -10,7 +10,8 @@ use corelog_sim::scene::topic_create;
 
 use super::scene::{FAILOVER, HOUR_MS, MOMENT, Scene, attachment};
 
-/// The topic "t" has a record. A compacted partition in the same lane has three in one pack, and one in the next.
+/// The topic "t" has one record. A compacted partition in the same lane has three records in one pack, and one in the
+/// next.
 fn with_cache() -> (Scene, PartitionId) {
     let mut scene = Scene::new();
     scene.attach(&BucketOperate { points_kept_ms: Some(9 * HOUR_MS), ..attachment() }).unwrap();
@@ -25,7 +26,8 @@ fn with_cache() -> (Scene, PartitionId) {
     (scene, cache)
 }
 
-/// A copy of the bucket in which `change` has had the pack of three records, and the position of the second entry.
+/// Returns a copy of the bucket with `change` applied to the three-record pack. `change` also receives the position of
+/// the second entry.
 fn with_changed_pack(scene: &Scene, change: fn(&mut Vec<u8>, usize)) -> SimBucket {
     let (bucket, name) = (scene.bucket().snapshot(), &scene.objects_with("b=needle")[0]);
     let mut content = bucket.content(name).unwrap().to_vec();
@@ -127,7 +129,7 @@ fn consumer_that_has_read_beyond_the_point_gets_every_new_record() {
     scene.produce(partition, "old");
     let point = PointChoice::Exactly(scene.checkpoint());
 
-    // Two simulated brokers would draw the same names for their objects, so the first gets a copy.
+    // Two simulated brokers would generate the same object names, so the first one gets a copy of the bucket.
     let first = take_over(&scene, false);
     let mut restored = scene.restore(&scene.bucket().snapshot(), &first).unwrap();
     restore_files(&scene.bucket(), &first).unwrap();
@@ -137,7 +139,7 @@ fn consumer_that_has_read_beyond_the_point_gets_every_new_record() {
     }
     let position = restored.read_at(0, partition).committed_end;
 
-    // The second restore of the same point must not use the offsets of the first one.
+    // A second restore from the same restore point must not reuse the first one's offsets.
     let mut again = scene.successor(point);
     again.produce(partition, "newest");
     again.evict(partition);
@@ -157,7 +159,7 @@ fn queue_and_compaction_go_on_behind_the_gap() {
 
     let mut restored = scene.successor(PointChoice::Newest);
     restored.produce(jobs, "new job");
-    // The old job comes from the bucket, in a read of its own.
+    // The old job comes from the bucket, in a separate read.
     let leased = [(); 2].map(|()| restored.jobs_after(MOMENT, jobs)).concat();
     assert_eq!(leased, ["old job", "new job"]);
 

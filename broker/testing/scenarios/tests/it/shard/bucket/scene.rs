@@ -1,4 +1,4 @@
-//! Adds the bucket to the scene of the transactions' tests.
+//! Adds tiered storage to the scene that the transaction tests use.
 
 use corelog_base::io::bucket::{BucketOrder, BucketResult};
 use corelog_base::io::time::{Nanos, Wall};
@@ -19,12 +19,13 @@ use crate::shard::transactions::reader::FILLER_BYTES;
 pub use crate::shard::transactions::scene::{FAILOVER, MOMENT, Scene};
 
 pub const HOUR_MS: u64 = 3_600_000;
-/// Fillers that take more than one segment.
+/// Enough filler records to exceed one segment.
 pub const SEGMENT_FILLERS: usize = 36;
 /// Long enough for an upload, the eviction, and the cleaner.
 pub const EVICTION: Nanos = Nanos::from_secs(20);
 
-/// Records leave the disks at once. Only the test takes points and begins inspections, and only the newest point is kept.
+/// Records are evicted from disk immediately. Only the test takes restore points and starts inspections, and only the
+/// newest restore point is kept.
 pub fn attachment() -> BucketOperate {
     BucketOperate {
         local_retention_ms: Some(0),
@@ -50,7 +51,7 @@ impl Scene {
         views.max_by_key(|view| view.version()).unwrap().state().bucket().unwrap().clone()
     }
 
-    /// Sends a request to the first broker that runs, and expects no refusal.
+    /// Sends a request to the first running broker, and expects it to succeed.
     #[track_caller]
     pub fn administer(&mut self, request: &impl Message) -> Vec<u8> {
         let reply = self.cluster.call(self.live_brokers()[0], request, MOMENT);
@@ -58,7 +59,7 @@ impl Scene {
         reply.control
     }
 
-    /// Returns the version of the metadata with the request.
+    /// Returns the metadata version that contains the request.
     #[track_caller]
     pub fn operate(&mut self, action: BucketAction) -> u64 {
         BucketOperateReply::decode(&self.administer(&BucketOperate::of(action))).unwrap().version
@@ -75,7 +76,7 @@ impl Scene {
         panic!("nothing within a minute: {:?}", self.record());
     }
 
-    /// Waits for the first point. The error is the state after a refusal.
+    /// Waits for the first restore point. If the attachment is refused, the error describes the resulting state.
     #[track_caller]
     pub fn attach(&mut self, request: &BucketOperate) -> Result<(), String> {
         self.administer(request);
@@ -106,7 +107,7 @@ impl Scene {
         self.until_record(|record| record.inspections.verified_at >= version)
     }
 
-    /// Verifies the bucket, and returns the finding about its lost records.
+    /// Verifies the bucket, and returns the problem that reports its lost records.
     #[track_caller]
     pub fn loss(&mut self) -> String {
         self.verify().inspections.condition.defects().expect("a loss").finding.to_string()
@@ -153,13 +154,13 @@ impl Scene {
         self.pass(EVICTION);
     }
 
-    /// Whether a file of any broker has this text.
+    /// Whether any broker has a file that contains this text.
     pub fn is_on_a_disk(&self, text: &str) -> bool {
         let mut files = self.cluster.brokers.iter().flat_map(|member| member.world.files.values());
         files.any(|file| contains(file, text))
     }
 
-    /// The objects that have this text.
+    /// The objects that contain this text.
     pub fn objects_with(&self, text: &str) -> Vec<Box<str>> {
         let mut names = self.bucket().names("");
         names.retain(|name| contains(&self.bucket().content(name).unwrap(), text));
@@ -177,7 +178,8 @@ impl Scene {
         reading.values
     }
 
-    /// Lets `fault` answer the orders of all brokers. It returns `None` for an order that the bucket carries out.
+    /// Lets `fault` intercept the bucket requests of all brokers. If it returns `None`, the bucket executes the
+    /// request.
     pub fn set_bucket_fault(
         &mut self,
         fault: impl FnMut(&BucketOrder) -> Option<BucketResult> + Clone + 'static,
@@ -195,7 +197,7 @@ impl Scene {
         self.cluster.brokers[0].world.now.wall
     }
 
-    /// A broker that reads the newest point.
+    /// A broker that reads the newest restore point.
     pub fn drill(&self) -> Self {
         self.restore(&self.bucket(), &request(self.wall())).unwrap()
     }

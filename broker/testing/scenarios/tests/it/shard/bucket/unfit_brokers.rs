@@ -1,4 +1,5 @@
-//! One broker has a wrong clock, or cannot use the bucket, or has lost its disk. No record goes on its word (I33).
+//! One broker has a wrong clock, cannot use the bucket, or has lost its disk. No record is deleted based on that
+//! broker's view (I33).
 
 use std::panic::catch_unwind;
 
@@ -13,7 +14,7 @@ use super::reading::evicted;
 use super::scene::{HOUR_MS, Scene, attachment};
 
 const DAY_MS: i64 = 24 * HOUR_MS.cast_signed();
-/// Long enough for a fault to count, and for the transfers.
+/// Long enough for a fault to be recognized, and for the leadership transfers.
 const HANDOVER: Nanos = Nanos::from_secs(25);
 
 impl Scene {

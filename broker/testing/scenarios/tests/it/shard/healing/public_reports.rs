@@ -1,4 +1,4 @@
-//! Bugs that other brokers have had while they replaced a node. Numbers name issues or pull requests.
+//! Node replacement bugs reported in other brokers. The numbers refer to issues or pull requests.
 
 use corelog_protocol::message::{HealingState, Operation, TopicDelete};
 use corelog_sim::cluster::number;
@@ -8,8 +8,8 @@ use super::REPLACE_AFTER_SECONDS;
 use crate::shard::leadership_transfer::Story;
 use crate::shard::transactions::scene::Scene;
 
-/// One of three brokers is dead. A lane's copy has begun, but its leader reaches neither of two new brokers.
-/// The controller reaches all that run.
+/// One of three brokers is dead. Copying a lane has begun, but its leader cannot reach either of the two new brokers.
+/// The controller can reach all running brokers.
 struct StalledRepair {
     story: Story,
     dead: usize,
@@ -50,7 +50,7 @@ fn repair_whose_target_dies_is_canceled_and_goes_to_another_broker() {
     assert_eq!([story.copies_on(dead), story.copies_on(target)], [0, 0]);
 }
 
-/// In Redpanda 28393 a move in progress hid that its partition had lost the quorum.
+/// In Redpanda 28393, a move in progress hid the fact that its partition had lost quorum.
 #[test]
 fn repair_that_loses_its_quorum_says_so_and_ends_when_the_quorum_is_back() {
     let StalledRepair { mut story, dead, leader, .. } = stalled_repair();
@@ -64,7 +64,7 @@ fn repair_that_loses_its_quorum_says_so_and_ends_when_the_quorum_is_back() {
     assert_eq!(story.copies_on(dead), 0);
 }
 
-/// In Redpanda 9766 an empty disk under a known id caught up on the metadata, and left its replicas in disorder.
+/// In Redpanda 9766, an empty disk under a known id caught up on the metadata, but left its replicas inconsistent.
 #[test]
 fn target_of_a_repair_returns_with_an_empty_disk_and_gets_its_share() {
     let StalledRepair { mut story, dead, leader, target } = stalled_repair();
@@ -78,7 +78,7 @@ fn target_of_a_repair_returns_with_an_empty_disk_and_gets_its_share() {
     assert!(story.copies_on(target) > 0);
 }
 
-/// In NATS 8540 a new replica that never caught up held its move for ever.
+/// In NATS 8540, a new replica that never caught up blocked its move forever.
 #[test]
 fn repair_whose_leader_cannot_reach_the_target_ends_when_their_link_is_back() {
     let StalledRepair { mut story, dead, leader, .. } = stalled_repair();

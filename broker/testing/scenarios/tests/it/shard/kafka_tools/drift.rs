@@ -11,7 +11,7 @@ use super::{Brokers, OK, new_topic};
 const SET_FOR_TOPIC: i8 = 1;
 const ANY: i8 = 1;
 
-/// Some have their default as the value, and some have no effect.
+/// Some are set to their default value, and some have no effect.
 const CONFIGS: [(&str, &str); 9] = [
     ("cleanup.policy", "delete,compact"),
     ("compression.type", "zstd"),
@@ -97,7 +97,7 @@ fn assert_no_drift(brokers: &mut Brokers, factors: &[usize]) {
     assert_eq!(texts(read_quotas(brokers)), texts(declared_quotas()));
 }
 
-/// Makes two lists comparable whatever their order.
+/// Makes two lists comparable regardless of their order.
 fn texts(items: Vec<impl std::fmt::Debug>) -> BTreeSet<String> {
     items.iter().map(|item| format!("{item:?}")).collect()
 }
@@ -146,7 +146,8 @@ fn lone_broker_reads_back_what_was_declared_apart_from_a_higher_factor() {
     assert_no_drift(&mut brokers, &[1]);
     assert_eq!(brokers.replicas("factor-3"), [[1]; 4]);
 
-    // Terraform's provider replaces a topic whose factor differs, unless the broker announces both of these APIs.
+    // Terraform's provider replaces a topic whose replication factor differs, unless the broker announces both of these
+    // APIs.
     let announced = brokers.call_in(3, &ApiVersionsRequest::default()).api_keys;
     for key in [AlterPartitionReassignmentsRequest::KEY, ListPartitionReassignmentsRequest::KEY] {
         assert!(announced.iter().any(|api| api.api_key == key));

@@ -119,7 +119,7 @@ impl Brokers {
         OperateReply::decode(&reply.control).unwrap().result.unwrap();
     }
 
-    /// Takes the steps of `corelog cluster replicas 3`, on three brokers.
+    /// Performs the steps of `corelog cluster replicas 3` on three brokers.
     fn grow_to_three_copies(&mut self) {
         self.operate(Operation::SetReplicas { count: 3 });
         for lane in self.lanes() {

@@ -119,7 +119,7 @@ fn assignment_chooses_a_lane_that_has_its_brokers_and_that_its_first_broker_lead
 
 #[test]
 fn ranking_of_lanes_for_many_assignments_is_counted_and_spread_over_steps() {
-    // Returns the work of CreateTopics and of CreatePartitions.
+    // Returns the work done by CreateTopics and by CreatePartitions.
     let work_with = |lane_count| {
         let mut brokers = Brokers::Lone(Box::new(World::with(1, move |config| {
             configure(config);
@@ -182,7 +182,7 @@ fn move_of_a_lane_is_listed_but_no_reassignment_begins_one() {
     assert_eq!(reassign(&mut brokers, &[&present]), [OK]);
     assert_eq!(brokers.call(&ListPartitionReassignmentsRequest::default()).topics, []);
 
-    // The new replica gets no entries, so the move does not end.
+    // The new replica gets no entries, so the move never completes.
     brokers
         .members()
         .withhold(move |said| said.to == joins as usize - 1 && said.kind == FrameKind::PeerLane);

@@ -13,7 +13,7 @@ use corelog_sim::scene::{ADMIN, Client, PASSWORD, World, respond, security};
 
 use super::{SHA_256, bearer, certificate, make_admin, with_shop};
 
-/// Whether a session has a right that only some principals have.
+/// Whether a session has a permission that only some principals have.
 fn may_list_rules(world: &mut World, client: Client) -> bool {
     let any = DescribeAclsRequest {
         resource_type_filter: 1,

@@ -1,4 +1,4 @@
-//! The memory, the time and the guesses that a client gets before its login.
+//! Tests the limits on memory, time and password guesses before a client has logged in.
 
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::memory::Memory;
@@ -16,7 +16,7 @@ use corelog_sim::scene::{ADMIN, Client, PASSWORD, World, frame, respond, securit
 
 use super::{SHA_256, hello, log_in, log_in_once};
 
-/// A connection that has the challenge of SCRAM.
+/// A connection that has received the SCRAM challenge.
 fn challenged(world: &mut World) -> Client {
     let client = world.connect_with(0, Transport::Tls);
     world.call(client, 1, &hello(SHA_256.name(), "n,,n=admin,r=abc")).challenge().unwrap();
@@ -27,7 +27,7 @@ fn kafka_start(len: usize, key: i16) -> Vec<u8> {
     [&(len as u32).to_be_bytes()[..], &key.to_be_bytes()].concat()
 }
 
-/// The largest lengths before a login.
+/// Tests the maximum frame lengths before login.
 #[test]
 fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
     let mut world = World::secured(1);
@@ -50,7 +50,7 @@ fn frame_above_the_limit_of_a_login_is_refused_at_its_header() {
     }
 }
 
-/// Frames that never end, and logins that never go on.
+/// Covers frames that never complete, and logins that never continue.
 #[test]
 fn unfinished_logins_hold_little_memory_and_end_after_thirty_seconds() {
     let mut world = World::secured(1);
@@ -61,7 +61,7 @@ fn unfinished_logins_hold_little_memory_and_end_after_thirty_seconds() {
     world.send(clients[0], &endless[..endless.len() - 1]);
     world.send(kafka_clients[0], &kafka_start(FRAME_BYTES_PRE_HELLO, SaslAuthenticateRequest::KEY));
     world.send(kafka_clients[0], &[0; FRAME_BYTES_PRE_HELLO - 3]);
-    // Two buffers, each rounded up to the next size of the pool.
+    // Two buffers, each rounded up to the pool's next size class.
     assert!(world.nodes[0].memory.used_bytes() - before <= 4 * FRAME_BYTES_PRE_HELLO);
 
     let all = [clients, kafka_clients].concat();
@@ -72,7 +72,7 @@ fn unfinished_logins_hold_little_memory_and_end_after_thirty_seconds() {
     assert_eq!(world.counter(0, "connections_timed_out"), 4);
 }
 
-/// A stranger asks without end, and does not read.
+/// An unauthenticated client sends requests endlessly, and never reads.
 #[test]
 fn kafka_client_gets_only_a_few_responses_before_its_login() {
     let mut world = World::secured(1);
@@ -86,7 +86,7 @@ fn kafka_client_gets_only_a_few_responses_before_its_login() {
 
 #[test]
 fn flood_of_strangers_displaces_only_sessions_of_its_own_address() {
-    // This budget has room for 64 strangers.
+    // This budget holds 64 unauthenticated clients.
     let mut world = World::with(1, |config| {
         config.security = Some(security());
         config.memory_bytes = 8 << 20;
@@ -124,7 +124,7 @@ fn strangers_from_many_addresses_take_no_place_from_a_user_of_either_protocol() 
     world.user(0, ADMIN);
     world.kafka_user(0, ADMIN);
     flood(&mut world, 50);
-    // Three strangers are left: in the free place, and in two spare ones.
+    // Three unauthenticated clients remain: one in the free slot, and two in spare slots.
     assert_eq!(world.counter(0, "connections_refused"), 103 - 3);
     assert_eq!(world.counter(0, "connections_closed"), 103 - 3, "no user was closed");
 }
@@ -187,7 +187,7 @@ fn failures_slow_down_their_address_and_lock_no_account() {
     let neighbor = world.connect_from(0, [2; 16], Transport::Tls);
     world.log_in(neighbor, Hello::new("test"), SHA_256, ADMIN, PASSWORD).unwrap();
 
-    // The right password waits like a wrong one, so that silence tells a guesser nothing.
+    // A correct password is delayed like a wrong one, so that the delay reveals nothing to an attacker.
     let (mut exchange, first) = ClientExchange::start(SHA_256, ADMIN, &[3; 16]);
     let owner = world.connect_with(0, Transport::Tls);
     let challenge = world.call(owner, 1, &hello(SHA_256.name(), first)).challenge().unwrap();

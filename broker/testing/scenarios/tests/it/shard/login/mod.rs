@@ -18,7 +18,7 @@ use super::world::{Client, World, token, verifier};
 
 const SHA_256: Mechanism = Mechanism::Sha256;
 
-/// A broker with the user "shop", who has no rights.
+/// A broker with the user "shop", who has no permissions.
 fn with_shop(shards: u16) -> World {
     let mut world = World::secured(shards);
     world.add_user("shop", &[]);
@@ -29,13 +29,13 @@ fn hello(mechanism: &str, credentials: impl Into<Vec<u8>>) -> Hello {
     Hello { mechanism: mechanism.into(), credentials: credentials.into(), ..Hello::new("test") }
 }
 
-/// Logs in with a mechanism that has one message, on a new connection under TLS.
+/// Logs in with a single-message mechanism, on a new TLS connection.
 fn log_in_once(world: &mut World, hello: &Hello) -> (Client, Result<HelloReply, ErrorCode>) {
     let client = world.connect_with(0, Transport::Tls);
     (client, world.call(client, 1, hello).login())
 }
 
-/// Logs in with SCRAM, on a new connection under TLS.
+/// Logs in with SCRAM, on a new TLS connection.
 fn log_in(
     world: &mut World,
     user: &str,
@@ -49,7 +49,7 @@ fn after_ms(world: &World, ms: i64) -> Wall {
     Wall(world.now.wall.0 + ms)
 }
 
-/// The message of OAUTHBEARER with a token that expires in `ms`.
+/// An OAUTHBEARER message with a token that expires in `ms`.
 fn bearer(world: &World, subject: &str, ms: i64) -> Vec<u8> {
     Bearer::encode(&token(subject, after_ms(world, ms)))
 }
@@ -66,7 +66,7 @@ fn make_admin(principal: &str) -> AccessEdit {
     AccessEdit::AddMember(Membership::new(BuiltInRole::Admin.name(), member).unwrap())
 }
 
-/// Gives a user a password with the salt of the one before.
+/// Sets a user's password, reusing the previous password's salt.
 fn set_password(name: &str, password: &str, keep_previous_ms: u64) -> AccessEdit {
     let verifiers = Mechanism::ALL.map(|mechanism| {
         let salt = verifier(mechanism).salt;
@@ -77,7 +77,7 @@ fn set_password(name: &str, password: &str, keep_previous_ms: u64) -> AccessEdit
     AccessEdit::SetPassword { name: name.into(), verifiers: verifiers.into(), keep_previous_ms }
 }
 
-/// Whether a session has a right that only some principals have.
+/// Whether a session has a permission that only some principals have.
 fn may_describe_cluster(world: &mut World, client: Client) -> bool {
     let frame = world.call(client, 9, &ClusterStatus::default());
     frame.kind == FrameKind::ClusterStatusReply || {

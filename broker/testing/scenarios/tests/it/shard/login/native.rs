@@ -1,4 +1,4 @@
-//! Each mechanism in the native protocol, and the ways around it that must fail.
+//! Tests each mechanism in the native protocol, and that attempts to bypass it fail.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ fn each_mechanism_gives_the_session_its_principal_and_its_rights() {
     );
     assert!(may_describe_cluster(&mut world, client));
 
-    // SASL names the principal even if a certificate could.
+    // SASL determines the principal even if the certificate could.
     let client = world.connect_with(0, certificate(&world, "CN=robot", 60_000));
     world.log_in(client, Hello::new("test"), SHA_256, "shop", PASSWORD).unwrap();
     assert!(!may_describe_cluster(&mut world, client));
@@ -143,7 +143,7 @@ fn replayed_exchange_fails() {
         assert_eq!(world.call(client, 2, &response).login(), Err(ErrorCode::AuthFailed));
         assert!(world.is_closed(client));
     }
-    // The exchange is over also for the connection that made it.
+    // The exchange is also over for the connection that performed it.
     assert_eq!(world.call(client, 3, &response).login(), Err(ErrorCode::AuthFailed));
 }
 
@@ -179,7 +179,7 @@ fn certificate_or_token_named_admin_is_not_the_user_admin() {
     assert!(!may_describe_cluster(&mut world, client));
 }
 
-/// Returns the challenge for a user, and the bytes of the answer to a wrong password.
+/// Returns the challenge for a user, and the bytes of the response to a wrong password.
 fn transcript(world: &mut World, user: &str) -> (String, Vec<u8>) {
     let client = world.connect_with(0, Transport::Tls);
     let challenge =
@@ -192,7 +192,7 @@ fn transcript(world: &mut World, user: &str) -> (String, Vec<u8>) {
     (challenge, refusal.control)
 }
 
-/// Java's tools choose a salt of 26 digits, and Kafka's documents suggest 8,192 iterations.
+/// Java's tools choose a salt of 26 digits, and Kafka's documentation suggests 8,192 iterations.
 #[test]
 fn user_from_kafkas_tools_looks_like_some_of_the_unknown_names() {
     let mut world = with_shop(1);
@@ -231,7 +231,7 @@ fn unknown_user_looks_like_a_wrong_password_on_every_broker() {
     assert!(known.ends_with(",i=4096") && unknown.ends_with(",i=4096"));
     assert_ne!(salt_of(&unknown), salt_of(&transcript(&mut world, "shot").0));
 
-    // Another process has another secret of its own, but the same cluster key.
+    // Another process has a different secret, but the same cluster key.
     let mut other = World::with(1, |config| {
         config.security = Some(security());
         config.secret = Secret::new([9; 32]);

@@ -1,4 +1,4 @@
-//! Sessions end with their credentials (I21).
+//! Sessions are closed when their credentials expire or are revoked (I21).
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
@@ -21,7 +21,7 @@ fn delete_shop() -> AccessEdit {
     AccessEdit::DeleteUser { name: "shop".into() }
 }
 
-/// A user is deleted under idle and waiting connections of both protocols, on every shard.
+/// A user is deleted while it has idle and waiting connections in both protocols, on every shard.
 #[test]
 fn deleted_user_loses_all_its_connections_and_others_keep_theirs() {
     let mut world = with_shop(2);
@@ -36,7 +36,7 @@ fn deleted_user_loses_all_its_connections_and_others_keep_theirs() {
         world.ask(waiting, 5, &fetch);
         clients.extend([waiting, world.kafka_user(shard, "shop")]);
     }
-    // More sessions than one step reviews.
+    // More sessions than a single step checks.
     clients.extend((0..100).map(|_| world.user(1, "shop")));
 
     assert_eq!(
@@ -50,7 +50,7 @@ fn deleted_user_loses_all_its_connections_and_others_keep_theirs() {
     assert_eq!(log_in(&mut world, "shop", PASSWORD).1, Err(ErrorCode::AuthFailed));
 }
 
-/// Makes a change in the middle of two logins of "shop". Returns the errors of the logins with SCRAM and with PLAIN.
+/// Applies a change in the middle of two logins by "shop". Returns the errors from the SCRAM login and the PLAIN login.
 fn errors_of_logins_across(world: &mut World, change: impl FnOnce(&mut World)) -> [ErrorCode; 2] {
     let (mut exchange, first) = ClientExchange::start(SHA_256, "shop", &[3; 16]);
     let with_scram = world.connect_with(0, Transport::Tls);
@@ -74,7 +74,7 @@ fn user_deleted_in_the_middle_of_its_login_does_not_get_in() {
     assert_eq!(log_in(&mut world, "shop", PASSWORD).1, Err(ErrorCode::AuthFailed));
 }
 
-/// A deployment tool may set the same password on each run. Clients give up after a final error.
+/// A deployment tool may set the same password on each run. Clients give up after a non-retriable error.
 #[test]
 fn login_may_be_retried_if_the_same_password_is_set_again_in_its_middle() {
     let mut world = with_shop(1);
@@ -142,7 +142,7 @@ fn administrator_who_changes_the_own_password_gets_the_reply_before_the_close() 
     }
 }
 
-/// A token or a certificate expires under an idle connection.
+/// A token or a certificate expires while the connection is idle.
 #[test]
 fn session_ends_when_its_token_or_its_certificate_expires() {
     let mut world = with_shop(2);
@@ -170,7 +170,7 @@ fn session_ends_when_its_token_or_its_certificate_expires() {
     assert_eq!(log_in_once(&mut world, &expired).1, Err(ErrorCode::AuthFailed));
 }
 
-/// A renewed token loses no record.
+/// Renewing a token loses no records.
 #[test]
 fn batches_flow_while_a_token_is_renewed() {
     let mut world = World::secured(1);

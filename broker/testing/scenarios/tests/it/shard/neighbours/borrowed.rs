@@ -1,4 +1,4 @@
-//! Memory and places that connections and their requests borrow (I24).
+//! Tests the memory and slots that connections and their requests borrow (I24).
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::time::Nanos;
@@ -24,7 +24,7 @@ use corelog_sim::scene::{
 use crate::shard::data::{fetch_of, records};
 use crate::shard::fetch_sessions::{Consumer, watch};
 
-/// A sixteenth of 256 MiB. A large record is then to this budget what 10 MB are to that one.
+/// A sixteenth of 256 MiB, so a large record here is equivalent to 10 MB with the full budget.
 const BUDGET_BYTES: usize = 16 << 20;
 const LARGE_BYTES: usize = 625_000;
 
@@ -49,7 +49,7 @@ fn repeat(world: &mut World, client: Client, request: &impl Message, count: usiz
     world.send(client, &Encoder::new().encode(request, 7).repeat(count));
 }
 
-/// Sends a request that has to wait on new connections of one application, until it is refused.
+/// Opens connections for one application and sends a blocking request on each, until the request is refused.
 fn fill_with(world: &mut World, request: &impl Message) {
     for _ in 0..200 {
         let careless = application(world, "careless");
@@ -61,7 +61,7 @@ fn fill_with(world: &mut World, request: &impl Message) {
     panic!("the requests have no bound");
 }
 
-/// The client waits for a record of this size, writes it, and gets it.
+/// The client waits for a record of this size, produces it, and receives it.
 fn expect_served(world: &mut World, client: Client, partition: PartitionId, bytes: usize) {
     let end = world.committed_end(client, partition);
     world.ask(client, 5, &fetch_of(&[(partition, end)], 5_000, 1));
@@ -150,7 +150,7 @@ fn long_polls_are_not_answered_early_for_a_batch_of_a_larger_account() {
     assert_eq!(world.take(victim), []);
 }
 
-/// Sends each request from this byte on, all at once. Returns the acknowledged offsets.
+/// Sends the rest of each request, starting at this byte, all at once. Returns the acknowledged offsets.
 fn finish_produces<'a>(
     world: &mut World,
     producers: impl Iterator<Item = (Client, &'a Vec<u8>)> + Clone,
@@ -193,7 +193,7 @@ fn large_records_of_many_producers_are_paced_stored_once_and_read_within_the_bud
         }
         assert_eq!(world.committed_end(victim, partitions[1]), 30);
 
-        // Each client reads another record, and takes its response late.
+        // Each client fetches a different record, and reads its response late.
         let mut readers: Vec<_> = clients.into_iter().zip(0..).collect();
         for _ in 0..10 {
             for &(client, offset) in &readers {
@@ -232,7 +232,7 @@ fn frozen_consumers_leave_room_for_another_application_and_are_closed_early() {
     expect_served(&mut world, victim, partitions[0], 200_000);
     expect_within_budget(&world);
 
-    // The victim does not read either, but holds little.
+    // The victim does not read either, but holds little memory.
     world.link(victim).is_stalled = true;
     world.ask(victim, 2, &fetch_of(&[(partitions[0], 1)], 0, 1));
     world.pass(Nanos::from_secs(u64::from(LARGE_HOLDER_TICKS_MAX) + 2));
@@ -293,7 +293,7 @@ fn requests_behind_long_polls_leave_room_for_another_application() {
     expect_within_budget(&world);
 }
 
-/// A client at another address writes a batch that exceeds the reserve of small accounts.
+/// A client at another address writes a batch that exceeds the reserve for small accounts.
 fn expect_modest_tenant_served(world: &mut World, partition: PartitionId) {
     let victim = world.connect_from(0, [9; 16], Transport::Plain);
     world.call(victim, 1, &Hello::new("victim"));
@@ -431,7 +431,7 @@ fn leaked_connections_leave_places_to_another_application_and_are_closed_when_lo
     assert!(!world.is_closed(leaked[150]));
     assert!(world.is_closed(leaked[299]));
 
-    // These never say a word.
+    // These clients never send anything.
     for _ in 0..300 {
         world.connect_kafka(0);
     }

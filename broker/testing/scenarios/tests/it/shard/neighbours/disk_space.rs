@@ -1,4 +1,4 @@
-//! Topics fill their quota on disk space, and other topics are served.
+//! Some topics fill their disk space quota, while other topics are still served.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Scene {
         self.world.take_one(self.client).offset()
     }
 
-    /// Runs one round of the driver's monitor. Returns the finding about the quota.
+    /// Runs one evaluation of the driver's monitor. Returns the problem reported for the quota.
     fn evaluate(&mut self, depth: Depth) -> Option<Condition> {
         self.world.pass(Nanos::from_secs(1));
         let now = self.world.now;
@@ -85,7 +85,7 @@ fn full_disk_quota_refuses_only_its_topics_until_records_are_deleted() {
     }
     assert_eq!(scene.evaluate(INVENTORY), None);
 
-    // Growth shows in the next round, also without an inventory.
+    // Growth shows up in the next evaluation, even without an inventory.
     scene.send(second, &large).unwrap();
     assert_eq!(scene.evaluate(Depth::Lanes), Some(Condition::DiskQuotaNearlyFull));
     let idempotent = batch_of((1, 0, 0), &text, 1);

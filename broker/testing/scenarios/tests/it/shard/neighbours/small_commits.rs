@@ -1,4 +1,4 @@
-//! The small commit of a quiet producer goes before the backlog of a busy account, and does not starve it.
+//! A quiet producer's small write group takes priority over a busy account's backlog, without starving it.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::SLICE_WORK;
@@ -16,7 +16,8 @@ fn record(partition: PartitionId) -> Vec<u8> {
     produce(partition, Durability::QuorumDurable, 2, &batch("x", 1))
 }
 
-/// A shard in the middle of the backlog of the application `flood`: wide fetches that take about 20 slices.
+/// A shard partway through the backlog of the application `flood`, which consists of wide fetches that take about 20
+/// slices.
 struct Backlog {
     world: World,
     partition: PartitionId,
@@ -36,7 +37,7 @@ impl Backlog {
         for correlation in 0..FETCH_COUNT {
             world.ask(flood, correlation as u64, &fetch_of(&all, 60_000, 1));
         }
-        // The flood is quiet again after this time, so the record that wakes it causes no pause.
+        // After this time the flood counts as quiet again, so the record that wakes it causes no pause.
         world.pass(Nanos::from_millis(100));
 
         let stop_at = world.nodes[0].shard.work().total() + 2 * SLICE_WORK;

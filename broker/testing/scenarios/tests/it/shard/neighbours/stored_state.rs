@@ -1,4 +1,4 @@
-//! One application fills its share of the groups, the queues or the topics. Clients without a login are on one host.
+//! One application fills its share of the groups, queues or topics. All unauthenticated clients are on one host.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ const MOMENT: Nanos = Nanos::from_millis(50);
 struct Scene {
     world: World,
     partitions: Vec<PartitionId>,
-    /// The budget from the next start on.
+    /// The memory budget for the next and later startups.
     memory_bytes: Rc<Cell<usize>>,
 }
 
@@ -82,7 +82,7 @@ impl Scene {
         self.call(application, &commit_of(&self.partitions, group, text_bytes)).map(drop)
     }
 
-    /// Commits to new groups of the application "pods" until that is refused. Returns their names.
+    /// Commits offsets to new groups as the application "pods" until it is refused. Returns the group names.
     fn flood(&mut self, text_bytes: usize) -> Vec<String> {
         let mut names = Vec::new();
         loop {
@@ -349,7 +349,7 @@ fn held_replies_of_one_application_leave_room_for_another() {
     scene.commit("pods", "wide", 4_000).unwrap();
     let [greedy, modest] = ["pods", "billing"].map(|application| scene.connect(application));
 
-    // All further replies of the home wait for the flush of this commit.
+    // All later replies from the coordinator partition wait for this commit to be fsynced.
     scene.world.is_disk_held = true;
     scene.world.ask(greedy, 0, &GroupCommit { group: "wide".into(), ..Default::default() });
     (1..100).for_each(|correlation| scene.world.ask(greedy, correlation, &offsets_of("wide")));
@@ -368,7 +368,7 @@ fn queues_of_one_application_keep_out_no_other() {
             (0..).find_map(|number| scene.create_queue("pods", index, &format!("q{number}")).err()),
         );
     }
-    // The places of the first partition have run out, and in the end the memory.
+    // The first partition ran out of queue slots, and eventually memory ran out too.
     assert_eq!((refusals[0], refusals[9]), (ErrorCode::LimitReached, ErrorCode::Overloaded));
 
     assert_eq!(scene.create_queue("billing", 0, "bills"), Ok(()));

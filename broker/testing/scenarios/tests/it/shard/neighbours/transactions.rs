@@ -1,4 +1,4 @@
-//! The tables of transactions and producers, and the owner of a producer id.
+//! Tests the transaction and producer tables, and ownership of producer ids.
 
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
@@ -21,7 +21,7 @@ use crate::shard::transactions::producer::Producer;
 use crate::shard::transactions::scene::{Connection, MOMENT, Scene};
 
 const DURABLE: Durability = Durability::QuorumDurable;
-/// With such segments, a lane remembers 39 pairs of producer and partition.
+/// With this segment size, a lane remembers 39 producer entries.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// A broker with a key and one lane. The user "shop" may write the topic "orders", and "other" also the topic "own".
@@ -126,7 +126,7 @@ fn atomic(id: u64, atomic_number: u64, partition: PartitionId) -> TransactionWri
     TransactionWrite { atomic_number, ..Producer::atomic(id).write(&[(partition, "record")]) }
 }
 
-/// The account, the topic and the cause that the health is told.
+/// The account, topic and cause that are reported to the health checks.
 fn crowding(world: &mut World) -> Option<(String, String, CrowdingCause)> {
     world.consumer_faults().into_iter().find_map(|fault| match fault {
         Fault::TransactionsCrowd { account, topic, cause, .. } => {
@@ -286,7 +286,7 @@ fn transactional_id_expires_after_the_configured_time() {
 #[test]
 fn flood_of_producers_evicts_only_its_own() {
     let mut users = Users::with(|_| {});
-    // The victim fills the whole table, and its ids lie among those of the flood.
+    // The victim fills the whole table, and its ids are interleaved with the flood's.
     let ids = || (0..39).map(|number| 2 * number + 1);
     let offsets: Vec<_> = ids().map(|id| users.produce(users.shop, id).unwrap()).collect();
 
@@ -336,7 +336,7 @@ fn transactional_and_atomic_writes_pay_once_for_each_new_pair() {
     users.world.change_access(&[AccessEdit::SetQuota(quota)]);
     users.world.pass(Nanos::from_secs(60));
 
-    // The last use before a debt may overdraw the bucket.
+    // The last use before going into debt may overdraw the token bucket.
     let mut producer = users.init(users.other, "other").unwrap();
     for number in 1..5 {
         users.write_and_commit(users.other, &mut producer);
@@ -353,7 +353,7 @@ fn transactional_and_atomic_writes_pay_once_for_each_new_pair() {
 fn stranger_neither_holds_up_nor_extends_a_transaction() {
     let mut users = Users::with(|_| {});
     let mut victim = users.init(users.shop, "shop").unwrap();
-    // The stranger is the first to use the id in the partition, and with a later epoch.
+    // The other user is the first to use the id in the partition, and uses a later epoch.
     users.world.commit(users.other, users.orders, &batch_of((victim.id.0, 9, 0), "early", 1));
     users.write(users.shop, &mut victim).unwrap();
     users.restart();
@@ -390,7 +390,7 @@ fn costly_atomic_write_under_a_foreign_id_does_not_hold_up_its_producer() {
 #[test]
 fn stranger_changes_neither_the_outcomes_nor_the_sequences_of_a_producer() {
     let mut users = Users::with(|_| {});
-    // The stranger uses the victim's next number, and then the highest one.
+    // The other user uses the victim's next number, and then the highest one.
     for (number, foreign_number) in [(1, 1), (2, u64::MAX)] {
         users.call(users.other, &atomic(7, foreign_number, users.own)).unwrap();
         for sent_before in [false, true] {
@@ -415,7 +415,7 @@ fn stranger_that_is_first_with_a_producer_id_in_a_partition_does_not_keep_its_pr
         users.world.take_one(client).offset()
     };
 
-    // The stranger has a later epoch. Each batch is repeated before and after a restart.
+    // The other user has a later epoch. Each batch is retried before and after a restart.
     for sequence in 0..3 {
         let offsets = [0, 1].map(|place| Ok(Offset(u64::from(2 * sequence + place))));
         for _ in 0..2 {
@@ -448,7 +448,7 @@ fn refused_batch_of_a_stranger_does_not_claim_the_next_batch_of_a_producer() {
     );
     users.world.change_access(&[AccessEdit::AddRule(rule)]);
 
-    // The lane announces the stranger as an owner before it finds the batch too large.
+    // The lane announces the other user as an owner before it finds that the batch is too large.
     let large = produce(partition, DURABLE, 1, &batch_of((7, 0, 0), &"x".repeat(2_000), 1));
     for sequence in [0, 1, 1, 2] {
         let ack =

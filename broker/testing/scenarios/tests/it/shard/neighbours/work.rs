@@ -1,4 +1,5 @@
-//! Processor time and disk time: steps are short (I25), and accounts take turns by the work that they cause.
+//! Tests CPU time and disk time: steps are short (I25), and accounts are scheduled according to the work that they
+//! cause.
 
 use corelog_base::io::connection::Transport;
 use corelog_base::io::memory::Memory;
@@ -83,7 +84,7 @@ fn long_batch(count: u32) -> Vec<u8> {
     pack_batch(Compression::Zstd, builder.take(Vec::new()))
 }
 
-/// Lets the helper thread do the tasks that it has now.
+/// Lets the helper thread run its currently queued tasks.
 fn run_held_tasks(world: &mut World) {
     for (shard, task) in world.held_tasks.replace(Vec::new()).unwrap() {
         world.run_task(shard, task);
@@ -91,7 +92,7 @@ fn run_held_tasks(world: &mut World) {
     world.run();
 }
 
-/// The work of shard 0 from now until this client has an answer.
+/// Returns the work that shard 0 does until this client gets a reply.
 pub(super) fn work_until_answered(world: &mut World, client: Client) -> u64 {
     let before = world.nodes[0].shard.work().total();
     let mut is_answered = false;
@@ -172,7 +173,7 @@ fn queued_batches_of_one_address_keep_no_other_from_the_helper_thread_when_memor
     let table = world.describe(admin, "table").places[0].partition;
     world.held_tasks = Some(Vec::new());
 
-    // The bytes behind the waiting batches make the memory short.
+    // The bytes queued after the waiting batches cause memory pressure.
     let request = kafka_produce("orders", 0, &batch("x", 1));
     let mut requests = encode_request(&request, VERSION, 1, "loader").repeat(1_000);
     requests.truncate(60_000);
@@ -205,7 +206,7 @@ fn trickling_frame_of_a_short_account_times_out_although_its_connection_waits_fo
         if world.is_closed(slow) {
             break;
         }
-        // Beside a rival, the floods use up their account's slice before the slow connection's byte is read.
+        // With a rival present, the floods use up their account's slice before the slow connection's byte is read.
         world.queue(rival, &frame);
         for flood in floods {
             world.queue(flood, &frame.repeat(100));
@@ -352,7 +353,7 @@ fn compaction_opens_a_costly_batch_only_on_the_helper_thread() {
         world.nodes[0].shard.lane_counters().map(|(_, counters)| counters.records_compacted).sum()
     };
 
-    // One task is the scan's, and each pass of the rewrite has one.
+    // There is one task for the scan, and one for each pass of the rewrite.
     world.held_tasks = Some(Vec::new());
     let mut tasks = 0;
     for _ in 0..60 {
@@ -399,7 +400,7 @@ fn account_that_keeps_memory_short_still_takes_turns() {
     let flood: Vec<_> = (0..300).map(|_| native(&mut world, 0, "flood")).collect();
     let shop = native(&mut world, 0, "shop");
 
-    // The requests behind a long poll stay in memory.
+    // The requests queued after a long poll stay in memory.
     let poll = FetchRequest { max_wait_ms: 60_000, min_bytes: 1, ..kafka_fetch("orders", 1, 0) };
     let mut polls = encode_request(&poll, VERSION, 1, "flood").repeat(1_000);
     polls.truncate(60_000);
@@ -506,7 +507,7 @@ fn kafka_request_with_more_elements_than_a_cluster_has_partitions_is_not_decoded
     world.queue(shop, &produce(partitions[0], Durability::QuorumDurable, 2, &batch("x", 1)));
     let work = work_until_answered(&mut world, shop);
 
-    // The failed attempts count as work, and so take turns.
+    // The failed attempts count as work, so they are scheduled like any other work.
     world.run();
     let all_work = world.nodes[0].shard.work().total() - before;
     assert!(4 * work < all_work, "{work} of {all_work}");
@@ -514,7 +515,8 @@ fn kafka_request_with_more_elements_than_a_cluster_has_partitions_is_not_decoded
     assert!(world.step_work_max <= STEP_WORK_MAX);
 }
 
-/// One record wakes 200 wide fetches of one account, and then one fetch of another. Returns the work before that one's answer.
+/// One record wakes 200 wide fetches from one account, and then one fetch from another. Returns the work done before
+/// that last fetch gets its reply.
 fn wake_many_fetches(world: &mut World) -> u64 {
     let (producer, partitions) = world.orders(300);
     let all: Vec<_> = partitions.iter().map(|partition| (*partition, 0)).collect();
@@ -558,7 +560,7 @@ fn checker_of_short_steps_catches_its_planted_bug() {
 
 #[test]
 fn bulk_producer_puts_half_a_megabyte_in_front_of_a_quiet_one_and_never_waits_alone() {
-    // The two may even be one application, unless their batches are forwarded.
+    // The two producers may even belong to the same application, unless their batches are forwarded.
     for (shard, application) in [(0, "shop"), (1, "loader")] {
         let mut world = World::with(2, |config| config.log.segment_bytes = 16 << 20);
         let partition = world.orders(1).1[0];

@@ -1,4 +1,4 @@
-//! The workers of a queue share the deliveries of its jobs. A broken worker must not use them up.
+//! A queue's workers share each job's delivery attempts, so a broken worker must not use them up.
 
 use corelog_base::io::time::Nanos;
 use corelog_health::report::Fault;
@@ -11,7 +11,7 @@ use corelog_sim::scene::{Client, World, batch};
 
 const TICKS_PER_SECOND: u64 = 20;
 
-/// A queue with five deliveries for each job.
+/// A queue that allows five deliveries per job.
 struct Scene {
     world: World,
     admin: Client,
@@ -25,7 +25,7 @@ struct Scene {
 /// Takes one job at a time. Its id is its index plus one.
 struct Worker {
     client: Client,
-    /// The time of one job. `None`: the worker is broken, and fails it at once.
+    /// How long one job takes. `None` means that the worker is broken and fails each job immediately.
     job_seconds: Option<u64>,
     /// The tick of the next fetch, which carries `answers`.
     busy_until: u64,
@@ -61,7 +61,7 @@ impl Scene {
         self.world.commit(self.admin, self.partition, &batch("job", jobs as _));
     }
 
-    /// Answers the worker's last job, and returns whether it has got another one.
+    /// Acknowledges the worker's last job, and returns whether it received another one.
     fn fetch(&mut self, index: usize) -> bool {
         let worker = &mut self.workers[index];
         let fetch = QueueFetch {

@@ -1,4 +1,4 @@
-//! Quotas against the real client engine, in virtual time.
+//! Tests quotas with the real client engine, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::{Client, World, broker, certificate, remove, set, total};
 const RECORD_BYTES: usize = 4_000;
 const TICK: Nanos = Nanos::from_millis(5);
 
-/// One client that produces as fast as it may, and reads its records back as the member of a group.
+/// One client that produces as fast as it is allowed to, and reads its records back as a group member.
 struct Application {
     engine: Engine<u64>,
     effects: Effects<u64>,
@@ -97,7 +97,7 @@ impl Application {
         }
     }
 
-    /// Carries bytes in both directions until the engine and the broker are both waiting.
+    /// Transfers bytes in both directions until the engine and the broker are both waiting.
     fn exchange(&mut self, world: &mut World) {
         loop {
             for (&link, &client) in &self.links {
@@ -128,7 +128,7 @@ impl Application {
                 Event::Connected { link }
             }
             Effect::Send { link, bytes } => {
-                // The first bytes of a link are its preamble, which a driver takes.
+                // The first bytes of a link are its preamble, which a driver would consume.
                 let skipped = if self.greeted.insert(link) { PREAMBLE_BYTES } else { 0 };
                 world.send(self.links[&link], &bytes.pieces().concat()[skipped..]);
                 Event::Sent { link, bytes: bytes.len() as u64 }
@@ -177,7 +177,7 @@ fn assert_rates_hold(partitions: u32) {
     assert_eq!(application.assignments, 1, "the member has kept its partitions");
 }
 
-/// The user gets 0.9 to 1.1 of its quotas. Its group keeps its member, and no record is lost or doubled.
+/// The user gets 0.9 to 1.1 times its quotas. Its group keeps its member, and no record is lost or duplicated.
 #[test]
 fn user_on_one_shard_gets_its_whole_quota_and_loses_nothing() {
     assert_rates_hold(1);

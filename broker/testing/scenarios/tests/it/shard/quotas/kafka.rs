@@ -1,4 +1,4 @@
-//! Quotas of Kafka's clients, and Kafka's requests about quotas.
+//! Tests quotas for Kafka clients, and Kafka's quota requests.
 
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
@@ -147,7 +147,7 @@ fn kafka_fetch_in_long_debt_is_answered_without_records_after_a_short_pause() {
     let fetch = kafka_fetch("orders", 0, 0);
     assert_eq!(world.kafka_call(client, 12, &fetch).responses.len(), 1);
 
-    // Each fetch has a pause of its own.
+    // Each fetch is throttled separately.
     for correlation in [2, 3] {
         world.kafka_ask(client, 12, correlation, &fetch);
         world.pass(Nanos::from_millis(900));
@@ -191,7 +191,7 @@ fn kafka_producer_pays_once_for_each_partition_at_any_sequence() {
             world.kafka_call(client, 9, &ProduceRequest { timeout_ms: 1_000, ..request });
         response.responses[0].partition_responses[0].error_code
     };
-    // The last use before a debt may overdraw the bucket.
+    // The last use before going into debt may overdraw the token bucket.
     assert_eq!([0, 1, 2].map(|partition| send(partition, 1)), [KafkaError::NONE; 3]);
     assert_eq!(send(3, 1), KafkaError::NOT_ENOUGH_REPLICAS);
     assert_eq!([0, 1, 2].map(|partition| send(partition, 2)), [KafkaError::NONE; 3]);

@@ -1,4 +1,4 @@
-//! Quotas of users and client ids: rates, connections and partitions.
+//! Quotas for users and client ids: rates, connections and partitions.
 
 mod engine;
 mod kafka;
@@ -77,7 +77,7 @@ fn total(world: &World, counter: &str) -> u64 {
 fn debt_holds_on_other_shards_and_new_connections_until_the_quota_changes() {
     let (mut world, partitions) = broker(2, 1);
     let large = batch(&"x".repeat(5_000), 1);
-    // The session is older than the default.
+    // The session is opened before the default quota is set.
     let first = log_in(&mut world, 0).unwrap();
     let default =
         Quota { entity: Principal::everyone().into(), kind: QuotaKind::BytesIn, limit: 1_000 };
@@ -86,7 +86,7 @@ fn debt_holds_on_other_shards_and_new_connections_until_the_quota_changes() {
     world.hang_up(first);
     world.pass(MOMENT);
 
-    // Another user has the default for itself. Its login also drops the unused allowances.
+    // Another user gets its own default quota. Its login also drops the unused allowances.
     world.add_user(
         "other",
         &[AccessEdit::AddMember(
@@ -138,7 +138,7 @@ fn work_of_a_client_is_held_to_its_percent_of_a_core() {
         total(&world, "batches_in")
     };
 
-    // A batch is about 0.1 ms of work. One percent gives 12.5 ms, with the burst.
+    // A batch is about 0.1 ms of work. One percent gives 12.5 ms, including the burst.
     let [one, two] = [1, 2].map(batches_in_a_second);
     assert!((60..140).contains(&one), "{one}");
     assert!(two.abs_diff(2 * one) < 10, "{one} and {two}");
@@ -153,7 +153,7 @@ fn new_producers_are_refused_while_known_ones_go_on() {
     let send_as = |world: &mut World, id, sequence| {
         send(world, client, partitions[0], &batch_of((id, 0, sequence), "x", 1)).err()
     };
-    // The last use before a debt may overdraw the bucket.
+    // The last use before going into debt may overdraw the token bucket.
     assert_eq!([1, 2, 3].map(|id| send_as(&mut world, id, 0)), [None; 3]);
     assert_eq!(send_as(&mut world, 4, 0), Some(ErrorCode::QuotaExceeded));
     assert_eq!(send_as(&mut world, 1, 1), None);
@@ -270,23 +270,23 @@ fn most_specific_quota_of_each_kind_holds_and_decides_which_clients_share_it() {
         })
     };
 
-    // Each client id has the default for itself.
+    // Each client id gets its own default quota.
     world.change_access(&[of_client(None, "*", QuotaKind::BytesIn, 1_000)]);
     assert_eq!(accepted(&mut world), [true; 3]);
     assert_eq!(accepted(&mut world), [false; 3]);
 
-    // The user's quota comes first, and its clients share it.
+    // The user's quota takes precedence, and its clients share it.
     world.change_access(&[set(QuotaKind::BytesIn, 1_000)]);
     assert_eq!(accepted(&mut world), [true, false, false]);
 
-    // A quota of another kind does not free a client from it.
+    // A quota of a different kind does not exempt a client from the user's quota.
     world.change_access(&[
         of_client(Some(shop()), "web", QuotaKind::BytesIn, 1 << 20),
         of_client(Some(shop()), "app", QuotaKind::BytesOut, 1 << 20),
     ]);
     assert_eq!(accepted(&mut world), [false, true, false]);
 
-    // A client may ask for the quotas of users only.
+    // A client can ask for just the user quotas.
     let admin = world.superuser(0);
     for (subject, count) in [(AccessSubject::UserQuotas, 1), (AccessSubject::Quotas, 4)] {
         let frame = world.call(admin, 1, &AccessDescribe { subject, skip: 0 });

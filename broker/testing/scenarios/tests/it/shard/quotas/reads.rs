@@ -1,4 +1,4 @@
-//! A read of the disk or the bucket counts against its client's quota, and ends with its client (I21).
+//! A disk or bucket read counts against its client's quota, and is canceled when the client disconnects (I21).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -39,7 +39,7 @@ enum Source {
 const CASES: [(Source, usize); 4] =
     [(Source::Disk, 0), (Source::Disk, 1), (Source::Bucket, 0), (Source::Bucket, 1)];
 
-/// A broker with two shards, and a partition whose records are in no cache. Batch `n` has the timestamp `n`.
+/// A broker with two shards, and a partition whose records are not cached. Batch `n` has the timestamp `n`.
 struct Backlog {
     world: World,
     partition: PartitionId,
@@ -104,7 +104,7 @@ impl Backlog {
         self.bucket_bytes.get() + lanes.map(|(_, counters)| counters.reads_cold_bytes).sum::<u64>()
     }
 
-    /// Lookups that jump through the backlog, so that each needs a read of its own.
+    /// Lookups that jump through the backlog, so that each needs a separate read.
     fn lookups(&self) -> Offsets {
         let query = |number: u64| OffsetsQuery {
             search: Some(OffsetSearch::Timestamp((number * 37 % BATCHES) as i64)),
@@ -124,8 +124,8 @@ impl Backlog {
         }
     }
 
-    /// Holds all reads, lets `begin` start some and `end` take their client away, and releases the reads again.
-    /// Returns the bytes that are read from then on, beyond those that were ordered already.
+    /// Holds all reads, calls `begin` to start some and `end` to remove their client, and then releases the reads.
+    /// Returns the bytes read from then on, excluding reads that were already submitted.
     fn bytes_read_after(
         &mut self,
         begin: impl FnOnce(&mut World),
@@ -163,7 +163,7 @@ fn kafka_lookup(timestamp: i64) -> Vec<u8> {
     encode_request(&ListOffsetsRequest { topics, ..Default::default() }, 5, 1, "test")
 }
 
-/// The quota for this time, and the one read that may begin just before a debt.
+/// The quota for this duration, plus the one read that may start just before the client goes into debt.
 fn allowed_bytes(seconds: u64) -> u64 {
     seconds * BYTES_OUT + 600_000
 }
@@ -226,7 +226,7 @@ fn loads_count_against_the_quota_although_their_fetches_take_little() {
         let client = log_in(&mut backlog.world, shard).unwrap();
         let bytes_before = backlog.read_bytes();
 
-        // Each fetch has given up before the bucket answers, so it gets no record.
+        // Each fetch times out before the bucket responds, so it gets no records.
         for number in 0..100 {
             backlog.world.held_bucket_orders = Some(Vec::new());
             let fetch = fetch_of(&[(backlog.partition, 99 - number)], 10, 1);
@@ -242,7 +242,7 @@ fn loads_count_against_the_quota_although_their_fetches_take_little() {
     }
 }
 
-/// Lets `request` start the reads of a queue, and checks that its client pays for them until it leaves.
+/// Uses `request` to start a queue's reads, and checks that its client is charged for them until it disconnects.
 fn check_reads_of_a_queue<M: Message>(request: impl Fn(PartitionId) -> M) {
     for (source, shard) in CASES {
         let mut backlog = Backlog::new(source);
@@ -335,7 +335,7 @@ fn consumer_of_a_backlog_gets_its_quota_and_does_not_pay_twice() {
         let (began, mut offset) = (backlog.world.now.monotonic, 0);
         backlog.world.ask(client, 2, &fetch_of(&[(backlog.partition, offset)], 500, 1));
         while offset < BATCHES {
-            // The backlog is 50 s of the quota.
+            // The backlog amounts to 50 s worth of quota.
             assert!(
                 backlog.world.now.monotonic < began + Nanos::from_secs(65),
                 "{source:?} {shard}: {offset}"

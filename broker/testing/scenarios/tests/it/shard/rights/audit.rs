@@ -21,7 +21,7 @@ use super::{MOMENT, Scene, contains, principal, refusal, with};
 use crate::shard::bucket::scene::{EVICTION, attachment};
 use crate::shard::data::fetch_of;
 
-/// Takes the events so far. Each is its port, principal, mechanism, operation, resource, result and rule.
+/// Takes the events so far. Each consists of its port, principal, mechanism, operation, resource, result and ACL rule.
 fn take_events(world: &mut World) -> Vec<String> {
     let events = world.audit.drain(..).map(|event| {
         let fields = [
@@ -92,7 +92,7 @@ fn denials_that_kafkas_translations_answer_by_themselves_are_audited() {
     let mut scene = Scene::new();
     scene.allow("shop", &[(Write, Topic, "orders")]);
     let client = scene.kafka(0, "shop");
-    // A list is filtered, which is no denial.
+    // Filtering a list does not count as a denial.
     scene.kafka_call(client, 9, &MetadataRequest { topics: None, ..Default::default() });
     assert!(take_events(&mut scene.world).iter().all(|event| !event.contains("denied")));
 
@@ -194,7 +194,7 @@ fn audit_log_stays_on_the_disks_whatever_an_admin_does_with_the_bucket() {
     assert!(local_start(&mut world, orders) > Some(Offset(0)), "other records leave the disks");
     assert_eq!(local_start(&mut world, audit), Some(Offset(0)));
 
-    // Nor can the admin shorten the log by giving up its objects.
+    // Nor can the admin shorten the log by accepting the loss of its objects.
     world.bucket.names("lanes/").iter().for_each(|name| world.bucket.tamper(name, None));
     administer(&mut world, BucketOperate::of(BucketAction::Verify));
     administer(&mut world, BucketOperate::of(BucketAction::AcceptLoss));

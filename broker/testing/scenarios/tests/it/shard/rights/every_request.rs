@@ -1,4 +1,4 @@
-//! Sends every kind of request of both protocols, with and without the rights that it needs.
+//! Sends every kind of request of both protocols, with and without the permissions that it needs.
 //!
 //! The kinds come from the protocols' own lists, so a new kind fails here until it has a sample.
 
@@ -28,7 +28,7 @@ struct Names {
     group: &'static str,
 }
 
-/// Returns an answer as text, if it has come.
+/// Returns the response as text, if it has arrived.
 type ReadAnswer = Box<dyn Fn(&mut Scene, Client) -> Option<String>>;
 
 struct Sample {
@@ -45,7 +45,8 @@ impl Sample {
         self.answer_unless_closed(scene, user).unwrap_or_else(|| panic!("{} was closed", self.name))
     }
 
-    /// `None`: the broker has closed the connection instead, as it does with some of Kafka's requests without a quorum.
+    /// Returns `None` if the broker closed the connection instead, as it does for some Kafka requests when it has no
+    /// quorum.
     fn answer_unless_closed(&self, scene: &mut Scene, user: &str) -> Option<String> {
         let client = if self.is_kafka { scene.kafka(1, user) } else { scene.native(1, user) };
         scene.world.send(client, &self.bytes);
@@ -61,7 +62,7 @@ impl Sample {
         panic!("{} got no answer", self.name);
     }
 
-    /// The kind of resource for which an answer denies the request.
+    /// Whether `answer` denies the request for this kind of resource.
     fn is_denial(&self, answer: &str, kind: ResourceKind) -> bool {
         let code = match kind {
             _ if !self.is_kafka => "AccessDenied",
@@ -98,7 +99,7 @@ fn query_of(produce: &[u8]) -> Vec<u8> {
     frame(FrameKind::ProduceQuery, 1, header.control(produce).unwrap(), batch_header)
 }
 
-/// Returns `None` for the kinds that are no requests of a client that has logged in.
+/// Returns `None` for frame kinds that are not requests from a logged-in client.
 fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> Option<Sample> {
     use native::*;
     macro_rules! sample {
@@ -221,7 +222,7 @@ fn native_queue_sample(
     })
 }
 
-/// The transactional id has the name of the group. `transactions.rs` has the right that a write needs on it.
+/// The transactional id is the same as the group name. `transactions.rs` tests the permission that a write needs on it.
 fn native_transaction_sample(kind: FrameKind, names: Names) -> Option<Sample> {
     use native::*;
     let Names { topic, partition, group } = names;
@@ -275,7 +276,8 @@ fn self_grant() -> native::AccessChange {
     }
 }
 
-/// Whether a frame of this kind never reaches `dispatch`: it is an answer, or belongs to the login or to the links.
+/// Whether frames of this kind never reach `dispatch`, because they are replies or belong to the login or to broker
+/// links.
 fn is_no_request(kind: FrameKind) -> bool {
     use FrameKind::*;
     kind.name().ends_with("Reply")
@@ -479,7 +481,7 @@ fn kafka_group_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sa
     ]
 }
 
-/// `side_doors.rs` has the rights on the topics of a fetch, which names them by their ids.
+/// `side_doors.rs` tests the topic permissions for a fetch, which refers to topics by id.
 fn kafka_share_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sample)> {
     let (name, id, member) = (|| topic.to_owned(), || group.to_owned(), || "one".to_owned());
     let on_group = |operation| [(operation, Group, group)];
@@ -518,7 +520,7 @@ fn kafka_share_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sa
     ]
 }
 
-/// The transactional id has the name of the group.
+/// The transactional id is the same as the group name.
 fn kafka_transaction_samples(topic: &'static str, group: &'static str) -> Vec<(i16, Sample)> {
     let (id, on_id) = (|| group.to_owned(), (Write, TransactionalId, group));
     let topics = || vec![TransactionTopic { name: topic.into(), partitions: vec![0] }];
@@ -596,10 +598,10 @@ fn scene_with_group() -> (Scene, Names) {
     (scene, names)
 }
 
-/// Every right that does not include `missing`, and `missing` itself on another name.
+/// Every permission that does not imply `missing`, plus `missing` itself on a different name.
 fn all_rights_but(missing: Right) -> Vec<Right> {
     let (operation, kind, name) = missing;
-    // These rights on the cluster stand in for rights on topics, and for the right to abort a transaction.
+    // These cluster permissions stand in for topic permissions, and for the permission to abort a transaction.
     let stand_in = match operation {
         Write if kind == TransactionalId => Some((Alter, Cluster, "*")),
         Create => Some((Create, Cluster, "*")),
@@ -659,7 +661,7 @@ fn check_rights(samples_for: fn(Names) -> Vec<Sample>) {
     }
 }
 
-/// A request that lacks one of its rights is denied, and changes nothing. With all of them, it needs no further right.
+/// A request that lacks any one of its permissions is denied and changes nothing. With all of them, it needs no others.
 #[test]
 fn every_native_request_needs_exactly_its_rights() {
     check_rights(native_samples);
@@ -670,13 +672,13 @@ fn every_kafka_request_needs_exactly_its_rights() {
     check_rights(kafka_samples);
 }
 
-/// A denial does not tell whether a name exists, or could exist.
+/// A denial does not reveal whether a name exists, or could exist.
 #[test]
 fn denials_are_equal_for_existing_missing_and_invalid_names() {
     assert_denials_ignore_names(&mut scene_with_group().0);
 }
 
-/// Sends each request as a user without rules, with the names of the scene and with others, and compares the answers.
+/// Sends each request as a user without ACL rules, using both the scene's names and others, and compares the responses.
 pub(super) fn assert_denials_ignore_names(scene: &mut Scene) {
     let existing = Names { topic: "orders", partition: scene.orders[0], group: "shop" };
     let missing = Names { topic: "absent", group: "gone", ..existing };
@@ -687,7 +689,7 @@ pub(super) fn assert_denials_ignore_names(scene: &mut Scene) {
             let [expected, answer] = [&sample, &twin].map(|sample| {
                 sample.answer_unless_closed(scene, "none").unwrap_or_else(|| "closed".into())
             });
-            // The native decoder refuses some invalid names, whatever the rules are.
+            // The native decoder refuses some invalid names, regardless of the ACL rules.
             if answer.contains("Malformed")
                 || other.group.is_empty()
                     && !twin.is_kafka

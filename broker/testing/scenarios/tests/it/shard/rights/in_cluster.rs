@@ -1,4 +1,4 @@
-//! The rules on a follower, and on a broker that has lost its quorum.
+//! Tests ACL rules on a follower, and on a broker that has lost its quorum.
 
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
@@ -76,7 +76,7 @@ fn follower_serves_an_allowed_topic_and_keeps_a_denied_one_closed() {
         [allowing("shop", (Read, Topic, "o*")), allowing("shop", (Read, Topic, "s*")), denial];
     let change = AccessChange { edits: rules.map(AccessEdit::AddRule).into() };
     assert_eq!(call_as_superuser(&mut secured.cluster, &change).kind, FrameKind::AccessChangeReply);
-    // No time passes any more, so the follower keeps trusting its leaders.
+    // No more time passes, so the follower keeps trusting its leaders.
     let mut scene = secured.into_scene();
     let both = [scene.orders[0], scene.secret[0]];
     let near = Fetch { any_replica: true, ..fetch(&both, 0, 0) };

@@ -1,4 +1,4 @@
-//! The requests and names that the rules allow to a user (I20), and the effects of a revocation (I21).
+//! Tests which requests and names the ACL rules allow for a user (I20), and the effects of a revocation (I21).
 
 mod audit;
 mod every_request;
@@ -25,7 +25,7 @@ use corelog_protocol::message::{
 };
 use corelog_sim::scene::{CLUSTER, Client, Frame, World, batch};
 
-/// Long enough for a commit, a tick of the groups, and the creation of a topic.
+/// Long enough for a commit, a group tick, and a topic creation.
 const MOMENT: Nanos = Nanos::from_millis(500);
 
 /// An operation on the resources that match a pattern, such as `orders*`.
@@ -109,7 +109,7 @@ impl Scene {
         panic!("{} got no response", R::NAME);
     }
 
-    /// Fetches from the start of these partitions. Returns, in their order, whether records came.
+    /// Fetches from the start of these partitions. Returns, for each one in order, whether it returned records.
     fn fetch(
         &mut self,
         client: Client,
@@ -163,7 +163,7 @@ fn fetch(partitions: &[PartitionId], offset: u64, wait_max_ms: u32) -> Fetch {
     Fetch { wait_max_ms, bytes_min: 1, bytes_max: 1 << 16, partitions, ..Fetch::default() }
 }
 
-/// The join of a member of the group "shop".
+/// A join request from a member of the group "shop".
 fn join(member: &str, topics: &[&str], pattern: &str) -> GroupHeartbeat {
     let topics = topics.iter().map(|name| name.to_string()).collect();
     GroupHeartbeat {

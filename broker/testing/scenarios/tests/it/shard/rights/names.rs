@@ -58,7 +58,6 @@ fn assert_hides(
     }
 }
 
-/// Lists.
 #[test]
 fn lists_of_both_protocols_have_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -98,7 +97,7 @@ fn lists_of_both_protocols_have_no_forbidden_name() {
     );
 }
 
-/// A group whose members have different rights.
+/// A group whose members have different permissions.
 #[test]
 fn shared_group_tells_a_weak_member_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -113,13 +112,13 @@ fn shared_group_tells_a_weak_member_no_forbidden_name() {
     assert_hides(&mut scene, weak, &with!(GroupOffsets { group: "shop".into() }), "orders");
     let describe = with!(ConsumerGroupDescribeRequest { group_ids: vec!["shop".into()] });
     assert_kafka_hides(&mut scene, 1, &describe, "orders");
-    // The id of a member is no secret, but it is of no use to another user.
+    // A member id is not secret, but it is useless to another user.
     let stolen = scene.call(weak, &GroupHeartbeat { member: "strong".into(), ..join("", &[], "") });
     assert_eq!(refusal(&stolen), Some(ErrorCode::UnknownMember));
     assert!(!contains(&stolen.control, "secret"));
 }
 
-/// The data of classic consumers names their topics.
+/// The member data of classic consumers contains their topic names.
 #[test]
 fn description_of_a_classic_group_has_no_forbidden_name() {
     let mut scene = scene_with_weak_user();
@@ -151,7 +150,7 @@ fn description_of_a_classic_group_has_no_forbidden_name() {
     assert_hides(&mut scene, weak, &GroupDescribe { group: "shop".into() }, "range");
 }
 
-/// Reports cannot be filtered, so one rule that denies keeps them from a user.
+/// Reports cannot be filtered, so a single deny rule hides them from a user entirely.
 #[test]
 fn reports_are_denied_to_a_user_from_whom_any_name_is_hidden() {
     let mut scene = scene_with_weak_user();

@@ -1,4 +1,4 @@
-//! The right to put partitions on reserved cores.
+//! Tests the permission to place partitions on reserved cores.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation::{Alter, AlterConfigs, Create};

@@ -1,4 +1,4 @@
-//! Under the policy `queue`, a queue deletes records. So a reader may work on one, but not create one.
+//! Under the `queue` policy, a queue deletes records, so a reader may consume from a queue but not create one.
 
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::{ShareFetchRequest, ShareRequestTopic};
@@ -27,7 +27,7 @@ fn scene_with_jobs() -> (Scene, [PartitionId; 2]) {
     (scene, [places[0].partition, places[1].partition])
 }
 
-/// Asks several times, as a client does while the queues are replayed. Returns the last refusal.
+/// Retries several times, as a client does while the queues are being replayed. Returns the last refusal.
 fn create(
     scene: &mut Scene,
     client: Client,
@@ -60,7 +60,7 @@ fn reader_copies_and_works_on_a_queue_but_creates_none() {
         assert_eq!(reply.records.len(), 1);
     }
 
-    // An idle queue would keep all jobs for ever.
+    // An idle queue would keep all jobs forever.
     assert_eq!(create(&mut scene, reader, first, "idle"), Some(AccessDenied));
     assert_eq!(create(&mut scene, reader, second, "idle"), Some(Recovering));
 }

@@ -1,4 +1,4 @@
-//! A right that is taken away ends for open connections, waiting requests and members of groups (I21).
+//! Revoking a permission also affects open connections, waiting requests and group members (I21).
 
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
@@ -29,7 +29,7 @@ fn producer_loses_its_right_at_once_and_regains_it_on_the_same_connection() {
         } else {
             scene.revoke("shop", right)
         }
-        // The second batch for a partition finds the grant of the first.
+        // The second batch for a partition finds the grant cached by the first.
         for index in [0, 1, 0] {
             let batch = batch("x", 1);
             scene
@@ -88,7 +88,8 @@ fn fetch_sessions_and_watches_end_with_their_rule_whether_they_wait_or_not() {
     assert_eq!(scene.world.call(native, 2, &watch(&[], 0, 0)).kind, FrameKind::Error);
 }
 
-/// Starts long polls at the ends of "orders": on the right shard, on the wrong one, on both, and of Kafka's protocol.
+/// Starts long polls at the end of the "orders" partitions: on the right shard, on the wrong one, on both, and over the
+/// Kafka protocol.
 fn long_polls(scene: &mut Scene, user: &str) -> Vec<Client> {
     let orders = scene.orders.clone();
     let mut clients = Vec::new();
@@ -214,7 +215,8 @@ fn remembered_rights_count_against_the_budget_and_take_only_a_part_of_it() {
     scene.allow("shop", &[(Read, Group, "*"), (Read, Topic, "orders")]);
     let held_bytes = |scene: &Scene| scene.world.nodes[0].shard.held_bytes();
     let before = held_bytes(&scene);
-    // Each client uses 32 long names, which is 9 KB. The unknown partition ends each request after the check of its name.
+    // Each client uses 32 long names, or 9 KB. The unknown partition makes each request fail after its name has been
+    // checked.
     let clients: Vec<_> = (0..40).map(|_| scene.native(0, "shop")).collect();
     for &client in &clients {
         for number in 0..32 {
@@ -228,7 +230,7 @@ fn remembered_rights_count_against_the_budget_and_take_only_a_part_of_it() {
     let orders = [scene.orders[0]];
     assert_eq!(scene.fetch(clients[39], &orders), [Ok(true)]);
 
-    // Another user has exactly its rights, although the shard remembers no further ones.
+    // Another user still gets exactly its permissions, although the shard caches no more of them.
     scene.allow("billing", &[(Read, Topic, "secret")]);
     let (billing, both) = (scene.native(0, "billing"), [scene.secret[0], orders[0]]);
     assert_eq!(scene.fetch(billing, &both), [Ok(true), Err(AccessDenied)]);

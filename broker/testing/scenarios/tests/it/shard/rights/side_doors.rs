@@ -1,4 +1,4 @@
-//! Ways to a topic that do not name it: ids, other shards, groups, queues and their dead letters.
+//! Tests indirect paths to a topic that do not use its name: ids, other shards, groups, queues and their dead letters.
 
 #![allow(clippy::needless_update, reason = "`with!` cannot know whether all fields are given")]
 
@@ -118,7 +118,8 @@ fn denied_topic_stays_closed_by_its_kafka_id() {
     }
 }
 
-/// Kafka's brokers fetch with a replica id. Here that gives no rights, and moves no high watermark.
+/// Kafka brokers fetch with a replica id. Here a replica id grants no permissions, and does not move the high
+/// watermark.
 #[test]
 fn kafka_fetch_with_a_replica_id_is_the_fetch_of_a_consumer() {
     let mut scene = scene_with_exception();
@@ -148,7 +149,7 @@ fn everybody_finds_the_homes_of_groups_but_only_an_admin_reads_them() {
     let home = scene.world.describe(none, GROUPS_TOPIC).places[0].partition;
     assert_eq!(scene.fetch(shop, &[home]), [Err(AccessDenied)]);
     assert_eq!(scene.fetch(boss, &[home]), [Ok(false)]);
-    // The state of queues lies in a partition that no topic has.
+    // Queue state is stored in a partition that belongs to no topic.
     let state = scene.orders[0].queue_state();
     assert_eq!(configure(&mut scene, shop, state.without_queue_state(), ""), None);
     assert_eq!(scene.fetch(shop, &[state]), [Err(UnknownPartition)]);
@@ -173,7 +174,7 @@ fn commit_passes_although_one_of_its_topics_is_deleted() {
     assert_eq!(refusal(&joined), None);
     let offsets = vec![with!(CommittedOffset { partition: scene.secret[0] })];
     let reply = scene.call(client, &with!(GroupCommit { group: "other".into(), offsets }));
-    // The coordinator's own answer to a client that is no member.
+    // This is the coordinator's own response to a client that is not a member.
     assert_eq!(refusal(&reply), Some(UnknownPartition));
 }
 
@@ -243,7 +244,8 @@ fn queue_with_a_forbidden_dead_letter_topic_is_not_created() {
     assert_eq!(scene.stored(), before);
 }
 
-/// The queue remembers its owner over a restart. Another user's rejection has only the owner's rights.
+/// The queue remembers its owner across a restart. Another user's rejection is processed with only the owner's
+/// permissions.
 #[test]
 fn dead_letter_waits_while_the_owner_of_its_queue_lacks_a_right() {
     let rights = [(Write, Topic, "dead"), (Create, Topic, "dead"), WORKER[0]];

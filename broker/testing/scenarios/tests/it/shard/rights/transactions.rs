@@ -1,4 +1,5 @@
-//! A write names no transactional id, so the coordinator checks the sender's right on it when a lane asks to join.
+//! A write does not include the transactional id, so the coordinator checks the sender's permission on it when a lane
+//! asks to join.
 
 use corelog_protocol::access::Operation::Write;
 use corelog_protocol::access::ResourceKind::{Topic, TransactionalId};

@@ -179,7 +179,8 @@ fn atomic_writes_that_wait_for_a_slow_disk_and_cross_segments_stay_whole() {
     }
 }
 
-/// A client with a wrong clock draws such an id. So does every client before the time in ids wraps around.
+/// A client with a wrong clock generates such an id, as does every client shortly before the timestamp in the ids wraps
+/// around.
 #[test]
 fn evicted_outcome_of_the_highest_producer_id_makes_only_its_own_retry_indeterminate() {
     const OUTCOMES_MAX: u64 = 8_192;

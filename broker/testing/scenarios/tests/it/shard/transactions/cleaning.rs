@@ -12,13 +12,13 @@ use super::producer::Producer;
 use super::reader::FILLER_BYTES;
 use super::scene::{MOMENT, Scene};
 
-/// Long enough for several rounds of compaction.
+/// Long enough for several compaction cycles.
 const CLEANING: Nanos = Nanos::from_secs(90);
-/// Fillers that take more than one segment.
+/// Enough filler records to exceed one segment.
 const SEGMENT_FILLERS: usize = 36;
 const LANE_ITEMS_MAX: usize = 16;
 
-/// A compacted topic whose superseded records leave the disks within 20 s, and its markers soon after.
+/// A compacted topic whose superseded records are removed from disk within 20 s, and its markers soon after.
 fn strictly_compacted() -> TopicSettings {
     let mut settings = TopicSettings::compacted(3);
     (settings.cleanup.lag_ms_max, settings.cleanup.tombstone_ms) = (Some(20_000), 10_000);
@@ -113,7 +113,7 @@ fn abort_marker_outlives_the_rewrite_of_its_segment_while_its_records_remain() {
     let mut scene = Scene::with(TopicSettings::compacted(3), |_| {});
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "k=aborted");
-    // The first segment is not worth a rewrite, and that of the marker is.
+    // The first segment is not worth rewriting, but the marker's segment is.
     scene.fill(partition, |number| number.to_string());
     scene.fill_with_one_key(partition);
     scene.abort(&mut producer);
@@ -152,7 +152,7 @@ fn replica_that_was_away_while_transactions_ended_and_were_cleaned_knows_their_o
     scene.assert_settled(partition, &values);
 }
 
-/// Aborts transactions until the lane refuses one, or `count_max` are done. Returns their number.
+/// Aborts transactions until the lane refuses one or `count_max` is reached. Returns the number aborted.
 fn abort_until_refused(scene: &mut Scene, producer: &mut Producer, count_max: usize) -> usize {
     for count in 0..count_max {
         let result = scene.try_write(producer, scene.partitions[1], &format!("{count}=aborted"));
@@ -193,7 +193,7 @@ fn check_storm_of_aborts(topic: TopicSettings) -> Scene {
     }
     assert!(!scene.is_lane_reported_as_full());
     (0..3).for_each(|broker| assert_eq!(scene.read_at(broker, partition).aborted_count, 0));
-    // With all replicas, each further storm is purged too.
+    // With all replicas up, each later storm is purged too.
     for _ in 0..2 {
         assert!(abort_until_refused(&mut scene, &mut producer, 100) >= LANE_ITEMS_MAX / 2);
         scene.pass(CLEANING);

@@ -1,4 +1,4 @@
-//! Corrupt entries of transactions. A broker may refuse to serve records, and never shows an aborted one.
+//! Tests corrupt transaction entries. A broker may refuse to serve records, but never exposes an aborted one.
 
 use std::ops::Range;
 
@@ -20,11 +20,11 @@ const DAMAGES: [Range<usize>; 7] = [0..1, 1..2, 2..3, 3..4, 4..5, 0..2, 2..5];
 struct Case {
     /// The outcomes of two transactions of one producer.
     commits: [bool; 2],
-    /// The index of the one with the damage.
+    /// The index of the damaged transaction.
     damaged: usize,
-    /// The place of the damage within each entry.
+    /// The position of the damage within each entry.
     byte: usize,
-    /// Large records behind the transactions.
+    /// Number of large records after the transactions.
     filler_count: usize,
 }
 
@@ -55,7 +55,8 @@ fn run(scene: &mut Scene, case: Case, entries: Range<usize>) -> Producer {
     producer
 }
 
-/// Restarts the leader of lane 2 with damage at this byte of some entries. They are counted from its first transaction on.
+/// Restarts the leader of lane 2 with this byte damaged in some entries, which are numbered starting at its first
+/// transaction.
 fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
     let partition = scene.partitions[1];
     let broker = scene.leader(partition);
@@ -99,7 +100,7 @@ fn broker_without_replicas_shows_no_aborted_record_and_loses_only_what_is_corrup
         scene.commit(&mut producer);
         scene.pass(MOMENT);
         let values = scene.read_at(0, partition).values;
-        // A corrupt header also takes the entries behind it in its block.
+        // A corrupt header also destroys the later entries in its block.
         let is_header = case.byte < ENTRY_HEADER_BYTES;
         let loses_batch = entries.contains(&1) || is_header && entries.start == 0;
         let loses_outcome = entries.start == 2 && (is_header || entries.contains(&3));
@@ -116,7 +117,7 @@ fn broker_without_replicas_shows_no_aborted_record_and_loses_only_what_is_corrup
 #[test]
 fn replica_knows_each_outcome_again_after_the_repair_of_its_corrupt_entries() {
     let mut failures = Vec::new();
-    // With the fillers, the damage lies in a sealed segment.
+    // With the fillers, the damage is in a sealed segment.
     for (case, entries) in [cases(0), cases(40)].concat() {
         let mut scene = Scene::new();
         run(&mut scene, case, entries.clone());

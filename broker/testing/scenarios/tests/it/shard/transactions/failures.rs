@@ -1,4 +1,5 @@
-//! Late and repeated messages, and leaders that fail between two steps. Other brokers have had most of these faults.
+//! Tests late and duplicated messages, and leaders that fail between two steps. Most of these cases have been bugs in
+//! other brokers.
 
 use corelog_api::transaction::CommitMessage;
 use corelog_base::io::time::Nanos;
@@ -29,7 +30,7 @@ pub fn batch_that_arrives_after_the_abort_is_refused_and_nothing_hangs() {
     }
 }
 
-/// Rules 1 and 2. The lane has nothing open when the decision comes, and must remember it all the same.
+/// Rules 1 and 2. The lane has no open transaction when the decision arrives, but must still remember it.
 #[test]
 fn answer_to_a_join_that_arrives_after_the_abort_opens_nothing() {
     let mut scene = Scene::new();

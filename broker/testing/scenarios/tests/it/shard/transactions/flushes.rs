@@ -1,7 +1,9 @@
-//! The flushes in a row that a transaction waits for. Each flush takes the same time here, and nothing else takes any.
+//! Counts the sequential fsyncs that a transaction waits for. Here every fsync takes the same time, and nothing else
+//! takes any time.
 //!
-//! The protocol needs three. By default a small commit also waits for the one in flight in its lane (`gather_bytes`), as any
-//! batch does. That happens when two lanes join at once, or when the next transaction follows the markers of the last.
+//! The protocol needs three. By default, a small write group also waits for the one in flight in its lane
+//! (`gather_bytes`), as any batch does. That happens when two lanes join at the same time, or when the next transaction
+//! directly follows the previous one's markers.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::GATHER_BYTES_DEFAULT;
@@ -22,14 +24,14 @@ fn scene_with_slow_disks(gather_bytes: usize) -> Scene {
     scene
 }
 
-/// Returns the duration of `work` in flushes. The scene's steps of 1 ms stay below half a flush.
+/// Returns the duration of `work`, measured in fsyncs. The scene's 1 ms steps stay below half an fsync.
 fn count_flushes(scene: &mut Scene, work: impl FnOnce(&mut Scene)) -> u64 {
     let began_at = scene.cluster.now();
     work(scene);
     ((scene.cluster.now() - began_at).as_millis() + FLUSH_MS / 2) / FLUSH_MS
 }
 
-/// Sends the writes at once, each to its broker, and commits when all are answered.
+/// Sends the writes concurrently, each to its broker, and commits once all have been acknowledged.
 fn commit(scene: &mut Scene, producer: &mut Producer, writes: &[(usize, TransactionWrite)]) -> u64 {
     count_flushes(scene, |scene| {
         let sent: Vec<_> = writes.iter().map(|(broker, write)| scene.ask(*broker, write)).collect();
@@ -38,7 +40,8 @@ fn commit(scene: &mut Scene, producer: &mut Producer, writes: &[(usize, Transact
     })
 }
 
-/// Counts for four transactions back to back, which write records in the lanes of these brokers. The coordinator is broker 0.
+/// Returns the fsync counts for four back-to-back transactions that write records in these brokers' lanes. The
+/// coordinator is broker 0.
 fn counts_with_records_at(brokers: &[usize], gather_bytes: usize) -> [u64; 4] {
     let mut scene = scene_with_slow_disks(gather_bytes);
     let (mut producer, partitions) = (scene.producer(), scene.partitions);

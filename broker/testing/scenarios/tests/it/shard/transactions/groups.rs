@@ -1,4 +1,4 @@
-//! Offsets of groups within transactions (T4).
+//! Tests group offsets committed within transactions (T4).
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -12,7 +12,7 @@ use corelog_protocol::message::{
 use super::producer::Producer;
 use super::scene::{MOMENT, Scene};
 
-/// A group, as one of its members sees it, or a client that is no member.
+/// A group as seen by one of its members, or by a client that is not a member.
 #[derive(Clone, Default)]
 pub struct Group {
     pub name: String,
@@ -31,7 +31,7 @@ impl Group {
         write.offsets.push(TransactionOffset { partition, offset, ..Default::default() });
     }
 
-    /// `None` unless the member owns the partition. It begins at the returned offset.
+    /// Returns the member's start offset, or `None` if it does not own the partition.
     fn start_of(&self, partition: PartitionId) -> Option<u64> {
         let assigned = self.assignment.iter().find(|assigned| assigned.id == partition)?;
         Some(assigned.committed.as_ref().map_or(0, |committed| committed.offset.0))

@@ -1,4 +1,5 @@
-//! Kafka's producers. In version 1 of their protocol, all transactions of a producer have the same epoch.
+//! Tests Kafka's transactional producers. In version 1 of the transaction protocol, all of a producer's transactions
+//! have the same epoch.
 
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
@@ -17,10 +18,10 @@ use super::scene::{Connection, MOMENT, Scene, is_decision};
 use crate::shard::fetch_sessions::{Consumer, contents};
 use crate::shard::world::batch_of;
 
-/// Versions of Produce that mean version 1 and version 2 of the protocol.
+/// The Produce versions that select versions 1 and 2 of the transaction protocol.
 const PRODUCE_V1: i16 = 9;
 const PRODUCE_V2: i16 = 12;
-/// The same for the requests to coordinators.
+/// The corresponding versions for coordinator requests.
 const V1: i16 = 3;
 const V2: i16 = 5;
 
@@ -193,7 +194,7 @@ fn next_transaction_of_version_1_waits_until_the_lane_has_ended_the_previous_one
     kafka.scene.assert_settled(kafka.partition, &["committed"]);
 }
 
-/// Bufstream answered such batches with offset 0.
+/// Bufstream acknowledged such batches with offset 0.
 #[test]
 fn refused_batches_get_the_errors_of_kafka_and_no_offset() {
     let mut kafka = Kafka::new();
@@ -268,7 +269,7 @@ fn read_committed_lookup_of_offsets_ends_at_the_stable_offset() {
     let mut kafka = Kafka::new();
     kafka.add_and_produce("open");
     let consumer = kafka.scene.connect_kafka(1);
-    // The latest offset, the first one from a time on, and that of the highest timestamp.
+    // The latest offset, the first offset at or after a timestamp, and the offset with the highest timestamp.
     let mut lookups = |isolation_level| {
         [-1, 0, -3].map(|timestamp| {
             let wanted = ListOffsetsRequestPartition {
@@ -306,7 +307,7 @@ fn second_batch_of_a_version_2_transaction_cannot_overtake_the_first() {
     );
 }
 
-/// librdkafka aborts although its AddPartitionsToTxn was lost, and dies of `INVALID_TXN_STATE`.
+/// librdkafka aborts although its AddPartitionsToTxn was lost, and fails fatally with `INVALID_TXN_STATE`.
 #[test]
 fn abort_of_a_transaction_that_never_arrived_sends_librdkafka_to_a_new_epoch() {
     let mut kafka = Kafka::new();
@@ -346,7 +347,8 @@ fn librdkafka_is_woken_by_a_closed_connection_only_if_it_stands_still_after_addi
     assert_eq!(disconnects_after(&mut kafka, false), 1);
 }
 
-/// librdkafka uses the sequence of an unanswered batch again after an abort. Its commit would succeed without the record.
+/// After an abort, librdkafka reuses the sequence number of an unacknowledged batch. Its commit would succeed without
+/// the record.
 #[test]
 fn batch_is_no_duplicate_of_an_aborted_one() {
     let mut kafka = Kafka::new();
@@ -361,7 +363,7 @@ fn batch_is_no_duplicate_of_an_aborted_one() {
     assert_eq!(kafka.send_batch(&batch), KafkaError::INVALID_TXN_STATE);
 }
 
-/// The missing batch has gone to a former leader, so no connection of this one has seen it.
+/// The missing batch went to a former leader, so none of the current leader's connections has seen it.
 #[test]
 fn gap_is_retriable_while_the_leader_is_new() {
     let mut kafka = Kafka::new();

@@ -1,6 +1,7 @@
-//! Transactions in a cluster. `broker/testing/model/TRANSACTIONS.md` has the properties T1 to T5, and the numbered rules.
+//! Transactions in a cluster. `broker/testing/model/TRANSACTIONS.md` has the properties T1 to T5, and the numbered
+//! rules.
 //!
-//! `scene`, `producer` and `reader` are the tools. `planted` names the scenario that catches each planted bug.
+//! `scene`, `producer` and `reader` contain the helpers. `planted` names the scenario that catches each planted bug.
 
 mod atomic;
 mod basics;

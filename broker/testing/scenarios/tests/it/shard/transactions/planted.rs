@@ -1,4 +1,4 @@
-//! Each planted bug of transactions fails a scenario that passes without it.
+//! Each planted transaction bug fails a scenario that passes without it.
 
 use std::panic::catch_unwind;
 

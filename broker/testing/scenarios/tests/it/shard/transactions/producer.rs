@@ -1,4 +1,4 @@
-//! A transactional producer of the native protocol.
+//! A transactional producer that uses the native protocol.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ impl Producer {
         TransactionEnd { id: self.name.clone(), producer: self.id, epoch: self.epoch, commit }
     }
 
-    /// Goes on with the producer id and epoch of a coordinator's answer.
+    /// Continues with the producer id and epoch from a coordinator's reply.
     pub fn adopt(&mut self, reply: &Frame) {
         let changed = TransactionChanged::decode(&reply.control).unwrap();
         (self.id, self.epoch) = (changed.producer, changed.epoch);

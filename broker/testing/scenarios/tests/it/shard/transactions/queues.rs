@@ -1,4 +1,4 @@
-//! Jobs that transactions write and accept (T4).
+//! Tests jobs that transactions write and accept (T4).
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -40,7 +40,7 @@ impl Scene {
         jobs.collect()
     }
 
-    /// Lets time pass, and returns the values of the jobs that a worker then gets.
+    /// Advances time, and returns the values of the jobs that a worker then receives.
     pub fn jobs_after(&mut self, length: Nanos, partition: PartitionId) -> Vec<String> {
         self.pass(length);
         self.lease(partition).into_iter().map(|(value, _)| value).collect()
@@ -89,7 +89,7 @@ fn staged_job_outlives_its_lease_and_its_leader_until_the_outcome_finishes_or_re
         assert_eq!(scene.jobs_after(REDELIVERY, partition), [""; 0]);
         scene.fail_over(1);
         assert_eq!(scene.jobs_after(REDELIVERY, partition), [""; 0]);
-        // The next leader has to load the queue for the outcome.
+        // The next leader has to load the queue to apply the outcome.
         scene.restart(1);
         scene.restart_all();
         scene.try_end(&mut producer, commit).unwrap();
@@ -159,7 +159,7 @@ fn transaction_ends_although_its_staged_job_or_its_queue_was_removed() {
             scene.call(partition, &restart).unwrap();
         },
     ];
-    // A queue that begins again has not seen the job.
+    // A queue that starts over has not seen the job.
     let jobs: [&[&str]; 3] = [&["next"], &["job", "next"], &["job", "next"]];
     for (remove, jobs) in removals.into_iter().zip(jobs) {
         for commit in [true, false] {

@@ -12,14 +12,14 @@ use corelog_sim::scene::Frame;
 
 use super::scene::{MOMENT, Scene};
 
-/// Values of at least this length only fill segments, and a reader leaves them out.
+/// Values of at least this length are segment filler, which readers ignore.
 pub const FILLER_BYTES: usize = 8_000;
 
-/// The result of the fetches of one reader.
+/// The result of one reader's fetches.
 #[derive(Default, Debug)]
 pub struct Reading {
     pub values: Vec<String>,
-    /// The values among them whose batch is transactional.
+    /// The subset of the values that came from transactional batches.
     pub transactional_values: Vec<String>,
     pub filler_count: usize,
     /// Records that the reader has received and dropped.
@@ -82,7 +82,7 @@ impl Reading {
                 entry.base_offset
             );
             for record in batch.records().map(Result::unwrap) {
-                // A tombstone reads as its key.
+                // A tombstone is represented by its key.
                 let value =
                     String::from_utf8(record.value.or(record.key).unwrap().to_vec()).unwrap();
                 if is_aborted {
@@ -123,7 +123,7 @@ impl Scene {
         panic!("broker {broker} does not serve: {reading:?}");
     }
 
-    /// Waits a moment. Then each replica that runs must serve exactly these values, and have no open transaction.
+    /// Waits briefly, then asserts that each running replica serves exactly these values and has no open transaction.
     #[track_caller]
     pub fn assert_settled(&mut self, partition: PartitionId, values: &[&str]) {
         self.pass(MOMENT);
@@ -135,7 +135,7 @@ impl Scene {
         }
     }
 
-    /// Waits a moment. Then an open transaction must stop the readers of each replica at this offset.
+    /// Waits briefly, then asserts that an open transaction blocks readers at this offset on each replica.
     #[track_caller]
     pub fn assert_open_at(&mut self, partition: PartitionId, offset: u64) {
         self.pass(MOMENT);

@@ -1,4 +1,4 @@
-//! Full disks and hostile requests. `rights/transactions.rs` has the rights.
+//! Tests full disks and hostile requests. Permissions are tested in `rights/transactions.rs`.
 
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;

@@ -1,4 +1,4 @@
-//! Three brokers that lead one lane each, and requests that find their leader.
+//! Three brokers that lead one lane each, and helpers that route requests to the leader.
 
 use corelog_api::transaction::CommitMessage;
 use corelog_base::io::time::Nanos;
@@ -16,14 +16,14 @@ use corelog_sim::scene::{Client, Frame, produce, topic_create};
 
 use super::producer::builder_of;
 
-/// Long enough for a repeated message, and for followers to learn of a commit.
+/// Long enough for a message to be resent, and for followers to learn of a commit.
 pub const MOMENT: Nanos = Nanos::from_millis(300);
-/// Long enough for a change of leaders.
+/// Long enough for a leader change.
 pub const FAILOVER: Nanos = Nanos::from_secs(5);
 
 pub struct Scene {
     pub cluster: Cluster,
-    /// The partitions of the topic "t", by the broker that leads them at first.
+    /// The partitions of the topic "t", indexed by their initial leader.
     pub partitions: [PartitionId; 3],
 }
 
@@ -43,7 +43,7 @@ impl Scene {
         Self::with_shards(&[1; 3], topic, config)
     }
 
-    /// A broker for each number of shards. The cluster needs at least three lanes.
+    /// Starts one broker for each shard count. The cluster needs at least three lanes.
     pub fn with_shards(
         shards: &[u16],
         topic: TopicSettings,
@@ -64,7 +64,7 @@ impl Scene {
         scene
     }
 
-    /// Creates a topic with a partition in each lane. Returns them in the order of the lanes.
+    /// Creates a topic with a partition in each lane. Returns the partitions in lane order.
     pub fn create(&mut self, request: &TopicCreate) -> [PartitionId; 3] {
         let reply = self.cluster.call(0, request, MOMENT);
         let places = TopicCreateReply::decode(&reply.control).unwrap().topic.places;
@@ -82,7 +82,7 @@ impl Scene {
             .collect()
     }
 
-    /// The leader of a partition in the newest view, if that broker runs.
+    /// The leader of a partition in the newest view, if that broker is running.
     fn live_leader(&self, partition: PartitionId) -> Option<usize> {
         let live = self.live_brokers();
         let views = live.iter().map(|broker| self.cluster.shard(*broker).view());
@@ -103,7 +103,7 @@ impl Scene {
         view.topic(topic).and_then(|topic| topic.partition(number)).unwrap()
     }
 
-    /// A name whose home in an internal topic this broker leads.
+    /// Returns a name whose coordinator partition in the internal topic is led by this broker.
     pub fn name_at(&self, broker: usize, topic: &str, home_of: fn(&str) -> u32) -> String {
         let mut names = (0..).map(|number| format!("name-{number}"));
         names.find(|name| self.leader(self.home(topic, home_of(name))) == broker).unwrap()
@@ -114,7 +114,7 @@ impl Scene {
         Connection { broker, client: self.cluster.ask(broker, request) }
     }
 
-    /// The reply, if it has come. A refusal becomes its code.
+    /// Returns the reply if it has arrived. A refusal is converted to its error code.
     pub fn poll(&mut self, connection: Connection) -> Option<Result<Frame, ErrorCode>> {
         let world = self.cluster.world(connection.broker);
         let reply = world.take(connection.client).pop()?;
@@ -122,7 +122,7 @@ impl Scene {
         Some(if reply.kind == FrameKind::Error { Err(reply.error().code) } else { Ok(reply) })
     }
 
-    /// Lets time pass in steps of 1 ms until `found` has a result.
+    /// Advances time in 1 ms steps until `found` returns a result.
     pub fn until<T>(&mut self, mut found: impl FnMut(&mut Self) -> Option<T>) -> T {
         for _ in 0..20_000 {
             if let Some(result) = found(self) {
@@ -137,7 +137,7 @@ impl Scene {
         self.until(|scene| scene.poll(connection))
     }
 
-    /// Sends a request to the leader of a partition. Repeats it while the leader changes or loads.
+    /// Sends a request to a partition's leader, retrying while the leader is changing or loading.
     pub fn call(
         &mut self,
         partition: PartitionId,
@@ -179,14 +179,15 @@ impl Scene {
         self.cluster.withhold(move |said| commit_message(said).as_ref().is_some_and(filter));
     }
 
-    /// The lane that this broker leads commits nothing from now on. The broker's other messages arrive.
+    /// Prevents the lane that this broker leads from committing anything more. The broker's other messages still
+    /// arrive.
     pub fn withhold_entries_of(&mut self, broker: usize) {
         self.cluster.withhold(move |said| {
             said.from == broker && said.kind == FrameKind::PeerLane && !said.payload.is_empty()
         });
     }
 
-    /// Kills a broker, and waits for the successors of its leaderships. Withheld frames are lost.
+    /// Kills a broker, and waits until other brokers have taken over its leaderships. Withheld frames are lost.
     pub fn fail_over(&mut self, broker: usize) {
         self.cluster.kill(broker);
         self.cluster.stop_withholding();

@@ -1,6 +1,7 @@
-//! A proxy that delays each HTTP request, so that a server on this host is as slow to answer as one in a cloud.
+//! A proxy that delays each HTTP request, so that a server on this host responds as slowly as one in a cloud.
 //!
-//! It parses nothing. The two sides of an HTTP/1 connection take turns, so the first bytes after a response begin a request.
+//! It does no parsing. The two sides of an HTTP/1 connection alternate, so the first bytes after a response start a new
+//! request.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// Returns the address of the proxy, which runs until the process ends.
+/// Returns the address of the proxy, which runs until the process exits.
 pub fn start(server: SocketAddr, delay: Duration) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;

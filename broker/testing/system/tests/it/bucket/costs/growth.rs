@@ -1,4 +1,4 @@
-//! A broker's memory, files and reads at a start must follow its local records, and not its history (I31).
+//! A broker's memory, files and reads at startup must scale with its local records, not with its remote log (I31).
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::support::scaled;
 
 const GROWTH_MAX: f64 = 1.1;
 const FIGURES: [&str; 3] = ["bytes of memory", "open files", "bytes read at the start"];
-/// The cleaner counts as finished when it has freed nothing for this time.
+/// The cleaner counts as finished when it has freed nothing for this long.
 const CLEANER_PAUSE: Duration = Duration::from_secs(8);
 
 #[test]
@@ -37,13 +37,13 @@ fn start_costs_the_same_with_ten_times_the_history() -> Result<()> {
 
 /// Returns the [`FIGURES`] of a new broker.
 fn measure(setup: &Setup<'_>, local_bytes: usize, history_bytes: usize) -> Result<[f64; 3]> {
-    // Small segments let the history pass through hundreds of files.
+    // With small segments, the remote log's records pass through hundreds of files.
     let mut config = base_config(1);
     config.log.segment_bytes = scaled(4, 4, 16) << 20;
     let mut brokers = setup.start(1, &config)?;
     setup.attach(&brokers, Some(0))?;
 
-    // The local records come first. So the cleaner cannot just drop the oldest segments.
+    // The local records come first, so the cleaner cannot just drop the oldest segments.
     let client = brokers.admin_client()?;
     let admin = client.admin();
     admin.create_topic("local", 200)?;

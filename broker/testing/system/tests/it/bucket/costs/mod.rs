@@ -1,4 +1,4 @@
-//! The costs of a bucket: the tests bound requests, bytes and memory, and print rates and times.
+//! The cost of tiered storage. The tests bound requests, bytes and memory, and print rates and times.
 
 mod delay;
 mod growth;
@@ -21,10 +21,10 @@ use crate::support::{corelogd, in_folder, scaled};
 
 /// Size of a record in a load of 800 GB and ten million records a day.
 const LARGE_RECORD_BYTES: usize = 80_000;
-/// Time that is added to each request to the store.
+/// Latency added to each request to the store.
 const DELAY: Duration = Duration::from_millis(30);
 
-/// The surroundings of one test.
+/// The environment of one test.
 struct Setup<'a> {
     folder: &'a Path,
     store: MinIo,
@@ -33,8 +33,8 @@ struct Setup<'a> {
 
 fn with_store(test: impl FnOnce(&Setup<'_>) -> Result<()>) -> Result<()> {
     in_folder(|folder| {
-        // A real store shares neither the disk nor the cores of the broker. That matters only for the printed figures,
-        // and takes 5 GB of memory and a quiet host.
+        // A real store shares neither the broker's disk nor its cores. Imitating that only affects the printed figures,
+        // and needs 5 GB of memory and a quiet host.
         let is_apart = scaled(false, false, true);
         let objects = tempfile::tempdir_in(if is_apart { Path::new("/dev/shm") } else { folder })?;
         let store = MinIo::running(objects.path())?;
@@ -66,7 +66,7 @@ impl Setup<'_> {
     }
 }
 
-/// Writes records of one size to the partitions of a topic in turn.
+/// Writes equally sized records to a topic's partitions, round-robin.
 fn fill(client: &Client, topic: &str, record_bytes: usize, bytes: usize) -> Result<()> {
     let partitions = client.admin().describe_topic(topic)?.settings.partitions;
     let mut producer = client.producer();

@@ -1,4 +1,4 @@
-//! Readers of records that are only in the bucket. Each meets a broker that has just started, and has cached nothing.
+//! Reading records that exist only in the bucket. Each reader gets a freshly started broker with cold caches.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +12,14 @@ use corelog_rig::rounds::TOPIC;
 use super::{LARGE_RECORD_BYTES, Setup, fill, ratio, with_store};
 use crate::support::scaled;
 
-/// Downloaded bytes for each byte of the values that a reader gets.
+/// Maximum bytes downloaded per byte of values that a reader receives.
 const AMPLIFICATION_MAX: f64 = 1.3;
 
-/// The size of the broker's packs, and their number in a catalog.
+/// The size of the broker's packs, and the number of packs per catalog.
 const PACK_BYTES: u64 = 16 << 20;
 const CATALOG_PACKS: u64 = 64;
 
-/// One reading of partition 0.
+/// One read of partition 0.
 struct Reading {
     value_bytes: u64,
     gets: u64,
@@ -46,7 +46,8 @@ fn reader_of_one_of_200_partitions_downloads_little_else() -> Result<()> {
         let amplification = reading.get_bytes as f64 / reading.value_bytes as f64;
         bounds.at_most("thin reader: downloaded / read", amplification, AMPLIFICATION_MAX, ratio);
 
-        // The index takes a request for the root, and for each catalog one for its table and one for the partition's page.
+        // The index needs one request for the root, and two per catalog: one for its table and one for the partition's
+        // page.
         let packs = reading.history_bytes.div_ceil(PACK_BYTES);
         let gets_max = packs + 1 + 2 * packs.div_ceil(CATALOG_PACKS);
         let name = format!("thin reader: GETs for {packs} packs");

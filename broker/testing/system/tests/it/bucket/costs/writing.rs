@@ -1,4 +1,5 @@
-//! Producers beside the work on a bucket. In both tests the brokers also take 800 GB a day, in 200 partitions.
+//! Producers running alongside background work on the bucket. In both tests, the brokers also ingest 800 GB a day
+//! across 200 partitions.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ const DAILY_PARTITIONS: u32 = 200;
 /// Ten million records a day.
 const DAILY_INTERVAL: Duration = Duration::from_micros(8_640);
 
-/// Measures new brokers with and without a bucket, in turns.
+/// Alternately measures new brokers with and without a bucket.
 #[test]
 fn uploads_advance_beside_a_producer() -> Result<()> {
     with_store(|setup| {
@@ -57,10 +58,11 @@ fn uploads_advance_beside_a_producer() -> Result<()> {
     })
 }
 
-/// Takes one point after the other, while a producer commits transactions across lanes without a pause.
+/// Takes restore points back to back, while a producer continuously commits transactions across lanes.
 ///
-/// The share of void attempts is only printed. An attempt is void if its steps outlast the 250 ms for which the lanes hold
-/// transactions back, or if the cleaner comes first. Both depend on the host, and the controller then tries again.
+/// The fraction of invalid attempts is only printed. An attempt is invalid if its steps take longer than the 250 ms for
+/// which the lanes hold back transactions, or if the cleaner gets there first. Both depend on the host, and the
+/// controller then retries.
 #[test]
 fn every_restore_point_is_taken_beside_transactions() -> Result<()> {
     with_store(|setup| {

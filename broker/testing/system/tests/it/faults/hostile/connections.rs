@@ -1,4 +1,4 @@
-//! Connections that send next to nothing: idle ones, and slow ones that send a byte per second.
+//! Connections that send almost nothing: idle ones, and slow ones that send one byte per second.
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -13,10 +13,10 @@ use socket2::{Domain, Socket, Type};
 
 /// The slow connections fall silent after this time, since the broker need not close one that makes progress.
 const TRICKLE_SECONDS: u64 = 20;
-/// The broker closes them 30 s later. The rest is for a slow host.
+/// The broker closes slow connections 30 s after they fall silent. The rest is slack for a slow host.
 pub const SLOW_SECONDS_MAX: u64 = 90;
 
-/// Connections of one address, below the limit of the broker.
+/// Connections per address, which is below the broker's limit.
 const PER_ADDRESS: usize = 200;
 
 /// A loopback address other than 127.0.0.1, by number.
@@ -28,7 +28,7 @@ pub fn source(number: usize) -> Ipv4Addr {
 /// Connects from the address `source`.
 pub fn connect(source: Ipv4Addr, address: SocketAddr) -> Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    // Allows a port whose last connection has just ended.
+    // Allows reusing a port whose last connection has just closed.
     socket.set_reuse_address(true)?;
     socket.bind(&SocketAddr::from((source, 0)).into())?;
     socket.connect(&address.into())?;
@@ -88,7 +88,7 @@ impl QuietConnections {
         self.idle.iter().filter(|stream| is_closed(stream)).count()
     }
 
-    /// Waits until the broker has closed the slow connections. Returns the number of those that it has not.
+    /// Waits until the broker has closed the slow connections. Returns how many it has left open.
     pub fn wait_for_slow(&mut self) -> Result<usize> {
         let Some(slow) = self.slow.take() else { return Ok(0) };
         slow.join().map_err(|_| anyhow!("the thread of the slow connections panicked"))

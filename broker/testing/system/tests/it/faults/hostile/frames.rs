@@ -26,7 +26,7 @@ pub enum Defect {
 }
 
 impl Defect {
-    /// All defects with descriptions. Defects that end the stream come first.
+    /// All defects with descriptions. Defects that break the stream come first.
     pub const ALL: [(Self, &str); 11] = [
         (Self::HeaderBit, "a valid frame with a flipped bit in its header"),
         (Self::Length, "a length above the cap, up to 4 GiB"),
@@ -41,12 +41,12 @@ impl Defect {
         (Self::UnknownTarget, "a valid request for a topic or partition that does not exist"),
     ];
 
-    /// The broker cannot read the frames behind it.
+    /// Whether the broker cannot read the frames that follow this defect.
     pub fn ends_the_stream(self) -> bool {
         (self as u8) <= Self::Half as u8
     }
 
-    /// Counts against the connection, which is closed at the tenth.
+    /// Whether the defect counts against the connection, which is closed on the tenth such defect.
     pub fn is_counted(self) -> bool {
         matches!(self, Self::Control | Self::Answer)
     }
@@ -66,7 +66,7 @@ impl Generator {
         self.random.below(bound)
     }
 
-    /// The next frame. `may_stay`: one that does not end the stream.
+    /// Returns the next frame. With `may_stay`, its defect does not break the stream.
     pub fn next(&mut self, may_stay: bool) -> (Defect, Vec<u8>) {
         let (ending, staying) = Defect::ALL.split_at(5);
         let defects = if may_stay { staying } else { ending };
@@ -110,7 +110,7 @@ impl Generator {
                 let kinds = [FrameKind::Fetch, FrameKind::Offsets, FrameKind::TopicCreate];
                 let kind = kinds[self.below(3) as usize];
                 let mut control = self.noise(8, 200);
-                // The offset of the root table is behind the end.
+                // The root table's offset points past the end.
                 control[..4].fill(0xff);
                 framed(kind, &control, &[])
             }

@@ -1,7 +1,7 @@
-//! A healthy client works beside malformed frames, then beside idle connections and such that send a byte per second.
-//! The broker must serve it, keep its bounds on memory, and close the right connections.
+//! A healthy client runs alongside malformed frames, and then alongside idle connections and connections that send one
+//! byte per second. The broker must serve the client, stay within its memory bounds, and close the right connections.
 //!
-//! [`frames`] makes the malformed frames and [`senders`] send them. [`connections`] holds the idle and slow
+//! [`frames`] generates the malformed frames, and [`senders`] sends them. [`connections`] holds the idle and slow
 //! connections.
 
 pub mod connections;
@@ -27,10 +27,10 @@ use crate::support::{corelogd, in_folder, scaled};
 const IDLE: usize = 10_000;
 /// Connections that send a byte per second.
 const SLOW: usize = 1_000;
-/// Memory of the broker per idle or slow connection.
+/// Maximum broker memory per idle or slow connection.
 const CONNECTION_BYTES_MAX: f64 = 65_536.0;
 
-/// Load of the healthy client for latency.
+/// The healthy client's load for measuring latency.
 const STEADY: Shape = Shape::open("open loop, 2,000/s over 4 connections, 100 B", 4, 2_000.0);
 
 /// Counters of malformed frames.
@@ -54,14 +54,14 @@ struct HostileTest {
 #[test]
 fn hostile_clients_take_bounded_memory() -> Result<()> {
     in_folder(|folder| {
-        // The broker needs half a minute to give up on a slow connection, which is too long for the short scale.
+        // The broker needs half a minute to time out a slow connection, which is too long for the short scale.
         let connections = scaled(0, IDLE + SLOW, IDLE + SLOW);
-        // One for each connection. The broker inherits the limit, and needs as many.
+        // One file descriptor per connection. The broker inherits the limit, and needs just as many.
         os::demand_open_files(connections as u64 + 5_000)?;
 
         let mut config = base_config(1);
         config.network.connections_max = config.network.connections_max.max(2 * connections as u32);
-        // The budget is a bound of this test, which must not grow with the host.
+        // The test uses the budget as a bound, so it must not grow with the host's memory.
         config.memory.shard_bytes = 256 << 20;
         let brokers = Brokers::running(corelogd(), folder, 1, &config)?;
         let mut test = HostileTest {
@@ -92,7 +92,7 @@ impl HostileTest {
         let mut beside = Latencies::default();
         let mut admin = Admin::connect(address)?;
         let look = || {
-            // Each answer proves that the broker still works.
+            // Each response proves that the broker still works.
             used_max = used_max.max(admin.counter("memory_used_bytes")?);
             resident_max = resident_max.max(self.subject.brokers.resident_bytes(0));
             Ok(())
@@ -102,7 +102,7 @@ impl HostileTest {
             sampled(Duration::from_millis(100), look, || {
                 loop {
                     let latencies = self.measure(&STEADY)?.outcome.latencies;
-                    // The last measurement counts only if there is no other: the frames ended during it.
+                    // The frames ran out during the last measurement, so it only counts if it is the only one.
                     if !sending.is_finished() || beside.count() == 0 {
                         beside.add(&latencies);
                     }
@@ -150,7 +150,7 @@ impl HostileTest {
         let throughput = || anyhow::Ok(self.measure(&Shape::SINGLES)?.outcome.records_per_second());
         let first = throughput()?;
         let mut quiet = QuietConnections::new(self.subject.target.address);
-        // Memory of the process, and of that the part in the shard's budget.
+        // The process's resident memory, and the part of it that counts toward the shard's budget.
         let memory = || {
             let resident = self.subject.brokers.resident_bytes(0);
             anyhow::Ok([resident, self.subject.counter("memory_used_bytes")?])

@@ -15,18 +15,18 @@ use super::frames::{Defect, Generator};
 
 const THREADS: u64 = 4;
 const FRAMES_PER_SECOND_MAX: f64 = 20_000.0;
-/// Frames of one connection.
+/// Maximum number of frames per connection.
 const FRAMES_MAX: u64 = 24;
-/// The broker closes a connection at the tenth defect that counts against it, and ignores the frames behind.
+/// The broker closes a connection on the tenth defect that counts against it, and ignores any later frames.
 const COUNTED_MAX: u32 = 9;
 
-/// Numbers of frames and connections.
+/// Counts of the frames and connections sent.
 #[derive(Clone, Default, Debug)]
 pub struct Sent {
     pub frames: u64,
     by_defect: [u64; Defect::ALL.len()],
     pub connections: u64,
-    /// Connections that the broker should have closed, and has not.
+    /// Connections that the broker should have closed, but did not.
     pub left_open: u64,
     pub seconds: f64,
 }
@@ -46,7 +46,7 @@ impl Sent {
     }
 }
 
-/// Sends all frames. The threads have the lowest priority, since real senders would not use the broker's processors.
+/// Sends all frames. The threads have the lowest priority, since real senders would not use the broker's CPUs.
 pub fn run(address: SocketAddr, frames: u64) -> Result<Sent> {
     let start = Instant::now();
     let mut all = Sent::default();
@@ -73,7 +73,7 @@ fn send(address: SocketAddr, frames: u64, number: u64, start: Instant) -> Result
         let mut stream = connect(source, address)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         sent.connections += 1;
-        // Fails if the broker closes the connection before all is sent.
+        // Fails if the broker closes the connection before everything is sent.
         let _ = stream.write_all(&bytes);
         let _ = stream.shutdown(Shutdown::Write);
         if let Err(error) = io::copy(&mut stream, &mut io::sink()) {
@@ -83,8 +83,8 @@ fn send(address: SocketAddr, frames: u64, number: u64, start: Instant) -> Result
     Ok(sent)
 }
 
-/// The bytes of one connection. Only its last frame ends the stream, so the broker has to read all of them. A quarter
-/// of the connections send no hello: there the first frame is the last.
+/// Generates the bytes of one connection. Only the last frame breaks the stream, so the broker has to read all frames.
+/// A quarter of the connections send no hello, in which case the first frame is also the last.
 fn conversation(generator: &mut Generator, frames_max: u64, sent: &mut Sent) -> Vec<u8> {
     let has_hello = generator.below(4) > 0;
     let mut bytes = match has_hello {

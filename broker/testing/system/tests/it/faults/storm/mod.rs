@@ -1,5 +1,5 @@
-//! A producer on three secured brokers, beside a storm of TLS handshakes and wrong passwords from [`strangers`].
-//! No send may fail, no leader may change, and a broker that restarts in the storm must catch up.
+//! A producer on three secured brokers, during a storm of TLS handshakes and wrong passwords from [`strangers`]. No
+//! send may fail, no leader may change, and a broker that restarts during the storm must catch up.
 
 mod strangers;
 
@@ -19,7 +19,7 @@ use strangers::{Connector, Storm, connect_from, greet};
 
 use crate::support::{corelogd, in_folder, scaled};
 
-/// Strangers that connect to each broker at a time.
+/// Number of unauthenticated clients that connect to each broker concurrently.
 const STRANGERS: usize = 32;
 const BROKERS: usize = 3;
 const TOPIC: &str = "load";
@@ -27,7 +27,7 @@ const RECORDS_PER_SECOND: f64 = 1_000.0;
 
 /// Memory that TLS and a login add to an idle connection.
 const TLS_BYTES_MAX: f64 = 10_000.0;
-/// A broker may work faster for strangers at first. The measurement begins after that burst.
+/// A broker may serve unauthenticated clients faster at first. The measurement begins after that burst.
 const STORM_LEAD: Duration = Duration::from_millis(500);
 
 #[test]
@@ -101,7 +101,7 @@ fn produce_in_storm(folder: &Path) -> Result<()> {
     brokers.check()
 }
 
-/// Sends records at a fixed rate. Each latency counts from the time at which its record was due.
+/// Sends records at a fixed rate. Each latency is measured from the time at which its record was due.
 fn produce(client: &Client, seconds: f64) -> Result<Latencies> {
     let begin = Instant::now();
     let due =
@@ -122,7 +122,7 @@ fn produce(client: &Client, seconds: f64) -> Result<Latencies> {
     Ok(latencies)
 }
 
-/// Number of lanes with a new epoch, plus one for another controller.
+/// Number of lanes with a new epoch, plus one if the controller has changed.
 fn leader_changes(before: &ClusterStatusReply, after: &ClusterStatusReply) -> usize {
     let changed = before
         .lanes
@@ -173,7 +173,7 @@ fn wait_for_status(
     }
 }
 
-/// Returns the growth of a broker's resident memory for each connection that is idle after its hello.
+/// Returns how much a broker's resident memory grows per connection that is idle after its hello.
 fn idle_connection_bytes(count: u32, folder: &Path, is_secure: bool) -> Result<f64> {
     let brokers = start(folder, 1, is_secure)?;
     let (profile, address) = (brokers.add_load_user()?, brokers.addresses()[0]);

@@ -1,4 +1,4 @@
-//! The storm: threads that start TLS handshakes and send wrong passwords, each time from another address of loopback.
+//! The storm: threads that start TLS handshakes and send wrong passwords, each time from a different loopback address.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +23,7 @@ use socket2::{Domain, Socket, Type};
 /// Longer than a broker keeps an unfinished handshake or login.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Pause after a failed attempt, such as one at a broker that is down.
+/// Backoff after a failed attempt, for example when the broker is down.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Opens TLS connections to the brokers of one cluster.
@@ -64,7 +64,7 @@ impl Connector {
     }
 }
 
-/// Sends preamble and hello. The inner error is the broker's refusal.
+/// Sends the preamble and the hello. The inner error is the broker's rejection.
 pub fn greet(stream: &mut (impl Read + Write), hello: &Hello) -> Result<Result<(), ErrorCode>> {
     let mut bytes = Preamble { shard: ShardId(0) }.encode().to_vec();
     hello.encode(1, &mut bytes);
@@ -80,7 +80,7 @@ pub fn greet(stream: &mut (impl Read + Write), hello: &Hello) -> Result<Result<(
     Ok(Err(ErrorReply::decode(header.control(&frame)?)?.code))
 }
 
-/// Connects from one of 65,536 addresses, so that no limit by address protects the broker.
+/// Connects from one of 65,536 addresses, so that no per-address limit protects the broker.
 pub fn connect_from(number: u32, broker: SocketAddr) -> io::Result<TcpStream> {
     let [.., high, low] = number.to_be_bytes();
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
@@ -88,7 +88,7 @@ pub fn connect_from(number: u32, broker: SocketAddr) -> io::Result<TcpStream> {
     socket.connect_timeout(&broker.into(), ANSWER_TIME_MAX)?;
     socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;
     socket.set_tcp_nodelay(true)?;
-    // A close leaves no port in TIME_WAIT.
+    // Closing then does not leave the port in TIME_WAIT.
     socket.set_linger(Some(Duration::ZERO))?;
     Ok(socket.into())
 }
@@ -96,7 +96,7 @@ pub fn connect_from(number: u32, broker: SocketAddr) -> io::Result<TcpStream> {
 /// The state that the threads of a storm share.
 pub struct Storm {
     connector: Connector,
-    /// The same ClientHello is sent again and again. It costs the broker a whole handshake, and the sender nothing.
+    /// The same ClientHello is sent repeatedly. It costs the broker a whole handshake, and the sender nothing.
     client_hello: Vec<u8>,
     attempts: AtomicU32,
     is_over: AtomicBool,
@@ -139,13 +139,14 @@ impl Storm {
         })
     }
 
-    /// Numbers of the ClientHellos that the brokers have answered, and of the passwords that they have refused.
+    /// Returns the number of ClientHellos that the brokers have responded to, and the number of passwords that they
+    /// have rejected.
     pub fn counts(&self) -> [u64; 2] {
         [&self.handshakes, &self.passwords].map(|count| count.load(Ordering::Relaxed))
     }
 
     fn attack(&self, broker: SocketAddr, sends_passwords: bool) -> Result<()> {
-        // A real storm comes from other hosts, and takes no processor time from the brokers for itself.
+        // A real storm comes from other hosts, so generating it takes no CPU time away from the brokers.
         os::lowest_priority()?;
         while !self.is_over.load(Ordering::Relaxed) {
             let socket = connect_from(self.attempts.fetch_add(1, Ordering::Relaxed), broker);
