@@ -172,7 +172,7 @@ fn facts() -> Vec<String> {
         found(".ci/targets", "(x86-64 Linux)"),
         found(".ci/targets", "(64-bit ARM Linux)"),
         found("broker/testing/install/container", r"kcat -b (\S+)"),
-        found("broker/crates/bucket/src/lib.rs", "(S3)"),
+        found("broker/crates/object-store/src/lib.rs", "(S3)"),
         found("Cargo.toml", r#"license = "(.*)""#),
         found("bench/results/beside-kafka/throughput/beside-kafka.json", r"(Kafka [\d.]+) with"),
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),

@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn start(site: Arc<Site>) -> io::Result<PeriodicThread> {
     let mut rounds = 0u64;
-    PeriodicThread::start("corelog-history", INTERVAL, move || {
+    PeriodicThread::start("corelog-remote-log", INTERVAL, move || {
         rounds += 1;
         if let Ok(results) = site.monitor.results() {
             let brokers = results.evaluator.brokers.iter();

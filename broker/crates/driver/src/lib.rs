@@ -44,7 +44,7 @@ pub use process::{audit, fatal, log_queue, monitor};
 
 /// Creates a new broker's data directories from a bucket.
 pub mod restore {
-    pub use corelog_history::point::{ListedPoint, PointId};
+    pub use corelog_remote_log::point::{ListedPoint, PointId};
     pub use corelog_restore::{
         DEFECTS_MAX, Gaps, Mended, Mode, PointChoice, Progress, Restored, describe_defects,
     };

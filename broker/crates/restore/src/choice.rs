@@ -5,9 +5,9 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_controller::bucket::BucketRecord;
-use corelog_history::Bucket;
-use corelog_history::point::{self, ListedPoint, PointId, RestorePoint};
 use corelog_log::{LaneRestore, RestoreTarget};
+use corelog_remote_log::Bucket;
+use corelog_remote_log::point::{self, ListedPoint, PointId, RestorePoint};
 
 use crate::{Request, RestoreError};
 

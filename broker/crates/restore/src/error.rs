@@ -2,9 +2,9 @@
 
 use corelog_base::io::bucket::BucketError;
 use corelog_controller::State;
-use corelog_history::inspection::Defect;
-use corelog_history::point::PointId;
 use corelog_protocol::ids::PartitionId;
+use corelog_remote_log::inspection::Defect;
+use corelog_remote_log::point::PointId;
 
 /// Maximum number of defects listed on the terminal, and of lost ranges listed per defect.
 pub const DEFECTS_MAX: usize = 20;

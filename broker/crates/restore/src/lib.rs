@@ -26,10 +26,6 @@ use corelog_base::io::bucket::BucketError;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_controller::{LaneReplica, State, TopicChanges};
-use corelog_history::claim::{self, Claim};
-use corelog_history::inspection::{Defect, find_defects};
-use corelog_history::point::PointId;
-use corelog_history::{Bucket, last_writer};
 pub use corelog_log::RestoredFile;
 use corelog_log::{LaneRestore, PartitionBounds};
 use corelog_protocol::entry::EntryHeader;
@@ -37,6 +33,10 @@ use corelog_protocol::ids::{
     BrokerId, ClusterId, Incarnation, LaneId, Offset, PartitionId, Position,
 };
 use corelog_protocol::message::TRANSACTIONS_TOPIC;
+use corelog_remote_log::claim::{self, Claim};
+use corelog_remote_log::inspection::{Defect, find_defects};
+use corelog_remote_log::point::PointId;
+use corelog_remote_log::{Bucket, last_writer};
 pub use error::{DEFECTS_MAX, RestoreError, describe_defects};
 pub use gaps::{Gaps, NewBatch};
 pub use journals::{Journals, Mended};

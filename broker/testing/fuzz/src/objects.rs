@@ -9,15 +9,15 @@ use std::rc::Rc;
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Nanos, Wall};
-use corelog_history::inspection::Inspection;
-use corelog_history::{
-    Index, LaneFolder, Lineage, LogStarts, Needed, ObjectRef, Repair, SkippedNumbers, Times,
-    Upload, claim, point,
-};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::is_body_intact;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::{BucketOperate, TopicSettings};
+use corelog_remote_log::inspection::Inspection;
+use corelog_remote_log::{
+    Index, LaneFolder, Lineage, LogStarts, Needed, ObjectRef, Repair, SkippedNumbers, Times,
+    Upload, claim, point,
+};
 use corelog_sim::bucket::{BUCKET_URL, SimBucket};
 use corelog_sim::restore::{request, restore_files};
 use corelog_sim::scene::{World, batch};

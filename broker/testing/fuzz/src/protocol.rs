@@ -101,7 +101,7 @@ pub fn message(input: &[u8]) {
         Some(FrameKind::Reauthenticate) => decode!(Reauthenticate, control),
         Some(FrameKind::Error) => decode!(ErrorReply, control),
         Some(FrameKind::PeerTransaction) => _ = CommitMessage::decode(control),
-        Some(FrameKind::PeerCut) => _ = corelog_history::cut::CutMessage::decode(control),
+        Some(FrameKind::PeerCut) => _ = corelog_remote_log::cut::CutMessage::decode(control),
         Some(FrameKind::PeerHello) => decode!(fixed PeerHello, control),
         Some(FrameKind::PeerHelloReply) => decode!(fixed PeerHelloReply, control),
         Some(FrameKind::PeerSurvey | FrameKind::PeerSurveyReply) => decode_survey(control),

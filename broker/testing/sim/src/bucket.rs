@@ -12,7 +12,7 @@ use corelog_base::io::bucket::{
     BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
 };
 use corelog_base::io::time::Wall;
-use corelog_history::{Bucket, PendingOrder};
+use corelog_remote_log::{Bucket, PendingOrder};
 
 /// The URL that tests attach. All URLs refer to the same objects.
 pub const BUCKET_URL: &str = "s3://simulated/corelog";

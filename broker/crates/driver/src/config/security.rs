@@ -219,7 +219,7 @@ impl OauthSettings {
             KeySetLocation::Https {
                 url: self.keys.clone(),
                 authorities: given(&self.keys_ca),
-                download: corelog_bucket::download,
+                download: corelog_object_store::download,
             }
         } else {
             KeySetLocation::File(given(Path::new(&self.keys))?)

@@ -33,8 +33,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corelog_controller::State;
-use corelog_history::Bucket;
 use corelog_protocol::ids::ClusterId;
+use corelog_remote_log::Bucket;
 use corelog_restore::{Gaps, Mended, newest_point};
 use plan::Plan;
 pub use survey::Survey;

@@ -13,11 +13,11 @@ use std::time::{Duration, SystemTime};
 use corelog_base::io::bucket::{BucketErrorKind, BucketResult};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
-use corelog_bucket::{Location, Worker};
-use corelog_history::point::{self, ListedPoint};
-use corelog_history::{Bucket, PendingOrder};
+use corelog_object_store::{Location, Worker};
 use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
+use corelog_remote_log::point::{self, ListedPoint};
+use corelog_remote_log::{Bucket, PendingOrder};
 use corelog_restore::{
     Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
     describe_defects,

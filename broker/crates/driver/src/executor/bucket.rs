@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use corelog_bucket::Worker;
-use corelog_history::PendingOrder;
+use corelog_object_store::Worker;
+use corelog_remote_log::PendingOrder;
 use corelog_tuning::{allowed_cores, pin_thread};
 
 use super::command::{Command, ShardHandle};

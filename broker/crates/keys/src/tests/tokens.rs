@@ -10,7 +10,7 @@ use aws_lc_rs::rsa::{self, KeySize};
 use aws_lc_rs::signature::{self, Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use corelog_bucket::download;
+use corelog_object_store::download;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 

@@ -11,8 +11,8 @@ use corelog_base::codec::{
     DecodeError, Reader, Writer, fields, read_offset, read_optional, write_optional,
 };
 use corelog_base::io::time::Wall;
-use corelog_history::{LaneFolder, Lineage, ObjectRef, SkippedNumbers, Times};
 use corelog_protocol::ids::{ClusterId, LaneId, Lsn, Offset, PartitionId};
+use corelog_remote_log::{LaneFolder, Lineage, ObjectRef, SkippedNumbers, Times};
 
 use super::POSITION_MAX;
 

@@ -4,8 +4,8 @@
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};
-use corelog_history::{Expiring, Job, find_log_starts};
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+use corelog_remote_log::{Expiring, Job, find_log_starts};
 
 use super::Retainer;
 use crate::read::BucketReads;

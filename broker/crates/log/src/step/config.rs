@@ -9,8 +9,8 @@ use corelog_base::limits::{
     GATHER_BYTES_DEFAULT, LANE_TRANSACTION_ITEMS_MAX, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX,
     RETENTION_EVERY_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
 };
-use corelog_history::Bucket;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
+use corelog_remote_log::Bucket;
 
 use super::settings::LogSettings;
 

@@ -8,14 +8,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
-use corelog_history::inspection::Defect;
-use corelog_history::{
-    Bucket, Catalog, Extent, LaneFolder, LostCatalogs, ObjectId, PackRef, Root, confirmed, entries,
-    rebuild_backup,
-};
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+use corelog_remote_log::inspection::Defect;
+use corelog_remote_log::{
+    Bucket, Catalog, Extent, LaneFolder, LostCatalogs, ObjectId, PackRef, Root, confirmed, entries,
+    rebuild_backup,
+};
 
 use crate::format::tier::TierImage;
 use crate::format::upkeep::UpkeepImage;

@@ -4,8 +4,8 @@
 //! Producers choose timestamps in any order, so the records on the disks say nothing about the evicted ones.
 
 use corelog_base::io::time::Wall;
-use corelog_history::{Index, Times};
 use corelog_protocol::ids::Offset;
+use corelog_remote_log::{Index, Times};
 
 use crate::format::tier::{TierImage, TierPartition};
 use crate::state::partitions::Partition;

@@ -1,5 +1,5 @@
 //! The lane's side of a repair, which builds a new root after objects were lost. This module determines which records
-//! the remote log must have, and adopts the new root into the tiering state. `corelog_history::Repair` does the actual
+//! the remote log must have, and adopts the new root into the tiering state. `corelog_remote_log::Repair` does the actual
 //! work.
 //!
 //! The lost objects may have held records that are still on the disks. The repair then moves the remote log's end
@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Wall;
-use corelog_history::{LogStarts, Needed, Repair, Repaired, Times, Upload};
 use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+use corelog_remote_log::{LogStarts, Needed, Repair, Repaired, Times, Upload};
 
 use super::scan::{Uploaded, publish};
 use super::view::LogView;

@@ -16,14 +16,14 @@ use corelog_base::io::disk::{DirectoryId, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
-use corelog_history::inspection::Defect;
-use corelog_history::point::LanePoint;
-use corelog_history::{Bucket, LaneFolder, ObjectKind};
 use corelog_protocol::batch::{BatchFlags, BatchHeader};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId, Position};
 use corelog_protocol::message::AbortedRange;
+use corelog_remote_log::inspection::Defect;
+use corelog_remote_log::point::LanePoint;
+use corelog_remote_log::{Bucket, LaneFolder, ObjectKind};
 
 use super::backup::{self, Listed, Stretch};
 use crate::clean::Output;

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
-use corelog_history::point::LanePoint;
-use corelog_history::{
+use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
+use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
+use corelog_remote_log::point::LanePoint;
+use corelog_remote_log::{
     AbortedRanges, CatalogRef, Job, LogStarts, PackBuilder, Root, StoredPack, Upload, entries,
     find_copies,
 };
-use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
-use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use super::view::LogView;
 use crate::format::checkpoint;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::Job;
-use corelog_history::usage::{self, Usage};
+use corelog_remote_log::Job;
+use corelog_remote_log::usage::{self, Usage};
 
 use crate::format::tier::TierImage;
 use crate::step::LogConfig;

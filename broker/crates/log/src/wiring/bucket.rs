@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_base::io::time::{Monotonic, Now};
-use corelog_history::cut::RootReport;
-use corelog_history::usage::Usage;
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_remote_log::cut::RootReport;
+use corelog_remote_log::usage::Usage;
 
 use crate::Log;
 use crate::retention::bucket::BucketExpiry;

@@ -9,11 +9,11 @@ use std::ops::Range;
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
-use corelog_history::entries;
 use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
+use corelog_remote_log::entries;
 
 use crate::Log;
 use crate::compact::Compactor;

@@ -16,8 +16,8 @@ use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
-use corelog_history::{Job, probe};
 use corelog_protocol::ids::BrokerId;
+use corelog_remote_log::{Job, probe};
 
 use crate::Cx;
 use crate::step::fitness::Fitness;

@@ -1,12 +1,12 @@
-//! The lane side of creating a restore point. A lane's leader runs the steps of `corelog_history::cut` at the
+//! The lane side of creating a restore point. A lane's leader runs the steps of `corelog_remote_log::cut` at the
 //! controller's request.
 
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::Nanos;
-use corelog_history::cut::{CutAddress, CutMessage, CutStep};
 use corelog_log::CutProgress;
 use corelog_protocol::ids::{Epoch, LaneId};
+use corelog_remote_log::cut::{CutAddress, CutMessage, CutStep};
 
 use crate::Cx;
 use crate::hosted::transactions::Coordinators;

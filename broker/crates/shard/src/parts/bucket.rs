@@ -9,9 +9,9 @@ use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
-use corelog_history::cut::{CutAddress, CutMessage};
 use corelog_log::{BucketAccess, RepairOrder};
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_remote_log::cut::{CutAddress, CutMessage};
 
 use super::Parts;
 use crate::Cx;

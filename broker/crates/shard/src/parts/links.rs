@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_base::io::connection::DialId;
-use corelog_history::cut::CutMessage;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PeerClaim, PeerIdentity, PeerRelation};
+use corelog_remote_log::cut::CutMessage;
 
 use super::Parts;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};

@@ -13,9 +13,9 @@ use corelog_health::activity::ShardTotals;
 use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse, RequestCounts};
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
-use corelog_history::BucketCounts;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
 use corelog_protocol::message::SlowRequests;
+use corelog_remote_log::BucketCounts;
 use corelog_replica::Traffic;
 
 use super::Parts;

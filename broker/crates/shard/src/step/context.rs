@@ -8,9 +8,9 @@ use corelog_base::io::time::Now;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::view::View;
 use corelog_health::disk_quotas::DiskQuotas;
-use corelog_history::Bucket;
 use corelog_log::{Io, OpIds};
 use corelog_protocol::ids::{LaneId, ShardId};
+use corelog_remote_log::Bucket;
 
 use super::config::ShardConfig;
 use super::counters::ShardCounters;

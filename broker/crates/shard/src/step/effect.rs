@@ -14,8 +14,8 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::task::Task;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Credential;
-use corelog_history::PendingOrder;
 use corelog_protocol::ids::{BrokerId, ShardId};
+use corelog_remote_log::PendingOrder;
 
 use crate::step::message::ShardMessage;
 

@@ -11,10 +11,10 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::disk::DirectoryId;
 use corelog_controller::Change;
 use corelog_controller::view::View;
-use corelog_history::cut::{CutAddress, CutMessage};
 use corelog_protocol::access::QuotaEntity;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::Watch;
+use corelog_remote_log::cut::{CutAddress, CutMessage};
 use corelog_replica::LaneReport;
 
 use super::fitness::Fitness;

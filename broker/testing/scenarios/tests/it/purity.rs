@@ -71,7 +71,7 @@ const PURE_CRATES: &[&str] = &[
     "crates/controller",
     "crates/coordinator",
     "crates/health",
-    "crates/history",
+    "crates/remote-log",
     "crates/kafka",
     "crates/log",
     "crates/replica",

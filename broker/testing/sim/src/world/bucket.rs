@@ -4,7 +4,7 @@
 use corelog_base::io::bucket::{BucketDone, BucketOrder, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Wall;
-use corelog_history::PendingOrder;
+use corelog_remote_log::PendingOrder;
 
 use super::bucket_damage::BucketDamage;
 use super::restores::Points;

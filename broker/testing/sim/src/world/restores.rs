@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::Topic;
 use corelog_controller::bucket::{BucketCondition, Defects};
-use corelog_history::inspection::find_defects;
-use corelog_history::point;
 use corelog_log::PartitionBounds;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{Entries, EntryHeader};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, Fetch, FetchPartition, FetchReply, is_state_topic};
+use corelog_remote_log::inspection::find_defects;
+use corelog_remote_log::point;
 use corelog_restore::PointChoice;
 
 use super::World;

@@ -8,9 +8,9 @@ use std::future::poll_fn;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::cut::Alarm;
-use corelog_history::{Bucket, Index, Job};
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_remote_log::cut::Alarm;
+use corelog_remote_log::{Bucket, Index, Job};
 use search::Searches;
 use shelf::Shelf;
 

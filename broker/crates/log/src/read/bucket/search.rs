@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::{Index, Job, Times, entries};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use corelog_remote_log::{Index, Job, Times, entries};
 
 use super::shelf::FAILURE_LIFETIME;
 use super::{BucketReads, ReadFailure, RecentFailure, charged_job};

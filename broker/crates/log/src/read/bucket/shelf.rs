@@ -17,11 +17,11 @@ use bytes::Bytes;
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::{Bucket, Extent, Index, Job, Permit, entries, try_join_all};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::ENTRY_HEADER_BYTES;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::AbortedRange;
+use corelog_remote_log::{Bucket, Extent, Index, Job, Permit, entries, try_join_all};
 
 use super::{BucketReads, ReadFailure, RecentFailure, charged_job};
 use crate::read::{ColdFetch, ReadContext};

@@ -7,9 +7,9 @@ use std::fmt;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Nanos;
-use corelog_history::cut::Alarm;
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::{LaneId, Lsn};
+use corelog_remote_log::cut::Alarm;
 
 use crate::step::LogConfig;
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
-use corelog_history::point::LanePoint;
-use corelog_history::{Job, Permit, Upload};
 use corelog_protocol::ids::Lsn;
+use corelog_remote_log::point::LanePoint;
+use corelog_remote_log::{Job, Permit, Upload};
 
 use super::failures::UploadFailure;
 use super::point::CutProgress;

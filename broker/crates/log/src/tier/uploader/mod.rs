@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Monotonic;
-use corelog_history::cut::{Alarm, RootReport};
-use corelog_history::point::LanePoint;
-use corelog_history::{Job, Permit, Repacked};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
+use corelog_remote_log::cut::{Alarm, RootReport};
+use corelog_remote_log::point::LanePoint;
+use corelog_remote_log::{Job, Permit, Repacked};
 use failures::Failures;
 pub use failures::UploadFailure;
 pub use handler::UploadHandler;

@@ -7,9 +7,9 @@
 //! The cuts of all lanes must be consistent, so the controller has them taken at about the same moment, and checks them
 //! before any is uploaded. The restore point is abandoned if an upload fails or the leadership ends.
 
-use corelog_history::LogStarts;
-use corelog_history::point::LanePoint;
 use corelog_protocol::ids::Lsn;
+use corelog_remote_log::LogStarts;
+use corelog_remote_log::point::LanePoint;
 
 use crate::format::checkpoint::CheckpointImage;
 use crate::state::partitions::Partitions;

@@ -1,4 +1,4 @@
-//! Reclaims the space of dead records in the remote log. `corelog_history::repack` does a bounded amount of that work
+//! Reclaims the space of dead records in the remote log. `corelog_remote_log::repack` does a bounded amount of that work
 //! in each upload, and this module remembers where to continue.
 //!
 //! Objects are immutable, so a repack copies the live batches of mostly dead packs into new ones.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::Monotonic;
-use corelog_history::{LogStarts, Repacked, Upload, repack};
+use corelog_remote_log::{LogStarts, Repacked, Upload, repack};
 
 use super::Written;
 use crate::format::tier::TierImage;

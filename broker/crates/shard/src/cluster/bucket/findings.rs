@@ -6,8 +6,8 @@ use std::fmt::Write;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::State;
 use corelog_controller::bucket::{BucketCondition, DefectStage, Defects};
-use corelog_history::inspection::Report;
 use corelog_protocol::ids::LaneId;
+use corelog_remote_log::inspection::Report;
 
 use super::{Run, recorded_text};
 

@@ -1,4 +1,4 @@
-//! Runs the bucket inspections and records their results. `corelog_history::inspection` has the rules.
+//! Runs the bucket inspections and records their results. `corelog_remote_log::inspection` has the rules.
 //!
 //! ```text
 //! Waiting ─┬─────────────────────────────────────────┬─ Asking for the roots ─ Running ─ Recording
@@ -17,11 +17,11 @@ use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::bucket::{
     BucketChange, BucketCondition, BucketRecord, DefectStage, InspectionResult,
 };
-use corelog_history::Job;
-use corelog_history::cut::{Alarm, CutAddress, RootReport};
-use corelog_history::inspection::{Controls, Inspection, Report};
-use corelog_history::point::PointId;
 use corelog_protocol::backoff::Backoff;
+use corelog_remote_log::Job;
+use corelog_remote_log::cut::{Alarm, CutAddress, RootReport};
+use corelog_remote_log::inspection::{Controls, Inspection, Report};
+use corelog_remote_log::point::PointId;
 
 use super::findings::{Findings, needing_repair};
 use super::points::{CLAIM_MISSING, ClaimState, Points};

@@ -25,9 +25,9 @@ use corelog_controller::bucket::{
     BUCKET_TEXT_BYTES_MAX, BucketChange, BucketRecord, BucketRole, Defects,
 };
 use corelog_controller::{Command, State};
-use corelog_history::Bucket;
-use corelog_history::claim::Claim;
-use corelog_history::cut::{CutAddress, CutMessage};
+use corelog_remote_log::Bucket;
+use corelog_remote_log::claim::Claim;
+use corelog_remote_log::cut::{CutAddress, CutMessage};
 use inspections::Inspections;
 use points::Points;
 

@@ -1,4 +1,4 @@
-//! Takes restore points, one at a time. `corelog_history::cut` has the rule that keeps transactions atomic.
+//! Takes restore points, one at a time. `corelog_remote_log::cut` has the rule that keeps transactions atomic.
 //!
 //! ```text
 //! Waiting ─ Checking the claim ─ Cutting all lanes ─ Numbering ─ Storing the restore point ─ Recording ─ Waiting
@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
 use corelog_controller::bucket::{BucketChange, StoredPoint, Successor};
-use corelog_history::Job;
-use corelog_history::claim::Standing;
-use corelog_history::cut::{CutAddress, CutMessage, CutStep};
-use corelog_history::point::{LanePoint, PointId, RestorePoint};
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::LaneId;
+use corelog_remote_log::Job;
+use corelog_remote_log::claim::Standing;
+use corelog_remote_log::cut::{CutAddress, CutMessage, CutStep};
+use corelog_remote_log::point::{LanePoint, PointId, RestorePoint};
 
 use super::findings::CONFIRMATION_TIME;
 use super::retry::Retry;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_history::cut::{Alarm, CutAddress, CutMessage, RootReport};
-use corelog_history::{LaneFolder, ObjectRef};
 use corelog_protocol::ids::LaneId;
+use corelog_remote_log::cut::{Alarm, CutAddress, CutMessage, RootReport};
+use corelog_remote_log::{LaneFolder, ObjectRef};
 
 use super::Run;
 

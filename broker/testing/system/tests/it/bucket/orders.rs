@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder};
-use corelog_bucket::Worker;
+use corelog_object_store::Worker;
 use corelog_rig::brokers::withhold_variables;
 use corelog_rig::bucket::MinIo;
 use corelog_rig::os;

@@ -11,8 +11,6 @@ use std::rc::Rc;
 use corelog_base::io::bucket::BucketOrder;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Nanos, Wall};
-use corelog_history::entries;
-use corelog_history::point::{self, PointId};
 use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -20,6 +18,8 @@ use corelog_protocol::message::{
     BucketOperate, DeleteRecords, OffsetSearch, OffsetsQuery, TRANSACTIONS_TOPIC, TopicCreate,
     TopicSettings, TransactionProducers,
 };
+use corelog_remote_log::entries;
+use corelog_remote_log::point::{self, PointId};
 use corelog_restore::{Mode, Request};
 use corelog_sim::bucket::SimBucket;
 use corelog_sim::cluster::Backup;

@@ -1,10 +1,10 @@
 //! I34 in the bucket: one tenant hides entries for another tenant's partition in a record, and its pack is damaged.
 
-use corelog_history::entries;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
+use corelog_remote_log::entries;
 use corelog_sim::scene::topic_create;
 
 use super::scene::Scene;

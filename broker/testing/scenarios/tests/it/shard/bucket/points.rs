@@ -4,12 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use corelog_base::io::time::Nanos;
-use corelog_history::cut::{CutMessage, CutStep};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     BucketAction, BucketOperate, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
 };
+use corelog_remote_log::cut::{CutMessage, CutStep};
 use corelog_restore::{PointChoice, Request, RestoreError};
 use corelog_sim::restore::request;
 

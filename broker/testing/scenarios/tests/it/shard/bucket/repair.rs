@@ -4,11 +4,11 @@ use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketO
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketRecord, Defects};
-use corelog_history::{Index, Lineage, LogStarts, Needed, Repair, Times, Upload, point};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::{
     BucketAction, BucketOperate, DeleteRecords, Operate, Operation, TopicDelete,
 };
+use corelog_remote_log::{Index, Lineage, LogStarts, Needed, Repair, Times, Upload, point};
 use corelog_restore::PointChoice;
 use corelog_sim::bucket::unavailable;
 use corelog_sim::scene::topic_create;

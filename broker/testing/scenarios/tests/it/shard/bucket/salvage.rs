@@ -31,7 +31,7 @@ fn with_cache() -> (Scene, PartitionId) {
 fn with_changed_pack(scene: &Scene, change: fn(&mut Vec<u8>, usize)) -> SimBucket {
     let (bucket, name) = (scene.bucket().snapshot(), &scene.objects_with("b=needle")[0]);
     let mut content = bucket.content(name).unwrap().to_vec();
-    let second = corelog_history::entries(&content).next().unwrap().1.len();
+    let second = corelog_remote_log::entries(&content).next().unwrap().1.len();
     change(&mut content, second);
     bucket.tamper(name, (!content.is_empty()).then(|| content.into()));
     bucket

@@ -3,7 +3,6 @@
 use corelog_base::io::bucket::{BucketOrder, BucketResult};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::bucket::BucketRecord;
-use corelog_history::point::PointId;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
@@ -11,6 +10,7 @@ use corelog_protocol::message::{
     BucketAction, BucketOperate, BucketOperateReply, ConfigChange, Message, Offsets, OffsetsAnswer,
     OffsetsQuery, OffsetsReply, TopicAlter, TopicChanges,
 };
+use corelog_remote_log::point::PointId;
 use corelog_restore::{Mode, PointChoice, Request, RestoreError};
 use corelog_sim::bucket::{BUCKET_URL, SimBucket, unavailable};
 use corelog_sim::restore::{request, restore};

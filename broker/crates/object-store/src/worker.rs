@@ -19,7 +19,7 @@ const OTHERS_MAX: usize = 4;
 /// requests are blocked.
 const BLOCKING_THREADS_MAX: usize = 32;
 
-const THREAD_NAME: &str = "corelog-bucket";
+const THREAD_NAME: &str = "corelog-object-store";
 
 /// Starts its thread on the first request, and stops it on drop. Requests still in flight then get no result.
 pub struct Worker {

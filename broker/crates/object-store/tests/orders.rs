@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketErrorKind, BucketOrder, BucketResult};
-use corelog_bucket::Worker;
+use corelog_object_store::Worker;
 use corelog_testkit::bucket::check_orders;
 
 fn executor(url: String, data: &[&Path]) -> impl Fn(BucketOrder) -> BucketResult + use<> {

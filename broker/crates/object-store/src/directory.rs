@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// The folder of the first object in every bucket, see `history/src/probe.rs`.
+/// The folder of the first object in every bucket, see `remote-log/src/probe.rs`.
 const FIRST_FOLDER: &str = "probes";
 /// Restricts access, because the objects contain records and password verifiers.
 const FOLDER_MODE: u32 = 0o700;
