@@ -1,4 +1,4 @@
-//! The console's graphs, and the causes of a slow moment. Both come from the [`History`], and need no quorum.
+//! The console's graphs, and the causes of a slow moment. Both come from the [`TimeSeries`], and need no quorum.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,9 +15,9 @@ use corelog_replica::Traffic;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::history::{Core, History, Load, SLOT_MS, SLOTS, Series, Slot};
 use super::http::{HttpError, Result};
 use super::overview::{HealthChange, Rates};
+use super::time_series::{Core, Load, SLOT_MS, SLOTS, Series, Slot, TimeSeries};
 use super::viewer::Viewer;
 use super::{Site, lock, overview};
 
@@ -91,8 +91,8 @@ results! {
 pub fn graphs(site: &Arc<Site>, viewer: &Viewer, query: GraphsQuery) -> Result<Graphs> {
     viewer.require_reports()?;
     let view = site.view()?;
-    let history = lock(&site.history);
-    let slots = span(&history, query.minutes);
+    let time_series = lock(&site.time_series);
+    let slots = span(&time_series, query.minutes);
     let mut answer =
         Graphs { first_ms: slots.start * SLOT_MS, step_ms: SLOT_MS, ..Graphs::default() };
     let lines = Lines { slots: slots.clone() };
@@ -100,44 +100,45 @@ pub fn graphs(site: &Arc<Site>, viewer: &Viewer, query: GraphsQuery) -> Result<G
     let GraphsQuery { topic, queue, group, .. } = &query;
     let topic_id = view.topic(topic).map(|topic| topic.id);
     if !group.is_empty() {
-        let series = history.groups().get(&group.as_str().into());
+        let series = time_series.groups().get(&group.as_str().into());
         answer.groups.extend(series.map(|series| lines.backlog(group, None, series)));
     } else if !queue.is_empty() {
-        let series = topic_id.and_then(|id| history.queues().get(&(id, queue.as_str().into())));
+        let series = topic_id.and_then(|id| time_series.queues().get(&(id, queue.as_str().into())));
         answer.queues.extend(series.map(|series| lines.backlog(topic, Some(queue), series)));
     } else if !topic.is_empty() {
-        let series = topic_id.and_then(|id| history.topics().get(&id));
-        answer.topics.extend(series.map(|series| lines.traffic(topic, series, &history)));
-        answer.load = lines.load(&history, &leading_cores(&view, topic));
+        let series = topic_id.and_then(|id| time_series.topics().get(&id));
+        answer.topics.extend(series.map(|series| lines.traffic(topic, series, &time_series)));
+        answer.load = lines.load(&time_series, &leading_cores(&view, topic));
     } else if let Some(broker) = query.broker {
         let core = (BrokerId(broker), ShardId(query.shard));
-        answer.load = lines.load(&history, &[core].into());
-        answer.moments = moments(&history, &slots, Some(core));
+        answer.load = lines.load(&time_series, &[core].into());
+        answer.moments = moments(&time_series, &slots, Some(core));
     } else {
-        answer.load = lines.points(|slot| history.cluster().at(slot).copied());
-        answer.moments = moments(&history, &slots, None);
-        add_busiest(&mut answer, &lines, &history, &view);
+        answer.load = lines.points(|slot| time_series.cluster().at(slot).copied());
+        answer.moments = moments(&time_series, &slots, None);
+        add_busiest(&mut answer, &lines, &time_series, &view);
     }
     Ok(answer)
 }
 
-fn span(history: &History, minutes: Option<u64>) -> Range<Slot> {
-    let end = history.end();
-    let known = history.cluster().iter().next().map_or(0, |(first, _)| end - first);
+fn span(time_series: &TimeSeries, minutes: Option<u64>) -> Range<Slot> {
+    let end = time_series.end();
+    let known = time_series.cluster().iter().next().map_or(0, |(first, _)| end - first);
     let count = minutes.map_or(known, |minutes| minutes.saturating_mul(SLOTS_PER_MINUTE));
     end.saturating_sub(count.clamp(SLOTS_MIN, SLOTS))..end
 }
 
-fn add_busiest(answer: &mut Graphs, lines: &Lines, history: &History, view: &View) {
+fn add_busiest(answer: &mut Graphs, lines: &Lines, time_series: &TimeSeries, view: &View) {
     let name_of = |id| view.state().topic_with_id(id).map(|topic| &*topic.name);
-    let topics = history.topics().ranked().filter_map(|(id, series)| {
+    let topics = time_series.topics().ranked().filter_map(|(id, series)| {
         let name = name_of(*id).filter(|name| !is_internal_name(name))?;
-        Some(lines.traffic(name, series, history))
+        Some(lines.traffic(name, series, time_series))
     });
     answer.topics = topics.take(LINES_MAX).collect();
-    let groups = history.groups().ranked().map(|(name, series)| lines.backlog(name, None, series));
+    let groups =
+        time_series.groups().ranked().map(|(name, series)| lines.backlog(name, None, series));
     answer.groups = groups.take(LINES_MAX).collect();
-    let queues = history.queues().ranked().filter_map(|((id, queue), series)| {
+    let queues = time_series.queues().ranked().filter_map(|((id, queue), series)| {
         Some(lines.backlog(name_of(*id)?, Some(queue), series))
     });
     answer.queues = queues.take(LINES_MAX).collect();
@@ -163,18 +164,24 @@ impl Lines {
         self.slots.clone().map(point).collect()
     }
 
-    fn load(&self, history: &History, cores: &BTreeSet<Core>) -> Vec<Option<Load>> {
+    fn load(&self, time_series: &TimeSeries, cores: &BTreeSet<Core>) -> Vec<Option<Load>> {
         self.points(|slot| {
-            let loads = cores.iter().filter_map(|core| history.core(*core)?.at(slot).copied());
+            let loads = cores.iter().filter_map(|core| time_series.core(*core)?.at(slot).copied());
             loads.reduce(Load::and)
         })
     }
 
-    fn traffic(&self, name: &str, series: &Series<Traffic>, history: &History) -> Line<Rates> {
+    fn traffic(
+        &self,
+        name: &str,
+        series: &Series<Traffic>,
+        time_series: &TimeSeries,
+    ) -> Line<Rates> {
         let first = series.iter().next().map_or(Slot::MAX, |(slot, _)| *slot);
         // Reports leave out idle topics.
-        let idle =
-            |slot| history.cluster().at(slot).filter(|_| slot > first).map(|_| Traffic::default());
+        let idle = |slot| {
+            time_series.cluster().at(slot).filter(|_| slot > first).map(|_| Traffic::default())
+        };
         let points =
             self.points(|slot| series.at(slot).copied().or_else(|| idle(slot)).map(Rates::of));
         Line { name: name.into(), queue: None, points }
@@ -192,11 +199,11 @@ impl Lines {
 }
 
 /// The slots with the slowest requests, slowest first.
-fn moments(history: &History, slots: &Range<Slot>, only: Option<Core>) -> Vec<SlowMoment> {
+fn moments(time_series: &TimeSeries, slots: &Range<Slot>, only: Option<Core>) -> Vec<SlowMoment> {
     let is_chosen = |(broker, request): &&(BrokerId, SlowRequest)| {
         only.is_none_or(|core| core == (*broker, request.shard))
     };
-    let within = history.slow_requests().iter().filter(|(slot, _)| slots.contains(slot));
+    let within = time_series.slow_requests().iter().filter(|(slot, _)| slots.contains(slot));
     let mut slowest: Vec<_> = within
         .filter_map(|(slot, requests)| Some((slot, requests.iter().find(is_chosen)?)))
         .collect();
@@ -219,8 +226,8 @@ pub struct MomentQuery {
 pub fn moment(site: &Arc<Site>, viewer: &Viewer, query: MomentQuery) -> Result<Moment> {
     viewer.require_reports()?;
     let slot = query.time / SLOT_MS;
-    let requests = lock(&site.history).slow_requests().at(slot).cloned();
-    let requests = requests.ok_or(HttpError::NotInHistory)?;
+    let requests = lock(&site.time_series).slow_requests().at(slot).cloned();
+    let requests = requests.ok_or(HttpError::NotInTimeSeries)?;
     let over_us = slow_from_us(requests.first().map_or(0, |(_, request)| request.total_us.into()));
     let mut slow = requests.clone();
     slow.retain(|(_, request)| u64::from(request.total_us) >= over_us);

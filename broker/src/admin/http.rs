@@ -62,7 +62,7 @@ pub enum HttpError {
     #[error(
         "this broker has no history of that moment: it keeps the last hour, and only since its start"
     )]
-    NotInHistory,
+    NotInTimeSeries,
     #[error(
         "the search or tail has ended, because it was idle or too many are open: start it again"
     )]
@@ -238,7 +238,7 @@ impl HttpError {
             Self::Malformed | Self::TlsRequired => 400,
             Self::LoginRequired | Self::LoginFailed => 401,
             Self::UnknownHost | Self::Forged(_) | Self::ReadOnly | Self::Denied(_) => 403,
-            Self::NotInHistory | Self::NotFound => 404,
+            Self::NotInTimeSeries | Self::NotFound => 404,
             Self::Method | Self::PostRequired => 405,
             Self::ScanEnded => 410,
             Self::BodyTooLarge => 413,

@@ -11,7 +11,7 @@
 //! | the data sources for all responses | `site`, `clients`, `cached` |
 //! | the console's lists | `overview`, `topics`, `groups`, `queues`, `transactions`, `connections`, `users` |
 //! | browsing, search and tail | `records/` |
-//! | the last hour | `sampler`, `history`, `graphs` |
+//! | the last hour | `sampler`, `time_series`, `graphs` |
 //! | the HTTP API, which the console uses too | `api`; `actions` for the console's buttons |
 //! | the console's pages | `console/`: plain files without a build step |
 
@@ -28,7 +28,6 @@ mod families;
 pub mod fuzz;
 mod graphs;
 mod groups;
-mod history;
 mod host;
 mod http;
 mod login;
@@ -44,6 +43,7 @@ mod sessions;
 mod shard_metrics;
 mod site;
 mod stream;
+mod time_series;
 mod topics;
 mod transactions;
 mod usage_metrics;

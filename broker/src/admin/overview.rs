@@ -214,7 +214,7 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
             disks: disks.map(DiskRow::of).collect(),
             shards: report.map_or(0, |report| report.busy_percent.len()),
             shard_uses: shard_uses(&results.view, viewer, id, broker.current_report()),
-            busy: results.history.iter().map(|round| round.get(&id).cloned()).collect(),
+            busy: results.recent_busy.iter().map(|round| round.get(&id).cloned()).collect(),
         }
     });
     Ok(brokers.collect())

@@ -11,7 +11,7 @@ use corelog_driver::PeriodicThread;
 use corelog_health::activity::{BACKLOGS_MAX, Backlog, Backlogs};
 
 use super::consumer_metrics::OwnConsumers;
-use super::history::SLOT_MS;
+use super::time_series::SLOT_MS;
 use super::{Site, lock};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ pub fn start(site: Arc<Site>) -> io::Result<PeriodicThread> {
         if let Ok(results) = site.monitor.results() {
             let brokers = results.evaluator.brokers.iter();
             let reports = brokers.filter_map(|(id, broker)| Some((*id, broker.current_report()?)));
-            lock(&site.history).sample(wall_ms() as u64, reports);
+            lock(&site.time_series).sample(wall_ms() as u64, reports);
         }
         if rounds.is_multiple_of(SLOT_MS / 1_000) {
             report_backlogs(&site);

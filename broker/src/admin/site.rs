@@ -15,11 +15,11 @@ use corelog_health::report::Membership;
 use super::cached::Cached;
 use super::clients::{Clients, OpenClient};
 use super::consumer_metrics::OwnConsumers;
-use super::history::History;
 use super::http::{HttpError, Result};
 use super::login::Logins;
 use super::queues::QueueList;
 use super::records::Scans;
+use super::time_series::TimeSeries;
 
 /// One result for each broker of the cluster.
 type Answers<T> = Vec<(BrokerId, Result<T>)>;
@@ -34,7 +34,7 @@ pub struct Site {
     pub logins: Option<Logins>,
     pub clients: Clients,
     pub scans: Scans,
-    pub history: Mutex<History>,
+    pub time_series: Mutex<TimeSeries>,
     // All viewers share the caches, so the broker loads them under its own identity and filters each response.
     pub topic_bytes: Cached<BTreeMap<TopicId, u64>>,
     pub group_list: Cached<Vec<RankedGroup>>,
@@ -60,7 +60,7 @@ impl Site {
             logins,
             scans: Scans::new(&clients),
             clients,
-            history: Mutex::default(),
+            time_series: Mutex::default(),
             topic_bytes: Cached::default(),
             group_list: Cached::default(),
             queue_list: Cached::default(),

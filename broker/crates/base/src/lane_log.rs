@@ -27,7 +27,7 @@ pub trait LaneLog {
     /// Whether the log has been recovered and not written to since.
     fn is_dormant(&self) -> bool;
     /// Each epoch of the log, with the LSN of its first entry.
-    fn history(&self) -> &History;
+    fn epoch_list(&self) -> &EpochList;
     /// Which batches the disk has space for.
     fn disk_state(&self) -> DiskState;
     /// Whether the disk is full and has rejected an append that the disk reserve could not take, in which case another
@@ -76,7 +76,7 @@ values! {
 }
 
 /// Each epoch of a log, with the LSN of its first entry. Both are ascending.
-pub type History = [(Epoch, Lsn)];
+pub type EpochList = [(Epoch, Lsn)];
 
 /// Where and in which epoch a replica's log resumes after startup. All three values are stored in a single durable
 /// record, the header of the next segment.

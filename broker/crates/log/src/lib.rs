@@ -82,7 +82,7 @@ use state::replica::ReplicaState;
 pub use state::snapshot::LaneSnapshot;
 use state::starts::PendingStarts;
 use state::tail::Tail;
-pub use state::transactions::{AtomicHistory, Transactions};
+pub use state::transactions::{AtomicRetry, Transactions};
 pub use step::{
     AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, FlushMethod, Io,
     LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace,

@@ -61,7 +61,7 @@ async fn find_log_start(
     let first = index.first_catalog(&root, partition, |part| part.next > log_start).await?;
     let mut start = log_start;
 
-    for catalog in &root.history[first..] {
+    for catalog in &root.remote_log[first..] {
         let table = index.table(catalog).await?;
         let Some(part) = table.part(partition).filter(|part: &&Part| part.bytes > 0) else {
             continue;

@@ -118,7 +118,7 @@ impl Index {
         let first = self.first_catalog(&root, partition, has_reached).await?;
 
         // The extent is in the first catalog, unless the time that matched there belongs to a record below `from`.
-        for catalog in &root.history[first..] {
+        for catalog in &root.remote_log[first..] {
             let table = self.table(catalog).await?;
             let may_have_it = |part: &&Part| part.bytes > 0 && is_late(part.latest);
             let Some(part) = table.part(partition).filter(may_have_it) else { continue };
@@ -145,7 +145,7 @@ impl Index {
         partition: PartitionId,
     ) -> Result<Option<Part>, BucketError> {
         let root = self.root().await?;
-        let Some(last) = root.history.last() else { return Ok(None) };
+        let Some(last) = root.remote_log.last() else { return Ok(None) };
         Ok(self.table(last).await?.part(partition).copied())
     }
 
@@ -157,10 +157,10 @@ impl Index {
         partition: PartitionId,
         has_reached: impl Fn(&Part) -> bool,
     ) -> Result<usize, BucketError> {
-        let mut candidates = 0..root.history.len();
+        let mut candidates = 0..root.remote_log.len();
         while !candidates.is_empty() {
             let middle = candidates.start.midpoint(candidates.end);
-            let table = self.table(&root.history[middle]).await?;
+            let table = self.table(&root.remote_log[middle]).await?;
 
             if table.part(partition).is_some_and(&has_reached) {
                 candidates.end = middle;

@@ -37,30 +37,30 @@ pub struct Repacked {
 /// An object is missing or damaged, or a bucket request fails.
 pub async fn repack(
     upload: &mut Upload,
-    history: &mut Vec<CatalogRef>,
+    remote_log: &mut Vec<CatalogRef>,
     from: usize,
     starts: &LogStarts,
     is_erasure: bool,
     pack_bytes: usize,
 ) -> Result<Repacked, BucketError> {
     let (bucket, folder) = (upload.bucket.clone(), upload.folder);
-    let count_before = history.len();
+    let count_before = remote_log.len();
 
     let mut at = from;
-    while let Some(oldest) = history.first()
+    while let Some(oldest) = remote_log.first()
         && live_bytes(&Table::load(&bucket, folder, oldest).await?, starts) == 0
     {
-        history.remove(0);
+        remote_log.remove(0);
         at = at.saturating_sub(1);
     }
 
     let mut is_rewritten = false;
     for _ in 0..if is_erasure { usize::MAX } else { TABLES_MAX } {
-        let Some(&catalog) = history.get(at) else { break };
+        let Some(&catalog) = remote_log.get(at) else { break };
         let table = Table::load(&bucket, folder, &catalog).await?;
         let live_bytes = live_bytes(&table, starts);
         if live_bytes == 0 {
-            history.remove(at);
+            remote_log.remove(at);
             continue;
         }
 
@@ -70,14 +70,14 @@ pub async fn repack(
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
         at += 1;
         if is_erased || 2 * live_bytes <= catalog.pack_bytes {
-            history[at - 1] = rewrite(upload, &catalog, starts, pack_bytes).await?;
+            remote_log[at - 1] = rewrite(upload, &catalog, starts, pack_bytes).await?;
             is_rewritten = true;
             break;
         }
     }
 
-    let has_changed = is_rewritten || history.len() < count_before;
-    Ok(Repacked { has_changed, next: (at < history.len()).then_some(at) })
+    let has_changed = is_rewritten || remote_log.len() < count_before;
+    Ok(Repacked { has_changed, next: (at < remote_log.len()).then_some(at) })
 }
 
 /// After a repair, packs may also contain bytes that the table attributes to no partition.

@@ -17,7 +17,7 @@ const ROOT_TAG: u8 = 3;
 /// repaired root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
-    pub history: Vec<CatalogRef>,
+    pub remote_log: Vec<CatalogRef>,
     pub backup: Vec<CatalogRef>,
     /// The part uploaded so far of the backup that will replace `backup`.
     pub next_backup: Vec<CatalogRef>,
@@ -53,7 +53,7 @@ fields!(PackOffsets { pack, partition, first, next } if |loss| loss.first < loss
 
 impl Field for Root {
     fn write(&self, writer: &mut Writer) {
-        writer.put(&self.history);
+        writer.put(&self.remote_log);
         writer.put(&self.backup);
         writer.put(&self.next_backup);
         if let Some(open) = &self.open {
@@ -69,7 +69,7 @@ impl Field for Root {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut root = Self {
-            history: reader.get()?,
+            remote_log: reader.get()?,
             backup: reader.get()?,
             next_backup: reader.get()?,
             ..Self::default()
@@ -117,7 +117,7 @@ impl Root {
     }
 
     pub(crate) fn catalogs(&self) -> impl Iterator<Item = &CatalogRef> {
-        self.history.iter().chain(&self.backup).chain(&self.next_backup)
+        self.remote_log.iter().chain(&self.backup).chain(&self.next_backup)
     }
 
     /// Reads a root of unknown size. Returns `None` if it is missing or damaged.

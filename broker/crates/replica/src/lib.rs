@@ -12,9 +12,9 @@
 mod append_pause;
 mod confirmation;
 mod disk_stall;
+mod epoch_list;
 mod follower;
 mod follower_progress;
-mod history;
 mod leader;
 mod load;
 mod log_match;
@@ -32,9 +32,9 @@ mod tests;
 
 pub use confirmation::ConfirmationTicket;
 pub use disk_stall::IdleTicks;
+pub use epoch_list::{common_end, epoch_at};
 pub use follower::Follower;
 pub use follower_progress::{ExpectedRead, Progress};
-pub use history::{common_end, epoch_at};
 pub use leader::Leader;
 pub use load::{LaneLoad, Meter, Rates, Traffic};
 pub use member::{LaneView, Replica, Transfer};

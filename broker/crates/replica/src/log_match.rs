@@ -4,7 +4,7 @@ use corelog_base::lane_log::{LaneLog, Resume};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn, Position};
 
-use super::history::{common_end, epoch_at};
+use super::epoch_list::{common_end, epoch_at};
 
 /// A leader's announcement, as received by another replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -12,7 +12,7 @@ pub struct LeaderAnnounce {
     pub from: BrokerId,
     pub epoch: Epoch,
     /// Each epoch of the leader's log, with the LSN of its first entry.
-    pub history: Vec<(Epoch, Lsn)>,
+    pub epoch_list: Vec<(Epoch, Lsn)>,
     /// End of the leader's log. No replica has an entry of the leader's epoch from here on.
     pub end: Lsn,
 }
@@ -20,7 +20,7 @@ pub struct LeaderAnnounce {
 impl LeaderAnnounce {
     /// LSN of the leader's epoch-start entry.
     fn epoch_start(&self) -> Lsn {
-        self.history.last().map_or(Lsn(0), |(_, first)| *first)
+        self.epoch_list.last().map_or(Lsn(0), |(_, first)| *first)
     }
 }
 
@@ -52,7 +52,7 @@ pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -
     let is_intact = !log.is_dormant() && !log.is_damaged();
     let end = if is_intact { log.next_lsn() } else { log.readable_end().end };
     let is_first_match = accepted < leader.epoch;
-    let mut keep = common_end(log.history(), end, &leader.history);
+    let mut keep = common_end(log.epoch_list(), end, &leader.epoch_list);
     if is_first_match || is_planted(Bug::AckedEntriesTruncated) {
         keep = keep.min(leader.epoch_start());
     }
@@ -77,7 +77,8 @@ pub fn waits_for_repair(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: E
     let end = if accepted == leader.epoch { leader.end } else { leader.epoch_start() };
     let readable = log.readable_end();
     let last = readable.end.0.checked_sub(1).map(Lsn);
-    let is_shared = last.is_none_or(|last| epoch_at(&leader.history, last) == Some(readable.epoch));
+    let is_shared =
+        last.is_none_or(|last| epoch_at(&leader.epoch_list, last) == Some(readable.epoch));
     log.is_repairing() && readable.end < end && is_shared
 }
 
@@ -87,5 +88,5 @@ pub fn is_readable_through(log: &impl LaneLog, position: Position) -> bool {
         return false;
     }
     let Some(last) = position.end.0.checked_sub(1) else { return true };
-    epoch_at(log.history(), Lsn(last)) == Some(position.epoch)
+    epoch_at(log.epoch_list(), Lsn(last)) == Some(position.epoch)
 }

@@ -298,13 +298,14 @@ impl Replica {
         now: Monotonic,
     ) {
         match message {
-            LaneMessage::LeaderAnnounce { history, end } => {
+            LaneMessage::LeaderAnnounce { epoch_list, end } => {
                 self.tell_if_deposed(from, epoch);
 
                 let is_latest = self.announced.as_ref().is_none_or(|known| known.epoch <= epoch);
                 let view_has_other_leader = self.view.epoch == epoch
                     && self.view.leader.is_some_and(|(leader, _)| leader != from);
-                let history_ends_in_epoch = history.last().is_some_and(|(last, _)| *last == epoch);
+                let epoch_list_ends_in_epoch =
+                    epoch_list.last().is_some_and(|(last, _)| *last == epoch);
                 if let ReplicaRole::Following(follower) = &self.role
                     && follower.epoch == epoch
                     && follower.leader == from
@@ -312,11 +313,11 @@ impl Replica {
                     // The leader repeats its announcement until it knows this follower's position.
                     self.request_entries(log);
                 } else if is_latest
-                    && history_ends_in_epoch
+                    && epoch_list_ends_in_epoch
                     && from != self.me
                     && !view_has_other_leader
                 {
-                    self.announced = Some(LeaderAnnounce { from, epoch, history, end });
+                    self.announced = Some(LeaderAnnounce { from, epoch, epoch_list, end });
                     self.advance(log, now);
                 }
             }

@@ -40,10 +40,10 @@ const FORMAT: u8 = 2;
 /// A message between two replicas of a lane. The lane and epoch are sent alongside it; see [`Self::encode`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LaneMessage {
-    /// The sender leads this epoch. `history` lists the epochs in its log, each with the LSN of its first entry. `end`
+    /// The sender leads this epoch. `epoch_list` lists the epochs in its log, each with the LSN of its first entry. `end`
     /// is the end of its log, beyond which no follower has an entry from this epoch. The follower responds with
     /// `ReplicateFrom`.
-    LeaderAnnounce { history: Vec<(Epoch, Lsn)>, end: Lsn },
+    LeaderAnnounce { epoch_list: Vec<(Epoch, Lsn)>, end: Lsn },
     /// The follower's log matches the leader's below `next`, so the leader should send entries from there on. Entries
     /// below `durable` are fsynced and readable on the follower. `disk` is the same as in `Ack`.
     ReplicateFrom { next: Lsn, durable: Lsn, disk: DiskState },
@@ -110,7 +110,7 @@ impl LaneMessage {
 }
 
 variants!(LaneMessage {
-    1 => LeaderAnnounce { end, history(read_history) },
+    1 => LeaderAnnounce { end, epoch_list(read_epoch_list) },
     2 => ReplicateFrom { next, durable, disk },
     3 => Append(append),
     4 => Ack { received, durable, disk },
@@ -129,8 +129,10 @@ variants!(LaneMessage {
 
 fields!(Append { first, committed, wants_memory_acks, may_use_reserve, may_linger });
 
-fn read_history(reader: &mut Reader<'_>) -> Result<Vec<(Epoch, Lsn)>, DecodeError> {
-    reader.get_if(|history: &Vec<(Epoch, Lsn)>| history.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1))
+fn read_epoch_list(reader: &mut Reader<'_>) -> Result<Vec<(Epoch, Lsn)>, DecodeError> {
+    reader.get_if(|epoch_list: &Vec<(Epoch, Lsn)>| {
+        epoch_list.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1)
+    })
 }
 
 #[cfg(test)]
@@ -139,9 +141,9 @@ mod tests {
 
     #[test]
     fn messages_round_trip_and_any_flipped_bit_is_rejected() {
-        let history = vec![(Epoch(1), Lsn(0)), (Epoch(4), Lsn(70))];
+        let epoch_list = vec![(Epoch(1), Lsn(0)), (Epoch(4), Lsn(70))];
         let messages = [
-            LaneMessage::LeaderAnnounce { history, end: Lsn(99) },
+            LaneMessage::LeaderAnnounce { epoch_list, end: Lsn(99) },
             LaneMessage::ReplicateFrom { next: Lsn(9), durable: Lsn(8), disk: DiskState::HasRoom },
             LaneMessage::Append(Append {
                 first: Lsn(5),
@@ -171,11 +173,11 @@ mod tests {
     }
 
     #[test]
-    fn epoch_history_that_is_not_ascending_is_rejected() {
-        for history in [[(2, 0), (1, 5)], [(1, 5), (2, 5)], [(1, 5), (1, 6)]] {
-            let history = history.map(|(epoch, first)| (Epoch(epoch), Lsn(first))).to_vec();
+    fn epoch_epoch_list_that_is_not_ascending_is_rejected() {
+        for epoch_list in [[(2, 0), (1, 5)], [(1, 5), (2, 5)], [(1, 5), (1, 6)]] {
+            let epoch_list = epoch_list.map(|(epoch, first)| (Epoch(epoch), Lsn(first))).to_vec();
             let bytes =
-                LaneMessage::LeaderAnnounce { history, end: Lsn(9) }.encode(LaneId(3), Epoch(9));
+                LaneMessage::LeaderAnnounce { epoch_list, end: Lsn(9) }.encode(LaneId(3), Epoch(9));
             assert_eq!(LaneMessage::decode(&bytes), Err(DecodeError));
         }
     }

@@ -114,7 +114,7 @@ fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Rep
     let needed = Needed {
         log_start: Offset(1),
         local_start: Offset(2),
-        history_end: Offset(4),
+        remote_log_end: Offset(4),
         compacted_end: Offset(4),
         gaps: Vec::new(),
         aborted: Vec::new(),

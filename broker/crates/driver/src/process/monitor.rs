@@ -33,7 +33,7 @@ const INVENTORY_TIME_MAX: Duration = Duration::from_millis(250);
 /// The timeout for a shard's reply, and the age at which a result becomes stale.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The number of evaluations kept in the shard load time series.
-const HISTORY_ROUNDS: usize = 120;
+const RECENT_SAMPLES: usize = 120;
 const CHANGES_MAX: usize = 20;
 
 /// Shared by the monitor's thread and the admin port. Shards never take the lock of its results.
@@ -53,7 +53,7 @@ pub struct Results {
     /// `None` if the broker is not secured.
     pub keyring: Option<Arc<Keyring>>,
     /// The busy percentage of each reachable broker's shards, per evaluation, oldest first.
-    pub history: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
+    pub recent_busy: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
     /// Changes with their Unix time in ms, newest first.
     pub changes: VecDeque<(i64, Change)>,
     io_backend: &'static str,
@@ -187,7 +187,7 @@ impl Monitor {
         }
         shards[0].send(Command::SyncMeasured(Arc::new(results.evaluator.out_of_sync(&facts))));
         (results.health, results.view) = (health, facts.view);
-        results.add_history(facts.now.wall.0, &changes);
+        results.add_recent_busy(facts.now.wall.0, &changes);
         drop(results);
         changes.iter().for_each(log);
         Some(facts.membership)
@@ -195,14 +195,14 @@ impl Monitor {
 }
 
 impl Results {
-    fn add_history(&mut self, wall_ms: i64, changes: &[Change]) {
+    fn add_recent_busy(&mut self, wall_ms: i64, changes: &[Change]) {
         let brokers = self.evaluator.brokers.iter();
         let busy =
             brokers.filter_map(|(id, it)| Some((*id, it.current_report()?.busy_percent.clone())));
-        if self.history.len() == HISTORY_ROUNDS {
-            self.history.pop_front();
+        if self.recent_busy.len() == RECENT_SAMPLES {
+            self.recent_busy.pop_front();
         }
-        self.history.push_back(busy.collect());
+        self.recent_busy.push_back(busy.collect());
         changes.iter().for_each(|change| self.changes.push_front((wall_ms, change.clone())));
         self.changes.truncate(CHANGES_MAX);
     }

@@ -37,7 +37,7 @@ impl BucketNeeds {
         let listed = image.partition(partition.id);
 
         // The remote log is never compacted, so it may contain any older value.
-        if listed.history_end > partition.log_start {
+        if listed.remote_log_end > partition.log_start {
             return true;
         }
 

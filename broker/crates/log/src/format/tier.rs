@@ -86,7 +86,7 @@ pub struct Renewal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TierPartition {
     pub local_start: Offset,
-    pub history_end: Offset,
+    pub remote_log_end: Offset,
     pub end: Offset,
     /// Whether the renewal has put one of this partition's batches into the new backup, in which case it cannot add
     /// later ones to the remote log.
@@ -99,8 +99,8 @@ pub struct TierPartition {
 fields!(Backup { generation, erased, bytes, renewed_bytes, renewed_at });
 fields!(Renewal { position, generation, erased });
 fields!(TierPartition {
-    local_start, history_end, end(read_offset), is_in_renewal, evicted_times(read_later, write_later)
-} if |partition| partition.local_start <= partition.history_end && partition.history_end <= partition.end);
+    local_start, remote_log_end, end(read_offset), is_in_renewal, evicted_times(read_later, write_later)
+} if |partition| partition.local_start <= partition.remote_log_end && partition.remote_log_end <= partition.end);
 fields!(TierImage {
     chain,
     founder,

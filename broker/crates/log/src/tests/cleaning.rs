@@ -216,7 +216,7 @@ fn follower_that_ends_inside_a_gap_gets_epochs_producers_and_log_starts() {
     assert!(rig.log.counters().gaps_copied > 0);
     let mut rig = rig.committed();
     for _ in 0..2 {
-        assert_eq!(rig.log.epoch_history(), lead.log.epoch_history());
+        assert_eq!(rig.log.epoch_list(), lead.log.epoch_list());
         assert_eq!(rig.log.partition(P), lead.log.partition(P));
         assert!(matches!(
             rig.log.producers().deduplicate(&info, true, &Account::Unknown),

@@ -92,7 +92,7 @@ fn expired_entries_are_dropped_on_leader_and_follower() {
     for rig in [&mut leader, &mut follower] {
         let Err(LaneRead::Gone { first }) = rig.copies(Lsn(0), 1_000) else { panic!("it is gone") };
         assert!(first > Lsn(20));
-        assert_eq!(rig.log.epoch_history(), [(Epoch(1), Lsn(0))]);
+        assert_eq!(rig.log.epoch_list(), [(Epoch(1), Lsn(0))]);
         let (found, answer) = rig.all_copies(first);
         assert_eq!(answer, LaneRead::AtEnd);
         let last = EntryHeader::decode(&found.last().unwrap().1).unwrap();

@@ -111,7 +111,7 @@ fn dormant_log_writes_nothing_until_it_is_resumed() {
     let began = rig.call(|log, io| log.begin_epoch(io, Epoch(3))).unwrap();
     assert_eq!((began.lsn, began.epoch), (Lsn(0), Epoch(3)));
     assert_eq!(rig.commit(P, &body(1, 10)), Offset(0));
-    assert_eq!(rig.log.epoch_history(), [(Epoch(3), Lsn(0))]);
+    assert_eq!(rig.log.epoch_list(), [(Epoch(3), Lsn(0))]);
     assert_eq!(rig.log.readable_end(), position(3, 2));
     assert!(matches!(rig.copy(&[0; 64]), Err(CopyError::Leading)));
     // The accepted epoch survives the restart, but the log is no longer a leader's.
@@ -131,7 +131,7 @@ fn followers_log_holds_its_leaders_entries_byte_for_byte() {
     let mut follower = follower_of(replica());
     follow(&mut follower, &mut leader, 20_000);
     assert_eq!(follower.log.readable_end(), leader.log.readable_end());
-    assert_eq!(follower.log.epoch_history(), leader.log.epoch_history());
+    assert_eq!(follower.log.epoch_list(), leader.log.epoch_list());
     assert_eq!(follower.log.partition(P).unwrap().committed_end, Offset(0));
     for rig in [&mut leader, &mut follower] {
         rig.log.set_committed(Lsn(11));
@@ -194,7 +194,7 @@ fn truncation_removes_void_entries_and_their_epochs() {
     rig.call(|log, io| log.begin_epoch(io, Epoch(3))).unwrap();
     assert_eq!(rig.commit(P, &body(50, 500)), Offset(3));
     for _ in 0..3 {
-        assert_eq!(rig.log.epoch_history(), [(Epoch(1), Lsn(0)), (Epoch(3), Lsn(4))]);
+        assert_eq!(rig.log.epoch_list(), [(Epoch(1), Lsn(0)), (Epoch(3), Lsn(4))]);
         assert_eq!(rig.ends(), (position(3, 6), position(3, 6)));
         rig.log.set_committed(Lsn(6));
         let (found, lost) = rig.read_all(P, 0);

@@ -78,7 +78,7 @@ fn follower_rebuilt_from_a_snapshot_equals_its_leader() {
     for _ in 0..3 {
         rig.log.set_committed(end);
         assert_eq!(rig.ends(), (leader.log.readable_end(), leader.log.readable_end()));
-        assert_eq!(rig.log.epoch_history(), leader.log.epoch_history());
+        assert_eq!(rig.log.epoch_list(), leader.log.epoch_list());
         assert_eq!(rig.log.partition(P), leader.log.partition(P));
         assert!(matches!(
             rig.log.producers().deduplicate(&info, true, &Account::Unknown),

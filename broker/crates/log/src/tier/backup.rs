@@ -59,9 +59,10 @@ pub async fn load_catalogs(
 
     // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs, which
     // works only if the packs that are found add up to the backup's size.
-    let history_end = |partition| tier.partition(partition).history_end;
+    let remote_log_end = |partition| tier.partition(partition).remote_log_end;
     let lineage = tier.lineage(folder.lane);
-    if let Some(catalogs) = rebuild_backup(bucket, &lineage, tier.backup.bytes, history_end).await?
+    if let Some(catalogs) =
+        rebuild_backup(bucket, &lineage, tier.backup.bytes, remote_log_end).await?
     {
         return Ok(catalogs.into_iter().map(Ok).collect());
     }
@@ -78,7 +79,7 @@ pub async fn load_catalogs(
             continue;
         }
         let lost = lost_between(&listed[..at], &listed[at..], tier);
-        let remains = lost.salvage(bucket, &lineage, history_end, tombstone_end).await?;
+        let remains = lost.salvage(bucket, &lineage, remote_log_end, tombstone_end).await?;
         if !remains.is_empty() {
             listed.splice(at..=at, remains.into_iter().map(Ok));
         }
@@ -105,7 +106,7 @@ fn lost_between(before: &[Listed], after: &[Listed], tier: &TierImage) -> LostCa
     let mut lsns = Lsn(0)..tier.uploaded_end;
     let listed = tier.partitions.iter();
     let mut lost: BTreeMap<_, _> =
-        listed.map(|(id, listed)| (*id, listed.history_end..listed.end)).collect();
+        listed.map(|(id, listed)| (*id, listed.remote_log_end..listed.end)).collect();
 
     for catalog in before.iter().flatten() {
         lsns.start = catalog.packs().last().map_or(lsns.start, |pack| pack.end_lsn);

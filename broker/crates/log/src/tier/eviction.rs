@@ -53,7 +53,7 @@ pub fn next_tier_image(
 
         // A record may be evicted only if it is in the remote log and its transaction has ended.
         let listed = image.partition(partition.id);
-        let limit = listed.history_end.min(log.tail.transactions.stable_end(partition));
+        let limit = listed.remote_log_end.min(log.tail.transactions.stable_end(partition));
         let start = listed.local_start.max(partition.log_start);
         if limit <= start {
             continue;
@@ -72,7 +72,7 @@ pub fn next_tier_image(
             let times = evicted_times::after_eviction(log.segments, partition, listed, due);
             listed.evicted_times = times.filter(|_| access.may_list_times);
             listed.local_start = due;
-            listed.history_end = listed.history_end.max(due);
+            listed.remote_log_end = listed.remote_log_end.max(due);
             listed.end = listed.end.max(due);
         }
     }

@@ -19,7 +19,7 @@
 //! Read `uploader` first, then `scan` and `eviction`. `restore` builds segments from a restore point. Evicted records
 //! are served by `read/bucket`, and expire in `retention/bucket.rs`.
 //!
-//! The `history` crate defines the objects, and `broker/docs/internals/decisions/0038` gives the rationale.
+//! The `remote_log` crate defines the objects, and `broker/docs/internals/decisions/0038` gives the rationale.
 
 mod backup;
 mod evicted_times;

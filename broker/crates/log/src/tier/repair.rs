@@ -31,7 +31,7 @@ pub fn plan(
 
     for partition in log.partitions.existing() {
         let listed = image.partition(partition.id);
-        if listed.history_end <= partition.log_start {
+        if listed.remote_log_end <= partition.log_start {
             continue;
         }
         // The lane forgets an aborted transaction once its records are evicted or compacted away,
@@ -41,7 +41,7 @@ pub fn plan(
         let needed = Needed {
             log_start: partition.log_start,
             local_start: listed.local_start,
-            history_end: listed.history_end,
+            remote_log_end: listed.remote_log_end,
             compacted_end,
             gaps: image.gaps_of(partition.id),
             aborted: log
@@ -91,7 +91,7 @@ pub async fn run(
         image
             .partitions
             .entry(*partition)
-            .and_modify(|listed| listed.history_end = listed.history_end.min(*end));
+            .and_modify(|listed| listed.remote_log_end = listed.remote_log_end.min(*end));
     }
     if needs_renewal {
         // A restore point never uses a backup from an earlier generation, so restore points wait for the renewal.

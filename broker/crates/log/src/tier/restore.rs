@@ -106,7 +106,7 @@ impl LaneRestore {
         let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
         let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
         for listed in tier.partitions.values_mut() {
-            listed.local_start = listed.history_end;
+            listed.local_start = listed.remote_log_end;
             listed.evicted_times = None;
         }
 

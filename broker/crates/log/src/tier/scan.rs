@@ -56,7 +56,7 @@ pub struct Scan {
     began_at: Monotonic,
     /// The first offset read from each partition.
     first_offsets: BTreeMap<PartitionId, Offset>,
-    history: Packs,
+    remote_log: Packs,
     backup: Packs,
     wait: Wait,
     pace: Pace,
@@ -86,7 +86,7 @@ struct Packs {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Destination {
-    History,
+    RemoteLog,
     Backup,
 }
 
@@ -154,7 +154,7 @@ impl Scan {
             read_bytes: 0,
             began_at: now,
             first_offsets: BTreeMap::new(),
-            history: Packs::default(),
+            remote_log: Packs::default(),
             backup: Packs::default(),
             wait: Wait::Nothing,
             pace: Pace::default(),
@@ -225,7 +225,7 @@ impl Scan {
 
         // The next upload takes the rest. Only a cut has to reach its end.
         let is_enough = is_late
-            || self.history.stored.len() + self.backup.stored.len() >= PACKS_MAX
+            || self.remote_log.stored.len() + self.backup.stored.len() >= PACKS_MAX
             || self.read_bytes >= 2 * PACKS_MAX * access.pack_bytes;
         if self.position >= self.end || is_enough && !matches!(self.goal, Goal::Cut(_)) {
             return Ok(ScanState::Complete);
@@ -251,25 +251,25 @@ impl Scan {
 
     fn packs(&mut self, destination: Destination) -> &mut Packs {
         match destination {
-            Destination::History => &mut self.history,
+            Destination::RemoteLog => &mut self.remote_log,
             Destination::Backup => &mut self.backup,
         }
     }
 
     fn put_full_pack(&mut self, pack_bytes: usize) {
-        let history = &self.history.open;
+        let remote_log = &self.remote_log.open;
         let backup = &self.backup.open;
-        let is_memory_full = history.bytes() + backup.bytes() >= pack_bytes;
+        let is_memory_full = remote_log.bytes() + backup.bytes() >= pack_bytes;
 
         // The two packs share one memory limit, so store the larger one to make space.
-        let destination = if history.is_index_full() {
-            Destination::History
+        let destination = if remote_log.is_index_full() {
+            Destination::RemoteLog
         } else if backup.is_index_full() {
             Destination::Backup
         } else if !is_memory_full {
             return;
-        } else if history.bytes() >= backup.bytes() {
-            Destination::History
+        } else if remote_log.bytes() >= backup.bytes() {
+            Destination::RemoteLog
         } else {
             Destination::Backup
         };
@@ -422,18 +422,18 @@ impl Scan {
         keeps_all: bool,
     ) -> bool {
         let partition = header.partition;
-        let history_end = self.image.partition(partition).history_end;
+        let remote_log_end = self.image.partition(partition).remote_log_end;
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
         // Compaction may have removed the offsets before this batch. If they fall between two packs (the open pack has
         // nothing from this partition yet), the tiering state records the missing offsets. A repair would otherwise
         // mistake them for a lost pack.
-        let follows_gap = destination == Destination::History
-            && header.base_offset > history_end
+        let follows_gap = destination == Destination::RemoteLog
+            && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.upkeep.compacted_end(partition);
         let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
-        if follows_gap && may_repair && self.history.open.end_of(partition).is_none() {
-            self.image.add_gap(partition, history_end..header.base_offset);
+        if follows_gap && may_repair && self.remote_log.open.end_of(partition).is_none() {
+            self.image.add_gap(partition, remote_log_end..header.base_offset);
         }
 
         self.packs(destination).open.push(header, entry);
@@ -462,24 +462,24 @@ impl Scan {
         let listed = self.image.partition(partition.id);
         let next = header.next_offset();
         // A renewal replaces the backup, so it counts only the remote log as uploaded.
-        let uploaded_end = if is_renewal { listed.history_end } else { listed.end };
+        let uploaded_end = if is_renewal { listed.remote_log_end } else { listed.end };
         if next <= dead_end.max(uploaded_end) {
             return None;
         }
 
         // The remote log has no holes, so it accepts a batch only if it has all earlier live ones. After a policy
         // change, a renewal moves the earlier batches there from the backup.
-        let follows_history = if is_renewal {
+        let follows_remote_log = if is_renewal {
             !listed.is_in_renewal
         } else {
-            listed.end <= listed.history_end.max(dead_end)
+            listed.end <= listed.remote_log_end.max(dead_end)
         };
         let listed = self.image.partitions.entry(partition.id).or_default();
         listed.end = listed.end.max(next);
 
-        if partition.tiering != Tiering::Backup && follows_history {
-            listed.history_end = next;
-            Some(Destination::History)
+        if partition.tiering != Tiering::Backup && follows_remote_log {
+            listed.remote_log_end = next;
+            Some(Destination::RemoteLog)
         } else {
             listed.is_in_renewal |= is_renewal;
             Some(Destination::Backup)
@@ -554,13 +554,13 @@ impl Scan {
         aborted: &AbortedRanges,
         starts: &LogStarts,
     ) -> Result<(), BucketError> {
-        for packs in [&mut self.history, &mut self.backup] {
+        for packs in [&mut self.remote_log, &mut self.backup] {
             if !packs.open.is_empty() {
                 packs.stored.push(self.upload.put_pack(std::mem::take(&mut packs.open)).await?);
             }
         }
-        let history = std::mem::take(&mut self.history.stored);
-        self.upload.extend(&mut root.history, history, aborted, starts).await?;
+        let remote_log = std::mem::take(&mut self.remote_log.stored);
+        self.upload.extend(&mut root.remote_log, remote_log, aborted, starts).await?;
 
         let backup = std::mem::take(&mut self.backup.stored);
         let next_backup = if self.is_renewal() {
@@ -599,7 +599,7 @@ pub async fn publish(
     root: &Root,
 ) -> Result<(), BucketError> {
     image.root = Some(upload.put_root(root).await?);
-    image.history_bytes = pack_bytes(&root.history);
+    image.history_bytes = pack_bytes(&root.remote_log);
     image.backup.bytes = pack_bytes(&root.backup);
     Ok(())
 }

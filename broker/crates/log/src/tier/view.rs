@@ -107,7 +107,7 @@ impl<'a> LogView<'a> {
             let first = aborted
                 .map(|range| range.first)
                 .fold(transactions.stable_end(partition), Offset::min);
-            if first < listed.history_end {
+            if first < listed.remote_log_end {
                 open.push((partition.id, first));
             }
         }

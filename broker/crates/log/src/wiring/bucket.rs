@@ -102,12 +102,12 @@ impl Log {
         else {
             return false;
         };
-        let history_end = image.partition(partition).history_end;
+        let remote_log_end = image.partition(partition).remote_log_end;
         let partition = &mut self.partitions.list[at as usize];
 
         // The bucket can serve only offsets below both the end of the remote log and the last stable offset. If reads
         // of `lost.start` already go to the bucket, another attempt would not help.
-        let end = lost.end.min(history_end).min(self.tail.transactions.stable_end(partition));
+        let end = lost.end.min(remote_log_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {
             partition.add_corrupt(lost.start..end);

@@ -1,7 +1,7 @@
 //! Implements the queries that a replica makes on its log.
 
 use corelog_base::io::disk::OpId;
-use corelog_base::lane_log::{DiskState, History, LaneLog};
+use corelog_base::lane_log::{DiskState, EpochList, LaneLog};
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use crate::Log;
@@ -39,8 +39,8 @@ impl LaneLog for Log {
         Log::is_dormant(self)
     }
 
-    fn history(&self) -> &History {
-        self.epoch_history()
+    fn epoch_list(&self) -> &EpochList {
+        self.epoch_list()
     }
 
     fn has_refused_records(&self) -> bool {

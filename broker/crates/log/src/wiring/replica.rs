@@ -162,7 +162,7 @@ impl Log {
 
     /// The epochs with entries in this log, each with the LSN of its first entry, ascending. The epochs of dropped
     /// entries are left out, except for the last one.
-    pub fn epoch_history(&self) -> &[(Epoch, Lsn)] {
+    pub fn epoch_list(&self) -> &[(Epoch, Lsn)] {
         self.tail.epochs.list()
     }
 

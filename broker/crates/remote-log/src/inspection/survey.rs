@@ -88,7 +88,7 @@ impl<'a> Survey<'a> {
         let load = async || Root::load(bucket, folder, Some(stored)).await;
         let Some(root) = self.read_index(stored.id, load).await? else { return Ok(()) };
 
-        for catalog in &root.history {
+        for catalog in &root.remote_log {
             self.visit_catalog(&root, catalog, depth == Depth::All).await?;
         }
         for catalog in root.backup.iter().chain(&root.next_backup) {

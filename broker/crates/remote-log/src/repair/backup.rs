@@ -28,9 +28,9 @@ pub async fn rebuild_backup(
     bucket: &Bucket,
     lineage: &Lineage,
     bytes: u64,
-    history_end: impl Fn(PartitionId) -> Offset,
+    remote_log_end: impl Fn(PartitionId) -> Offset,
 ) -> Result<Option<Vec<Catalog>>, BucketError> {
-    let packs = find_packs(bucket, lineage, Lsn(0)..Lsn(u64::MAX), bytes, history_end).await?;
+    let packs = find_packs(bucket, lineage, Lsn(0)..Lsn(u64::MAX), bytes, remote_log_end).await?;
     if packs.iter().map(|pack| u64::from(pack.object.bytes)).sum::<u64>() != bytes {
         return Ok(None);
     }
@@ -82,11 +82,11 @@ pub async fn find_packs(
     lineage: &Lineage,
     lsns: Range<Lsn>,
     bytes: u64,
-    history_end: impl Fn(PartitionId) -> Offset,
+    remote_log_end: impl Fn(PartitionId) -> Offset,
 ) -> Result<Vec<PackRef>, BucketError> {
     let listing = Listing::load(bucket, lineage.folder).await?;
-    let in_history = packs_of_history(bucket, lineage, &listing).await?;
-    let is_candidate = |id: &ObjectId| lineage.contains(*id) && !in_history.contains(id);
+    let in_remote_log = packs_of_remote_log(bucket, lineage, &listing).await?;
+    let is_candidate = |id: &ObjectId| lineage.contains(*id) && !in_remote_log.contains(id);
     let candidates: Vec<_> = listing.newest_first(ObjectKind::Pack).filter(is_candidate).collect();
 
     let mut packs = Vec::<PackRef>::new();
@@ -101,7 +101,7 @@ pub async fn find_packs(
             let entries: Vec<_> = intact_entries(&content).collect();
             if entries
                 .iter()
-                .all(|entry| entry.header.base_offset >= history_end(entry.header.partition))
+                .all(|entry| entry.header.base_offset >= remote_log_end(entry.header.partition))
             {
                 found.extend(PackRef::with_entries(*id, content.len(), &entries));
             }
@@ -121,7 +121,7 @@ pub async fn find_packs(
 }
 
 /// The packs in the remote log of the newest readable root. These do not have to be read.
-async fn packs_of_history(
+async fn packs_of_remote_log(
     bucket: &Bucket,
     lineage: &Lineage,
     listing: &Listing,
@@ -129,7 +129,7 @@ async fn packs_of_history(
     let mut packs = BTreeSet::new();
     for id in listing.newest_first(ObjectKind::Root).filter(|id| lineage.contains(*id)) {
         let Some(root) = Root::find(bucket, lineage.folder, id).await? else { continue };
-        for stored in &root.history {
+        for stored in &root.remote_log {
             let table =
                 confirmed(async || Table::load(bucket, lineage.folder, stored).await).await?;
             packs.extend(table.unwrap_or_default().packs.iter().map(|pack| pack.object.id));

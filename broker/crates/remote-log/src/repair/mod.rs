@@ -62,12 +62,12 @@ pub struct Repair {
     pub suspects: BTreeSet<u64>,
 }
 
-/// A partition whose offsets from the log start offset up to `history_end` belong in the remote log.
+/// A partition whose offsets from the log start offset up to `remote_log_end` belong in the remote log.
 #[derive(Debug)]
 pub struct Needed {
     pub log_start: Offset,
     pub local_start: Offset,
-    pub history_end: Offset,
+    pub remote_log_end: Offset,
     /// The cleaner has not removed any batch at or above this offset.
     pub compacted_end: Offset,
     /// Offset ranges between two packs that the cleaner has removed, in ascending order.
@@ -116,7 +116,7 @@ struct Run<'a> {
     has_lost_catalog: bool,
     /// The finished part of the new remote log. It is built from the newest catalog to the oldest, because a
     /// transaction's outcome comes after its batches.
-    history: Vec<CatalogRef>,
+    remote_log: Vec<CatalogRef>,
     rewound: BTreeMap<PartitionId, Offset>,
     unreadable: BTreeSet<u64>,
 }
@@ -153,20 +153,20 @@ impl Repair {
             withheld: Vec::new(),
             has_lost_catalog: false,
             upload,
-            history: Vec::new(),
+            remote_log: Vec::new(),
             rewound: BTreeMap::new(),
             unreadable: BTreeSet::new(),
         };
         let is_backup_intact = present.is_some() && run.is_backup_intact(&root).await?;
-        run.mend_history(&root, present.is_none()).await?;
-        let has_other_packs = present.is_none() || run.history != root.history;
+        run.mend_remote_log(&root, present.is_none()).await?;
+        let has_other_packs = present.is_none() || run.remote_log != root.remote_log;
 
         root.spare.extend(run.rewind().await?);
         if !is_backup_intact {
             root.spare.append(&mut root.backup);
             root.next_backup.clear();
         }
-        root.history = run.history;
+        root.remote_log = run.remote_log;
         root.unreadable = run.unreadable.into_iter().collect();
         if root.unreadable.is_empty() {
             root.replaced.clear();
@@ -209,7 +209,7 @@ impl Repair {
         for (partition, needed) in &self.partitions {
             let end = open
                 .get(partition)
-                .map_or(needed.history_end, |first| needed.history_end.min(*first));
+                .map_or(needed.remote_log_end, |first| needed.remote_log_end.min(*first));
             ends.insert(*partition, end.max(needed.log_start));
         }
         ends
@@ -257,11 +257,11 @@ impl Run<'_> {
     }
 
     /// `is_earlier` means that the root is not the current one, so it lacks the end of the remote log.
-    async fn mend_history(&mut self, root: &Root, is_earlier: bool) -> Result<(), BucketError> {
+    async fn mend_remote_log(&mut self, root: &Root, is_earlier: bool) -> Result<(), BucketError> {
         let trusted_ends =
             if is_earlier { self.repair.trusted_ends(root) } else { BTreeMap::new() };
         let mut verdicts = Vec::new();
-        for stored in &root.history {
+        for stored in &root.remote_log {
             let Some(catalog) = self.find_catalog(stored).await? else {
                 self.has_lost_catalog = true;
                 verdicts.push(Verdict::Lost);
@@ -280,17 +280,17 @@ impl Run<'_> {
         }
 
         while let Some(verdict) = verdicts.pop() {
-            let stored = root.history.get(verdicts.len()).copied();
+            let stored = root.remote_log.get(verdicts.len()).copied();
             let mended = match (verdict, stored) {
                 (Verdict::Intact, Some(stored)) => vec![stored],
                 (Verdict::HasSuspects, Some(stored)) => self.mend_catalog(stored).await?,
                 _ => {
                     while verdicts.pop_if(|verdict| *verdict == Verdict::Lost).is_some() {}
-                    let (earlier, replaced) = root.history.split_at(verdicts.len());
+                    let (earlier, replaced) = root.remote_log.split_at(verdicts.len());
                     self.rebuild_catalogs(earlier.last(), replaced, &trusted_ends).await?
                 }
             };
-            self.history.splice(..0, mended);
+            self.remote_log.splice(..0, mended);
         }
         Ok(())
     }
@@ -319,7 +319,7 @@ impl Run<'_> {
     ) -> Result<Vec<CatalogRef>, BucketError> {
         let mut parts = self.parts(previous).await?;
         let mut window = Window::default();
-        let next = self.history.first().copied();
+        let next = self.remote_log.first().copied();
         let mut following = None;
         match &next {
             Some(next) => following = Some(self.catalog(next).await?),
@@ -337,7 +337,7 @@ impl Run<'_> {
             let start = starts.get(partition).copied().unwrap_or_default();
             let end = following
                 .as_ref()
-                .map_or(needed.history_end, |catalog| catalog.start_of(*partition));
+                .map_or(needed.remote_log_end, |catalog| catalog.start_of(*partition));
             window.add_unknown(*partition, start..end, self.placeholder, needed);
         }
 
@@ -376,7 +376,7 @@ impl Run<'_> {
         self.search.fill(self.upload, window, partitions, near).await?;
         let index = self.upload.index(self.repair.root);
         self.withheld
-            .extend(outcomes::decide(&index, window, partitions, &self.history, &before).await?);
+            .extend(outcomes::decide(&index, window, partitions, &self.remote_log, &before).await?);
         window.drop_dead(partitions);
         let bucket = &self.upload.bucket;
         if bucket.lost_count() > NAMED_LOSSES_MAX {
@@ -420,12 +420,12 @@ impl Run<'_> {
     async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
         let mut replaced = Vec::new();
         while self
-            .parts(self.history.last())
+            .parts(self.remote_log.last())
             .await?
             .iter()
             .any(|part| is_beyond(part, &self.rewound))
         {
-            replaced.extend(self.history.pop());
+            replaced.extend(self.remote_log.pop());
         }
         replaced.reverse();
 
@@ -434,8 +434,8 @@ impl Run<'_> {
             window.add(&self.catalog(stored).await?, |_, _| true);
             window.cut_off(&self.rewound);
 
-            let parts = self.parts(self.history.last()).await?;
-            self.history.extend(window.store(self.upload, parts, &self.repair.starts).await?);
+            let parts = self.parts(self.remote_log.last()).await?;
+            self.remote_log.extend(window.store(self.upload, parts, &self.repair.starts).await?);
         }
         Ok(replaced)
     }

@@ -35,12 +35,12 @@ impl LostCatalogs {
         mut self,
         bucket: &Bucket,
         lineage: &Lineage,
-        history_end: impl Fn(PartitionId) -> Offset,
+        remote_log_end: impl Fn(PartitionId) -> Offset,
         tombstone_end: impl Fn(PartitionId) -> Offset,
     ) -> Result<Vec<Catalog>, BucketError> {
         let mut outcomes = BTreeMap::<PartitionId, Outcomes>::new();
         let mut packs = Vec::new();
-        for pack in find_packs(bucket, lineage, self.lsns.clone(), u64::MAX, history_end)
+        for pack in find_packs(bucket, lineage, self.lsns.clone(), u64::MAX, remote_log_end)
             .await?
             .into_iter()
             .rev()

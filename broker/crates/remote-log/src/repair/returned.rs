@@ -19,7 +19,7 @@ pub async fn fill(
     if !window.all().any(|(_, piece)| piece.pack.is_placeholder()) {
         return Ok(());
     }
-    let Some(Root { history, open: Some(open), .. }) =
+    let Some(Root { remote_log, open: Some(open), .. }) =
         Root::find(bucket, *folder, replaced.id).await?
     else {
         return Ok(());
@@ -28,7 +28,7 @@ pub async fn fill(
 
     // The end of each partition's previous extent, unless there is a lost catalog in between.
     let mut ends = BTreeMap::new();
-    for stored in &history {
+    for stored in &remote_log {
         let Ok(catalog) = confirmed(async || Catalog::load(bucket, *folder, stored).await).await?
         else {
             ends.clear();

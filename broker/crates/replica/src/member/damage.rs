@@ -77,7 +77,7 @@ impl Replica {
 
     /// Reopens the log, and follows the same leader again after that.
     fn reopen_and_follow(&mut self, from: BrokerId, epoch: Epoch, end: Lsn, reopen: Order) {
-        let leader = LeaderAnnounce { from, epoch, history: Vec::new(), end };
+        let leader = LeaderAnnounce { from, epoch, epoch_list: Vec::new(), end };
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         self.reopen(reopen);
     }

@@ -38,8 +38,8 @@ impl Replica {
         let epoch = leader.epoch;
         for follower in &mut leader.followers {
             if follower.take_announcement(now) {
-                let history = log.history().to_vec();
-                let message = LaneMessage::LeaderAnnounce { history, end: log.next_lsn() };
+                let epoch_list = log.epoch_list().to_vec();
+                let message = LaneMessage::LeaderAnnounce { epoch_list, end: log.next_lsn() };
                 self.orders.push_back(Order::Send { to: follower.broker, epoch, message });
             }
         }

@@ -2,7 +2,7 @@
 
 use corelog_base::io::disk::OpId;
 use corelog_base::io::random::Random;
-use corelog_base::lane_log::{DiskState, History, LaneLog, Resume};
+use corelog_base::lane_log::{DiskState, EpochList, LaneLog, Resume};
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use crate::Vote;
@@ -38,7 +38,7 @@ pub struct Disk {
     /// Upper bound of unreadable entries that were truncated and are not replaced yet, as recorded in a segment header.
     mark: Option<Lsn>,
     is_dormant: bool,
-    history: Vec<(Epoch, Lsn)>,
+    epoch_list: Vec<(Epoch, Lsn)>,
     pub vote: Vote,
     /// The vote that has been submitted but is not durable yet.
     pub storing: Option<Vote>,
@@ -148,11 +148,11 @@ impl Disk {
     }
 
     fn index(&mut self) {
-        self.history.clear();
+        self.epoch_list.clear();
         let entries: Vec<Entry> = self.entries().collect();
         for (lsn, entry) in (0..).zip(entries) {
-            if self.history.last().is_none_or(|(epoch, _)| *epoch != entry.epoch) {
-                self.history.push((entry.epoch, Lsn(lsn)));
+            if self.epoch_list.last().is_none_or(|(epoch, _)| *epoch != entry.epoch) {
+                self.epoch_list.push((entry.epoch, Lsn(lsn)));
             }
         }
     }
@@ -195,8 +195,8 @@ impl LaneLog for Disk {
         self.is_dormant
     }
 
-    fn history(&self) -> &History {
-        &self.history
+    fn epoch_list(&self) -> &EpochList {
+        &self.epoch_list
     }
 
     fn disk_state(&self) -> DiskState {

@@ -22,7 +22,7 @@ use crate::state::producers::Producers;
 
 /// The outcome of an atomic write, as far as the lane remembers it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AtomicHistory {
+pub enum AtomicRetry {
     New,
     Ended(TransactionOutcome),
     /// The producer has made a later write since.
@@ -36,7 +36,7 @@ impl Transactions {
     /// of the write's batches.
     ///
     /// `sent_before` is the client's own retry flag. A first attempt is never in doubt.
-    pub fn atomic_history(
+    pub fn atomic_retry_of(
         &self,
         producers: &Producers,
         producer: ProducerId,
@@ -44,7 +44,7 @@ impl Transactions {
         partition: Option<PartitionId>,
         sent_before: bool,
         sender: &Account,
-    ) -> AtomicHistory {
+    ) -> AtomicRetry {
         // The producer table is a second source of evidence, because a committed write leaves a producer entry for each
         // of its partitions.
         let is_known =
@@ -62,17 +62,17 @@ impl Transactions {
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
 
         match self.atomic_outcomes.latest(producer, sender) {
-            Some(latest) if latest.number > number => AtomicHistory::Superseded,
+            Some(latest) if latest.number > number => AtomicRetry::Superseded,
             Some(latest) if latest.number == number => match latest.outcome {
                 // If the entry with the commit is lost to corruption, the next leader finds the
                 // write unfinished, and aborts it. Consumers may have read it before, so "aborted"
                 // could be false.
-                TransactionOutcome::Abort if may_be_corrupt => AtomicHistory::Forgotten,
-                outcome => AtomicHistory::Ended(outcome),
+                TransactionOutcome::Abort if may_be_corrupt => AtomicRetry::Forgotten,
+                outcome => AtomicRetry::Ended(outcome),
             },
-            None if may_be_evicted => AtomicHistory::Forgotten,
-            _ if may_be_corrupt => AtomicHistory::Forgotten,
-            _ => AtomicHistory::New,
+            None if may_be_evicted => AtomicRetry::Forgotten,
+            _ if may_be_corrupt => AtomicRetry::Forgotten,
+            _ => AtomicRetry::New,
         }
     }
 }

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use atomic_outcomes::AtomicOutcomes;
-pub use atomic_retry::AtomicHistory;
+pub use atomic_retry::AtomicRetry;
 use corelog_base::account::Account;
 use corelog_base::io::time::Wall;
 use corelog_base::planted::{Bug, is_planted};

@@ -24,11 +24,11 @@ pub struct Repacks {
     /// Index of the catalog at which the next repack begins.
     next_catalog: usize,
     /// The erasure for which the remote log is being repacked, or has been.
-    erasure: Option<HistoryErasure>,
+    erasure: Option<RemoteLogErasure>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct HistoryErasure {
+struct RemoteLogErasure {
     number: u64,
     is_done: bool,
 }
@@ -48,14 +48,14 @@ impl Repacks {
 
     /// Whether the remote log is free of the records that this erasure deletes.
     pub fn has_erased(&self, number: u64) -> bool {
-        self.erasure == Some(HistoryErasure { number, is_done: true })
+        self.erasure == Some(RemoteLogErasure { number, is_done: true })
     }
 
     /// Plans the next unit of work. `erasure` is the number of an erasure that is waiting for the bucket.
     pub fn begin(&mut self, access: &BucketAccess, erasure: Option<u64>, now: Monotonic) -> Repack {
         self.due_at = now + access.upkeep_every;
         if erasure != self.erasure.map(|known| known.number) {
-            self.erasure = erasure.map(|number| HistoryErasure { number, is_done: false });
+            self.erasure = erasure.map(|number| RemoteLogErasure { number, is_done: false });
             self.next_catalog = 0;
         }
 
@@ -93,9 +93,9 @@ impl Repack {
         // A repair may have listed erased data again. The root then requires a pass over all catalogs.
         let is_erasure = is_erasure || root.owes_erasure;
         let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
-        let history = &mut root.history;
+        let remote_log = &mut root.remote_log;
         let repacked =
-            repack(&mut upload, history, first_catalog, &starts, is_erasure, pack_bytes).await?;
+            repack(&mut upload, remote_log, first_catalog, &starts, is_erasure, pack_bytes).await?;
 
         // Repacks run regularly even in an idle lane, so they also fill in the times that a restore or an upgrade left
         // unknown.

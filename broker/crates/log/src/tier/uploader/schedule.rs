@@ -151,7 +151,7 @@ impl Schedule<'_> {
         let mut live = 0;
         for partition in partitions.existing() {
             let listed = self.image.partition(partition.id);
-            let is_in_backup = listed.end > listed.history_end.max(partition.log_start);
+            let is_in_backup = listed.end > listed.remote_log_end.max(partition.log_start);
             if !is_in_backup {
                 continue;
             }

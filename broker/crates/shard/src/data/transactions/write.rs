@@ -9,7 +9,7 @@
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
 use corelog_api::{Caller, Dialect, Refusal, Subject};
-use corelog_log::{AtomicHistory, TransactionEntry, TransactionNumber};
+use corelog_log::{AtomicRetry, TransactionEntry, TransactionNumber};
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
@@ -276,7 +276,7 @@ impl ParticipantHandler<'_> {
                     let sent_before = job.rest.sent_before;
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
                     let sender = join_request.sender.account();
-                    match log.transactions().atomic_history(
+                    match log.transactions().atomic_retry_of(
                         log.producers(),
                         producer.id,
                         number,
@@ -284,12 +284,12 @@ impl ParticipantHandler<'_> {
                         sent_before,
                         &sender,
                     ) {
-                        AtomicHistory::Ended(TransactionOutcome::Abort) => return Ok(Err(ABORTED)),
-                        AtomicHistory::Ended(TransactionOutcome::Commit) => return Ok(Ok(())),
-                        AtomicHistory::Forgotten => return Ok(Err(FORGOTTEN)),
-                        AtomicHistory::Superseded if sent_before => return Ok(Err(FORGOTTEN)),
-                        AtomicHistory::Superseded => return Ok(Err(SUPERSEDED)),
-                        AtomicHistory::New => {}
+                        AtomicRetry::Ended(TransactionOutcome::Abort) => return Ok(Err(ABORTED)),
+                        AtomicRetry::Ended(TransactionOutcome::Commit) => return Ok(Ok(())),
+                        AtomicRetry::Forgotten => return Ok(Err(FORGOTTEN)),
+                        AtomicRetry::Superseded if sent_before => return Ok(Err(FORGOTTEN)),
+                        AtomicRetry::Superseded => return Ok(Err(SUPERSEDED)),
+                        AtomicRetry::New => {}
                     }
 
                     let owner = log.transactions().owner_for(sender);

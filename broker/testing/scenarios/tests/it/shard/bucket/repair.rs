@@ -471,7 +471,7 @@ fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
         let needed = Needed {
             log_start: Offset(0),
             local_start: Offset(1),
-            history_end: Offset(1),
+            remote_log_end: Offset(1),
             compacted_end: Offset(0),
             gaps: Vec::new(),
             aborted: Vec::new(),

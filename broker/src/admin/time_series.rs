@@ -153,7 +153,7 @@ impl<Name: Ord + Clone, T: Weighted> Busiest<Name, T> {
 }
 
 #[derive(Debug, Default)]
-pub struct History {
+pub struct TimeSeries {
     cluster: Series<Load>,
     cores: BTreeMap<Core, Series<Load>>,
     topics: Busiest<TopicId, Traffic>,
@@ -195,7 +195,7 @@ struct Reading {
     totals: ShardTotals,
 }
 
-impl History {
+impl TimeSeries {
     /// Adds the current reports of the reachable brokers. To be called about once a second.
     pub fn sample<'a>(
         &mut self,
@@ -392,8 +392,8 @@ mod tests {
         report
     }
 
-    fn add(history: &mut History, report: &BrokerReport) {
-        history.sample(report.wall_ms, [(CORE.0, report)].into_iter());
+    fn add(time_series: &mut TimeSeries, report: &BrokerReport) {
+        time_series.sample(report.wall_ms, [(CORE.0, report)].into_iter());
     }
 
     fn points<T: Copy, U>(series: &Series<T>, value: impl Fn(T) -> U) -> Vec<U> {
@@ -402,20 +402,20 @@ mod tests {
 
     #[test]
     fn rates_and_percentiles_survive_missed_reports_and_a_restart() {
-        let mut history = History::default();
+        let mut time_series = TimeSeries::default();
         for second in (0..=30).filter(|second| second % 4 != 1) {
             add(
-                &mut history,
+                &mut time_series,
                 &report(second, if second < 14 { 500 + second } else { second - 14 }),
             );
         }
-        let loads = points(history.core(CORE).unwrap(), |load| (load.records_in, load.p50_us));
+        let loads = points(time_series.core(CORE).unwrap(), |load| (load.records_in, load.p50_us));
         assert_eq!(loads, [(100, Some(768)); 3]);
     }
 
     #[test]
     fn slow_request_at_the_end_of_a_slot_counts_once() {
-        let mut history = History::default();
+        let mut time_series = TimeSeries::default();
         for second in 0..=20 {
             let mut report = report(second, second);
             if let 9 | 10 = second {
@@ -423,14 +423,14 @@ mod tests {
                 report.activity.slowest =
                     vec![SlowRequest { age_ms, total_us: 90_000, ..Default::default() }];
             }
-            add(&mut history, &report);
+            add(&mut time_series, &report);
         }
-        assert_eq!(points(history.cluster(), |load| load.max_us), [Some(90_000), None]);
+        assert_eq!(points(time_series.cluster(), |load| load.max_us), [Some(90_000), None]);
     }
 
     #[test]
     fn size_is_bounded_and_a_busy_topic_replaces_only_the_idlest() {
-        let mut history = History::default();
+        let mut time_series = TimeSeries::default();
         let busy = TopicId(9_999);
         for second in (0..2 * SLOTS * 10).step_by(5) {
             let mut report = report(second, second);
@@ -443,18 +443,18 @@ mod tests {
             let rates = |bytes_in| Traffic { bytes_in, ..Traffic::default() };
             report.topic_rates = equal.map(|id| (TopicId(id as _), rates(10))).collect();
             report.topic_rates.extend((second > 7_000).then_some((busy, rates(1_000))));
-            add(&mut history, &report);
+            add(&mut time_series, &report);
         }
-        let ranked: Vec<_> = history.topics().ranked().collect();
+        let ranked: Vec<_> = time_series.topics().ranked().collect();
         assert_eq!((ranked.len(), *ranked[0].0), (SERIES_MAX, busy));
         assert!(ranked[1..].iter().all(|(_, series)| series.iter().count() == SLOTS as usize));
-        assert_eq!(history.cluster().iter().count(), SLOTS as usize);
+        assert_eq!(time_series.cluster().iter().count(), SLOTS as usize);
     }
 
     #[test]
     fn clock_that_is_set_back_starts_a_new_history() {
-        let mut history = History::default();
-        (100..130).chain(0..=10).for_each(|second| add(&mut history, &report(second, second)));
-        assert_eq!(history.cluster().iter().count(), 1);
+        let mut time_series = TimeSeries::default();
+        (100..130).chain(0..=10).for_each(|second| add(&mut time_series, &report(second, second)));
+        assert_eq!(time_series.cluster().iter().count(), 1);
     }
 }

@@ -4,13 +4,13 @@
 //! same epoch at an LSN, they are equal up to there. An epoch list is a step function, given as pairs of an epoch and
 //! the LSN of its first entry. Kafka's leader epoch cache serves the same purpose.
 
-use corelog_base::lane_log::History;
+use corelog_base::lane_log::EpochList;
 use corelog_protocol::ids::{Epoch, Lsn};
 
 /// Returns the epoch of the entry at this LSN, or `None` if the LSN is below the start of the epoch list.
-pub fn epoch_at(history: &History, lsn: Lsn) -> Option<Epoch> {
-    let after = history.partition_point(|(_, first)| *first <= lsn);
-    after.checked_sub(1).and_then(|at| history.get(at)).map(|(epoch, _)| *epoch)
+pub fn epoch_at(epoch_list: &EpochList, lsn: Lsn) -> Option<Epoch> {
+    let after = epoch_list.partition_point(|(_, first)| *first <= lsn);
+    after.checked_sub(1).and_then(|at| epoch_list.get(at)).map(|(epoch, _)| *epoch)
 }
 
 /// Returns the LSN below which the log `ours`, which ends at `end`, equals `theirs`. The last epoch of `theirs` is
@@ -18,7 +18,7 @@ pub fn epoch_at(history: &History, lsn: Lsn) -> Option<Epoch> {
 ///
 /// Retention shortens epoch lists. Entries below the start of either list count as equal only if the logs share a later
 /// entry. Otherwise the result is 0, because those entries may be an uncommitted tail of any length.
-pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
+pub fn common_end(ours: &EpochList, end: Lsn, theirs: &EpochList) -> Lsn {
     let Some(their_start) = theirs.first().map(|(_, first)| *first) else { return Lsn(0) };
     let Some(our_start) = ours.first().map(|(_, first)| *first) else { return Lsn(0) };
     let mut at = our_start.max(their_start);
@@ -31,9 +31,9 @@ pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
             return at;
         }
         // The epochs stay the same until the next step in either list.
-        let next = |history: &History| {
-            let after = history.partition_point(|(_, first)| *first <= at);
-            history.get(after).map_or(Lsn(u64::MAX), |(_, first)| *first)
+        let next = |epoch_list: &EpochList| {
+            let after = epoch_list.partition_point(|(_, first)| *first <= at);
+            epoch_list.get(after).map_or(Lsn(u64::MAX), |(_, first)| *first)
         };
         at = next(ours).min(next(theirs)).min(end);
     }
@@ -44,12 +44,12 @@ pub fn common_end(ours: &History, end: Lsn, theirs: &History) -> Lsn {
 mod tests {
     use super::*;
 
-    fn history(steps: &[(u64, u64)]) -> Vec<(Epoch, Lsn)> {
+    fn epoch_list(steps: &[(u64, u64)]) -> Vec<(Epoch, Lsn)> {
         steps.iter().map(|&(epoch, first)| (Epoch(epoch), Lsn(first))).collect()
     }
 
     fn common(ours: &[(u64, u64)], end: u64, theirs: &[(u64, u64)]) -> u64 {
-        common_end(&history(ours), Lsn(end), &history(theirs)).0
+        common_end(&epoch_list(ours), Lsn(end), &epoch_list(theirs)).0
     }
 
     #[test]
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_below_a_shortened_history_count_only_if_a_later_entry_is_shared() {
+    fn entries_below_a_shortened_epoch_list_count_only_if_a_later_entry_is_shared() {
         let theirs = [(4, 33), (5, 39)];
         assert_eq!(common(&[(2, 18), (4, 33)], 34, &theirs), 34);
         assert_eq!(common(&[(2, 18)], 33, &theirs), 0, "no entry can be compared");
