@@ -47,12 +47,12 @@ impl Reads {
             false => self.admit(cx, segment)?,
         };
         let requester = cx.common.requester.clone();
-        self.start_walk(cx, id, requester, segment, target, piece_bytes);
+        self.start_scan(cx, id, requester, segment, target, piece_bytes);
         Some(id)
     }
 
     /// Like [`Self::start`], for a read that has already been admitted.
-    pub(super) fn start_walk(
+    pub(super) fn start_scan(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         id: ReadId,

@@ -8,10 +8,10 @@
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::gather::Gathered;
+use super::batched_read::BatchedReadResult;
 use super::place::{ReadableSegment, locate_want};
 use super::plan::{Limits, Stop, TOGETHER_BYTES, Want};
-use super::shelf::{Shelf, Stock};
+use super::read_ahead::{ReadAheadCache, Stock};
 use super::{ReadContext, is_only_on_disk};
 use crate::step::{LoadId, Requester};
 use crate::store::segments::Segments;
@@ -65,7 +65,7 @@ struct Running {
     is_outdated: bool,
 }
 
-pub struct NextGather {
+pub struct NextBatchedRead {
     pub segment: ReadableSegment,
     pub wants: Vec<Want>,
     pub limits: Limits,
@@ -81,17 +81,17 @@ impl PartitionProgress {
     fn advance(
         &mut self,
         cx: &ReadContext<'_, '_>,
-        shelf: &mut Shelf,
+        read_ahead: &mut ReadAheadCache,
     ) -> Option<(ReadableSegment, Want)> {
-        let Stock { end, bytes } = shelf.stock(self.partition, self.stock.end);
+        let Stock { end, bytes } = read_ahead.stock(self.partition, self.stock.end);
         self.stock = Stock { end, bytes: self.stock.bytes + bytes };
 
         let partition = cx.partitions.get(self.partition)?;
-        if !is_only_on_disk(partition, end) || shelf.has_miss(self.partition, end) {
+        if !is_only_on_disk(partition, end) || read_ahead.has_miss(self.partition, end) {
             return None;
         }
         let Ok((segment, mut want)) = locate_want(cx, partition, end, 0) else {
-            shelf.add_miss(self.partition, end);
+            read_ahead.add_miss(self.partition, end);
             return None;
         };
 
@@ -110,12 +110,12 @@ impl Load {
     /// `partitions` must be in the order in which the consumer needs them.
     pub fn new(
         cx: &ReadContext<'_, '_>,
-        shelf: &mut Shelf,
+        read_ahead: &mut ReadAheadCache,
         id: LoadId,
         mut partitions: Vec<PartitionProgress>,
         bytes: usize,
     ) -> Self {
-        partitions.retain_mut(|progress| progress.advance(cx, shelf).is_some());
+        partitions.retain_mut(|progress| progress.advance(cx, read_ahead).is_some());
         let first_sequence = first_sequence(cx.segments, &partitions);
         partitions.sort_by_key(|progress| progress.partition);
         partitions.dedup_by_key(|progress| progress.partition);
@@ -180,16 +180,16 @@ impl Load {
     }
 
     /// Returns a batched read of at most `bytes_max`, which the caller must start, or `None` if the load is complete.
-    pub fn next_gather(
+    pub fn next_batched_read(
         &mut self,
         cx: &ReadContext<'_, '_>,
-        shelf: &mut Shelf,
+        read_ahead: &mut ReadAheadCache,
         bytes_max: usize,
-    ) -> Option<NextGather> {
+    ) -> Option<NextBatchedRead> {
         if self.is_complete() {
             return None;
         }
-        let (segment, mut wants) = self.next_wants(cx, shelf)?;
+        let (segment, mut wants) = self.next_wants(cx, read_ahead)?;
 
         let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
         let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
@@ -214,14 +214,14 @@ impl Load {
         let barrier =
             self.barrier.map_or(0, |barrier| barrier.position_in(cx.segments, segment.sequence));
         let limits = Limits { bytes_max: bytes_max as u32, keeps_together, barrier };
-        Some(NextGather { segment, wants, limits })
+        Some(NextBatchedRead { segment, wants, limits })
     }
 
     /// Returns the next segment, and the requested range for each partition in it.
     fn next_wants(
         &mut self,
         cx: &ReadContext<'_, '_>,
-        shelf: &mut Shelf,
+        read_ahead: &mut ReadAheadCache,
     ) -> Option<(ReadableSegment, Vec<Want>)> {
         // The loop repeats only if the cleaner or another load has moved all partitions out of that segment.
         loop {
@@ -237,7 +237,7 @@ impl Load {
                 if progress.sequence != sequence {
                     return true;
                 }
-                let Some((segment, want)) = progress.advance(cx, shelf) else { return false };
+                let Some((segment, want)) = progress.advance(cx, read_ahead) else { return false };
                 if segment.sequence == sequence {
                     found_segment = Some(segment);
                     wants.push(want);
@@ -252,17 +252,17 @@ impl Load {
 
     /// Stores the batched read's results in the read-ahead cache. Returns whether the load's readers should check the
     /// cache now.
-    pub fn on_gathered(
+    pub fn on_batched_read(
         &mut self,
         cx: &ReadContext<'_, '_>,
-        shelf: &mut Shelf,
-        gathered: Gathered,
+        read_ahead: &mut ReadAheadCache,
+        read_result: BatchedReadResult,
     ) -> bool {
         let Running { sequence, bytes_max, is_outdated } =
             self.running.take().expect("a load has one gather at a time");
-        let Gathered { found, output, stop, order_count } = gathered;
+        let BatchedReadResult { found, output, stop, order_count } = read_result;
         let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
-        shelf.put(cx.io.now.monotonic, sequence, found, output);
+        read_ahead.put(cx.io.now.monotonic, sequence, found, output);
 
         // A full batched read counts as at least its limit, which also bounds a load's work on sparse partitions.
         let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
@@ -282,7 +282,7 @@ impl Load {
             if progress.sequence != sequence {
                 return true;
             }
-            let has_more = progress.advance(cx, shelf).is_some();
+            let has_more = progress.advance(cx, read_ahead).is_some();
             has_more && !(is_segment_done && progress.sequence == sequence)
         });
 

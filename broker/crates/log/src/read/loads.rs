@@ -6,20 +6,20 @@
 
 use corelog_base::io::time::Monotonic;
 
-use super::gather::{Gather, Gathered, Receiver};
-use super::load::{Load, NextGather, PartitionProgress};
-use super::shelf::{Shelf, Stock};
+use super::batched_read::{BatchedRead, BatchedReadResult, Receiver};
+use super::load::{Load, NextBatchedRead, PartitionProgress};
+use super::read_ahead::{ReadAheadCache, Stock};
 use super::{ColdFetch, ColdPartition, ReadContext, Reads};
 use crate::step::{ColdSource, LoadId, LogEvent};
 
 /// Size of one batched read. It is planned in one step, which takes about a time slice for 1 KB batches.
-const GATHER_BYTES_MAX: usize = 2 << 20;
+const BATCHED_READ_BYTES_MAX: usize = 2 << 20;
 /// Two consecutive loads may both need the 64 KiB at their boundary, so smaller refills would waste reads.
 const REFILL_BYTES_MIN: usize = 512 << 10;
 /// Small fetches are read ahead eight at a time, within these bounds. A single one would not keep the disk busy.
 const AHEAD_FETCHES: usize = 8;
 const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
-const AHEAD_BYTES_MAX: usize = 2 * GATHER_BYTES_MAX;
+const AHEAD_BYTES_MAX: usize = 2 * BATCHED_READ_BYTES_MAX;
 /// Limits on a log's total and running loads. Each new load is compared with every existing one.
 const LOADS_MAX: usize = 128;
 const RUNNING_MAX: usize = 16;
@@ -36,10 +36,10 @@ struct Supply {
 }
 
 impl Supply {
-    fn after(fetch: &ColdFetch<'_>, shelf: &mut Shelf, now: Monotonic) -> Self {
+    fn after(fetch: &ColdFetch<'_>, read_ahead: &mut ReadAheadCache, now: Monotonic) -> Self {
         let mut supply = Self { partitions: Vec::new(), stock_bytes: 0, limit_bytes: 0 };
         for cold in fetch.partitions {
-            let Some(stock) = shelf.on_fetched(now, cold) else { continue };
+            let Some(stock) = read_ahead.on_fetched(now, cold) else { continue };
             supply.partitions.push((*cold, stock));
             supply.stock_bytes += stock.bytes;
             supply.limit_bytes += cold.bytes_max as usize;
@@ -55,7 +55,7 @@ impl Supply {
         if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
             return 0;
         }
-        fetch.bytes_max.min(GATHER_BYTES_MAX).min(self.limit_bytes).min(fetch.room)
+        fetch.bytes_max.min(BATCHED_READ_BYTES_MAX).min(self.limit_bytes).min(fetch.room)
     }
 
     /// Size of one fetch by this consumer.
@@ -70,7 +70,7 @@ impl Supply {
     }
 
     /// Bytes to load for the next fetches.
-    fn ahead_bytes(&self, fetch: &ColdFetch<'_>, shelf: &Shelf) -> usize {
+    fn ahead_bytes(&self, fetch: &ColdFetch<'_>, read_ahead: &ReadAheadCache) -> usize {
         let target_bytes = self.target_bytes(fetch);
         let bytes = target_bytes.saturating_sub(self.stock_bytes).min(fetch.ahead_room);
 
@@ -78,7 +78,7 @@ impl Supply {
         let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
         // Read ahead only for a sequential consumer: either it is known to be one (`is_sequential`), or the read-ahead
         // cache has or had the batch just before one of its offsets.
-        let continues = |cold: &ColdPartition| shelf.leads_to(cold.partition, cold.offset);
+        let continues = |cold: &ColdPartition| read_ahead.leads_to(cold.partition, cold.offset);
         let is_due = is_low
             && bytes >= REFILL_BYTES_MIN
             && (fetch.is_sequential || fetch.partitions.iter().any(continues));
@@ -102,8 +102,8 @@ impl Supply {
 impl Reads {
     /// See [`crate::Log::load`].
     pub fn load(&mut self, cx: &mut ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Option<LoadId> {
-        let supply = Supply::after(fetch, &mut self.shelf, cx.io.now.monotonic);
-        let ahead_bytes = supply.ahead_bytes(fetch, &self.shelf);
+        let supply = Supply::after(fetch, &mut self.read_ahead, cx.io.now.monotonic);
+        let ahead_bytes = supply.ahead_bytes(fetch, &self.read_ahead);
         let bytes = supply.needed_bytes(fetch).max(ahead_bytes);
         if bytes == 0 {
             return None;
@@ -112,7 +112,8 @@ impl Reads {
         self.issued += 1;
         let mut id = LoadId { source: ColdSource::Disk, number: self.issued };
         let target_bytes = if ahead_bytes > 0 { supply.target_bytes(fetch) } else { 0 };
-        let load = Load::new(cx, &mut self.shelf, id, supply.into_progress(target_bytes), bytes);
+        let load =
+            Load::new(cx, &mut self.read_ahead, id, supply.into_progress(target_bytes), bytes);
 
         // A consumer may have merged several fetches into this one. One of their loads then continues on behalf of all.
         let mut earlier: Vec<_> =
@@ -139,11 +140,12 @@ impl Reads {
     /// reads in flight.
     pub(super) fn run_loads(&mut self, cx: &mut ReadContext<'_, '_>) {
         let read_bytes_max = cx.common.config.read_bytes_max;
-        let bytes_max = (read_bytes_max / 4).clamp(1, GATHER_BYTES_MAX);
+        let bytes_max = (read_bytes_max / 4).clamp(1, BATCHED_READ_BYTES_MAX);
 
         while let Some(at) = self.loads.iter().position(|load| !load.is_running()) {
-            let running = self.gathers.iter().filter(|gather| gather.is_of_load());
-            let reserved_bytes: usize = running.clone().map(Gather::reserved_bytes).sum();
+            let running =
+                self.batched_reads.iter().filter(|batched_read| batched_read.is_of_load());
+            let reserved_bytes: usize = running.clone().map(BatchedRead::reserved_bytes).sum();
             if running.count() >= RUNNING_MAX || reserved_bytes > read_bytes_max / 2 {
                 return;
             }
@@ -151,34 +153,34 @@ impl Reads {
             // A load also stops at a segment that is being replaced. Its fetch then waits for the replacement with its
             // own read.
             let id = self.loads[at].id();
-            let next = self.loads[at].next_gather(cx, &mut self.shelf, bytes_max);
+            let next = self.loads[at].next_batched_read(cx, &mut self.read_ahead, bytes_max);
             let next = next.filter(|next| !cx.is_closing && !self.is_held_back(cx, next.segment));
-            let Some(NextGather { segment, wants, limits }) = next else {
+            let Some(NextBatchedRead { segment, wants, limits }) = next else {
                 self.loads.remove(at);
                 cx.common.events.push_back(LogEvent::Loaded(id));
                 continue;
             };
 
-            self.shelf.drop_fetched(cx.io.memory, FETCHED_BYTES_MAX.min(read_bytes_max / 2));
+            self.read_ahead.drop_fetched(cx.io.memory, FETCHED_BYTES_MAX.min(read_bytes_max / 2));
             let read = self.issue_id(cx);
             let requester = self.loads[at].requester().clone();
-            self.start_gather(
+            self.start_batched_read(
                 cx,
-                Gather::new(read, segment, wants, limits, Receiver::Load(id), requester),
+                BatchedRead::new(read, segment, wants, limits, Receiver::Load(id), requester),
             );
         }
     }
 
     /// Called when a load's batched read has finished. The load is queued to run again.
-    pub(super) fn on_gathered(
+    pub(super) fn on_batched_read(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         id: LoadId,
-        gathered: Gathered,
+        read_result: BatchedReadResult,
     ) {
         let at = self.loads.iter().position(|load| load.id() == id);
         let mut load = self.loads.remove(at.expect("a load ends only between its gathers"));
-        if load.on_gathered(cx, &mut self.shelf, gathered) || load.is_complete() {
+        if load.on_batched_read(cx, &mut self.read_ahead, read_result) || load.is_complete() {
             cx.common.events.push_back(LogEvent::Loaded(id));
         }
         if !load.is_complete() {

@@ -4,10 +4,10 @@
 //!
 //! A disk read stays within one segment, and takes one of two paths:
 //!
-//! - A batched read ([`gather`]) reads partitions' batches, touching only the blocks that the index points to. It gets
+//! - A batched read ([`batched_read`]) reads partitions' batches, touching only the blocks that the index points to. It gets
 //!   the index entries from the [`page_cache`], makes a [`plan`], and passes the blocks through the batch filter
-//!   ([`sieve`]). For fetches, a [`load`] issues batched reads over many partitions, and stores the batches in the
-//!   read-ahead cache ([`shelf`]).
+//!   ([`filter`]). For fetches, a [`load`] issues batched reads over many partitions, and stores the batches in the
+//!   read-ahead cache ([`read_ahead`]).
 //! - A scan ([`job`]) moves a [`cursor`] over all entries from a given position on. It serves followers, repairs, the
 //!   scrub and lookups by time. It also takes over whenever a batched read finds no batch, and only a scan reports
 //!   damage.
@@ -15,13 +15,14 @@
 //! A queue also reads single records, each as an [`extent`]: a byte range in a segment. This is unrelated to the
 //! extents of a pack in `bucket`.
 
+mod batched_read;
 mod bucket;
 mod cached;
 mod cold;
 mod cursor;
 mod entries;
 mod extent;
-mod gather;
+mod filter;
 mod job;
 mod large;
 mod load;
@@ -30,13 +31,13 @@ mod page_cache;
 mod partition;
 mod place;
 mod plan;
+mod read_ahead;
 mod seek;
-mod shelf;
-mod sieve;
 mod timestamps;
 
 use std::ops::RangeInclusive;
 
+use batched_read::{BatchedRead, Receiver};
 pub use bucket::{BucketReads, ReadFailure};
 pub use cold::{ColdFetch, ColdPartition, is_only_on_disk};
 use corelog_base::io::memory::{Memory, Piece};
@@ -48,13 +49,12 @@ use cursor::{Bookmark, FilePart, SegmentCursor};
 use entries::EntrySelection;
 pub use entries::Scope;
 use extent::BatchPosition;
-use gather::{Gather, Receiver};
 use load::Load;
 use page_cache::PageCache;
 use partition::PartitionSelection;
 use place::{ReadableSegment, locate_time, locate_want, segment_with};
 use plan::Limits;
-use shelf::Shelf;
+use read_ahead::ReadAheadCache;
 pub use timestamps::TimestampFilter;
 
 use crate::format::footer::IndexPoint;
@@ -152,7 +152,7 @@ pub struct ReadContext<'a, 'i> {
 #[derive(Debug, Default)]
 pub struct Reads {
     jobs: Vec<Job>,
-    gathers: Vec<Gather>,
+    batched_reads: Vec<BatchedRead>,
     issued: u64,
     /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of them
     /// finishes.
@@ -164,7 +164,7 @@ pub struct Reads {
     pages: PageCache,
     /// In scheduling order.
     loads: Vec<Load>,
-    shelf: Shelf,
+    read_ahead: ReadAheadCache,
     /// The batches that the latest batched read delivered to a reader, sorted by offset.
     latest_positions: Vec<BatchPosition>,
 }
@@ -172,21 +172,22 @@ pub struct Reads {
 impl Reads {
     pub fn is_reading(&self, sequence: u64) -> bool {
         self.jobs.iter().any(|job| job.segment.sequence == sequence)
-            || self.gathers.iter().any(|gather| gather.sequence() == sequence)
+            || self.batched_reads.iter().any(|batched_read| batched_read.sequence() == sequence)
     }
 
     /// Number of reads in flight. Loads have their own limits, so consumers never keep a follower or the cleaner
     /// waiting.
     fn count(&self) -> usize {
-        self.jobs.len() + self.gathers.iter().filter(|gather| !gather.is_of_load()).count()
+        self.jobs.len()
+            + self.batched_reads.iter().filter(|batched_read| !batched_read.is_of_load()).count()
     }
 
-    pub fn shelf(&self) -> &Shelf {
-        &self.shelf
+    pub fn read_ahead(&self) -> &ReadAheadCache {
+        &self.read_ahead
     }
 
-    pub fn shelf_mut(&mut self) -> &mut Shelf {
-        &mut self.shelf
+    pub fn read_ahead_mut(&mut self) -> &mut ReadAheadCache {
+        &mut self.read_ahead
     }
 
     /// Returns the id for a new read of this segment, or `None` if the read must wait for other reads to finish.
@@ -196,9 +197,10 @@ impl Reads {
 
     fn has_room(&mut self, cx: &ReadContext<'_, '_>, segment: ReadableSegment) -> bool {
         let config = &cx.common.config;
-        let of_walks =
+        let of_scans =
             self.jobs.iter().filter(|job| job.needs_index).map(|job| job.part.bytes as usize);
-        let page_bytes: usize = self.gathers.iter().map(Gather::page_bytes).chain(of_walks).sum();
+        let page_bytes: usize =
+            self.batched_reads.iter().map(BatchedRead::page_bytes).chain(of_scans).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
         // New reads are held back while a segment is waiting to be replaced, because that requires all its reads to
         // finish.
@@ -232,14 +234,14 @@ impl Reads {
     /// Drops the fetched batches and the index pages that have expired at `now`.
     #[inline]
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
-        self.shelf.expire(memory, now);
+        self.read_ahead.expire(memory, now);
         // A slow consumer needs the pages again when it comes back for its batches.
-        self.pages.expire(memory, now, |sequence| self.shelf.has_unread_of(sequence));
+        self.pages.expire(memory, now, |sequence| self.read_ahead.has_unread_of(sequence));
     }
 
     /// Drops all batches and index pages when the log stops.
     pub fn clear(&mut self, memory: &mut dyn Memory) {
-        self.shelf.forget_segments(memory, 0..=u64::MAX);
+        self.read_ahead.forget_segments(memory, 0..=u64::MAX);
         self.expire(memory, Monotonic::NEVER);
     }
 
@@ -254,7 +256,7 @@ impl Reads {
     /// Forgets everything cached from this segment, because it was removed from the log or a repair may have moved its
     /// entries.
     pub fn forget_places(&mut self, memory: &mut dyn Memory, sequence: u64) {
-        self.shelf.forget_segments(memory, sequence..=sequence);
+        self.read_ahead.forget_segments(memory, sequence..=sequence);
         self.pages.remove_pages(memory, sequence, 0..usize::MAX);
         self.lane_read_ends.retain(|end| end.sequence != sequence);
     }
@@ -262,8 +264,8 @@ impl Reads {
     pub fn memory_bytes(&self) -> usize {
         let job_bytes = |job: &Job| job.slot_bytes as usize + job.cursor.held_bytes();
         self.jobs.iter().map(job_bytes).sum::<usize>()
-            + self.gathers.iter().map(Gather::reserved_bytes).sum::<usize>()
-            + self.shelf.memory_bytes()
+            + self.batched_reads.iter().map(BatchedRead::reserved_bytes).sum::<usize>()
+            + self.read_ahead.memory_bytes()
             + self.pages.memory_bytes()
     }
 
@@ -272,8 +274,8 @@ impl Reads {
         if let Some(job) = self.jobs.iter_mut().find(|job| job.id == read) {
             job.is_canceled = true;
         }
-        for gather in &mut self.gathers {
-            gather.cancel_if(read);
+        for batched_read in &mut self.batched_reads {
+            batched_read.cancel_if(read);
         }
     }
 
@@ -326,9 +328,9 @@ impl Reads {
             Ok((segment, want)) => {
                 let Some(id) = self.admit(cx, segment) else { return Read::Busy };
                 let (limits, requester) = (Limits::of(bytes_max), cx.common.requester.clone());
-                let gather =
-                    Gather::new(id, segment, vec![want], limits, Receiver::Reader, requester);
-                self.start_gather(cx, gather);
+                let batched_read =
+                    BatchedRead::new(id, segment, vec![want], limits, Receiver::Reader, requester);
+                self.start_batched_read(cx, batched_read);
                 Read::Waiting(id)
             }
             Err(lost) => {

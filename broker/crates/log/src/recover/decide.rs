@@ -13,7 +13,7 @@
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-use super::walk::WalkedCommit;
+use super::scan::ScannedCommit;
 
 /// The limits that a segment's header declares.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct HeaderBounds {
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     pub segment: usize,
-    pub commit: WalkedCommit,
+    pub commit: ScannedCommit,
 }
 
 /// A surviving write group, with its entries up to `end_lsn` (exclusive).
@@ -245,7 +245,7 @@ mod tests {
     fn commit(segment: usize, lsns: std::ops::Range<u64>, durable_end: u64) -> Found {
         Found {
             segment,
-            commit: WalkedCommit {
+            commit: ScannedCommit {
                 position: 8192 + lsns.start * 4096,
                 number: 0,
                 end_position: 8192 + lsns.end * 4096,

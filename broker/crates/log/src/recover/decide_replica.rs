@@ -11,7 +11,7 @@ use corelog_protocol::ids::Lsn;
 use super::decide::{
     Accepted, Found, HeaderBounds, MissingEntries, RecoveryDecision, durable_end, flushed_ends,
 };
-use super::walk::WalkedCommit;
+use super::scan::ScannedCommit;
 use crate::format::COMMITS_START;
 
 /// The end of the unreadable entries is unknown.
@@ -71,7 +71,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Skips, truncates or accepts the next write group.
-    fn on_commit(&mut self, segment: usize, commit: &WalkedCommit) {
+    fn on_commit(&mut self, segment: usize, commit: &ScannedCommit) {
         let limit = self.limits[segment];
         let is_at_limit = commit.first_lsn == limit;
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
@@ -128,7 +128,7 @@ impl<'a> Scan<'a> {
     fn truncate_if_behind_gap(
         &mut self,
         segment: usize,
-        commit: &WalkedCommit,
+        commit: &ScannedCommit,
         end_lsn: Lsn,
     ) -> bool {
         // A write group does not continue the log if LSNs are missing before it, or if its epoch decreases (0 means
@@ -156,7 +156,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Truncates a damaged write group. Returns the end of the entries that are kept.
-    fn truncate_at_damage(&mut self, segment: usize, commit: &WalkedCommit, end_lsn: Lsn) -> Lsn {
+    fn truncate_at_damage(&mut self, segment: usize, commit: &ScannedCommit, end_lsn: Lsn) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
         // The write group is torn unless a header proves that it was durable. If it is torn, even its intact entries do
         // not count.
@@ -171,7 +171,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Accepts the write group's entries below `kept_end`.
-    fn accept(&mut self, segment: usize, commit: &WalkedCommit, kept_end: Lsn) {
+    fn accept(&mut self, segment: usize, commit: &ScannedCommit, kept_end: Lsn) {
         if has_valid_checkpoint(commit) {
             self.decision.checkpoint = Some(segment);
         }
@@ -221,7 +221,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-fn has_valid_checkpoint(commit: &WalkedCommit) -> bool {
+fn has_valid_checkpoint(commit: &ScannedCommit) -> bool {
     commit.has_checkpoint && commit.is_whole()
 }
 

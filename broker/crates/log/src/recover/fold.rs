@@ -16,7 +16,7 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::decide::{Accepted, RecoveryDecision};
-use super::walk::Item;
+use super::scan::Item;
 use crate::format::checkpoint::PartitionImage;
 use crate::format::footer::SegmentIndex;
 use crate::format::producers::KnownBatch;
@@ -179,14 +179,14 @@ impl LogReplay {
     }
 
     /// Starts scanning the segment, which delivers all intact entries.
-    pub fn begin_walk(&mut self) {
+    pub fn begin_scan(&mut self) {
         self.segment.next = self.segment.first_lsn();
         self.segment.has_checkpoint = false;
     }
 
     /// Finishes scanning the segment. `is_base` means that the log relies on this segment's checkpoint. A checkpoint
     /// takes no LSN, so its loss leaves no gap in the LSNs.
-    pub fn end_walk(&mut self, is_base: bool) {
+    pub fn end_scan(&mut self, is_base: bool) {
         // Entries were missed if the needed checkpoint was unreadable, or if the scan stopped short of the segment's
         // end.
         self.has_missed |= is_base && !self.segment.has_checkpoint;

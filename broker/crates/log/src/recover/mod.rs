@@ -26,8 +26,8 @@ mod loss;
 mod open;
 mod piece;
 mod replay;
+pub mod scan;
 mod survey;
-pub mod walk;
 
 use std::rc::Rc;
 
@@ -38,7 +38,7 @@ use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
 use decide::{Found, HeaderBounds, RecoveryDecision};
 use fold::LogReplay;
-use walk::{Item, Walker};
+use scan::{Item, SegmentScanner};
 
 use crate::format::footer::{SegmentIndex, Trailer};
 use crate::format::manifest::Manifest;
@@ -67,7 +67,7 @@ enum Step {
     Header(usize),
     Trailer(usize),
     Image(usize),
-    Walk(usize),
+    Scan(usize),
     Replay(usize),
     Flush(usize),
     /// Renames the last file in `unusable`. The next step closes it.
@@ -106,8 +106,8 @@ impl FoundSegment {
     }
 
     /// If `collect` is set, the scan delivers the entry bodies.
-    fn walker(&self, config: &LogConfig, collect: bool) -> Walker {
-        Walker::new(config.lane, self.nonce(), self.file_bytes, self.expected, collect)
+    fn scanner(&self, config: &LogConfig, collect: bool) -> SegmentScanner {
+        SegmentScanner::new(config.lane, self.nonce(), self.file_bytes, self.expected, collect)
     }
 
     /// The segment without any entries, used to build the index of the surviving ones.
@@ -164,7 +164,7 @@ pub struct Recovery {
     reader: PartReader,
     /// The segment and position of each block that the device cannot read. These blocks are treated as zeros.
     bad_blocks: Vec<(usize, u64)>,
-    walker: Option<Walker>,
+    scanner: Option<SegmentScanner>,
     survey: Survey,
     decision: RecoveryDecision,
     replay: LogReplay,
@@ -223,7 +223,7 @@ impl Recovery {
             lost_file: None,
             reader: PartReader::default(),
             bad_blocks: Vec::new(),
-            walker: None,
+            scanner: None,
             survey: Survey::default(),
             decision: RecoveryDecision::default(),
             replay: LogReplay::new(config),
@@ -276,7 +276,7 @@ impl Recovery {
                     file: segment.file,
                     place: name::segment(directory, lane, segment.sequence),
                 },
-                None => return self.begin_walks(cx),
+                None => return self.begin_scans(cx),
             },
             Step::Header(at) => {
                 let bytes = self.segments[at].file_bytes.min(COMMITS_START);
@@ -293,11 +293,11 @@ impl Recovery {
                 let bytes = blocks(trailer.image_bytes);
                 return self.order_read(cx, at, trailer.image_position, bytes);
             }
-            Step::Walk(at) | Step::Replay(at) => {
-                let wanted = self.walker.as_ref().and_then(Walker::wants);
+            Step::Scan(at) | Step::Replay(at) => {
+                let wanted = self.scanner.as_ref().and_then(SegmentScanner::wants);
                 let position = match (wanted, step) {
                     (Some(position), _) => position,
-                    (None, Step::Walk(_)) => return self.on_surveyed(cx, at),
+                    (None, Step::Scan(_)) => return self.on_surveyed(cx, at),
                     (None, _) => return self.on_replayed(cx, at),
                 };
                 let end = self.segments[at].file_bytes / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
@@ -305,8 +305,8 @@ impl Recovery {
             }
             Step::Flush(at) => {
                 // Segments with a footer were durable before it was written.
-                let mut walked = self.segments.iter().skip(at).zip(at..);
-                match walked.find(|(segment, _)| segment.index.is_none()) {
+                let mut scanned = self.segments.iter().skip(at).zip(at..);
+                match scanned.find(|(segment, _)| segment.index.is_none()) {
                     Some((segment, at)) => {
                         self.step = Step::Flush(at);
                         DiskOrder::Flush { file: segment.file }
@@ -346,7 +346,7 @@ impl Recovery {
         let has_failed = matches!(done, DiskDone::Failed(_));
         // For these three steps, `has_part` retries a failed read, eventually block by block. The step continues only
         // once all its bytes are in memory.
-        if let Step::Header(at) | Step::Walk(at) | Step::Replay(at) = self.step
+        if let Step::Header(at) | Step::Scan(at) | Step::Replay(at) = self.step
             && !self.has_part(cx, at, has_failed)?
         {
             return Ok(());
@@ -375,7 +375,7 @@ impl Recovery {
             Step::Trailer(at) | Step::Image(at) if has_failed => self.retry_footer(cx, at),
             Step::Trailer(at) => self.on_trailer(cx, at),
             Step::Image(at) => self.on_image(cx, at),
-            Step::Walk(at) | Step::Replay(at) => self.on_part(cx, at),
+            Step::Scan(at) | Step::Replay(at) => self.on_part(cx, at),
             Step::Flush(at) if !has_failed => self.order_step(cx, Step::Flush(at + 1)),
             Step::RenameUnusable if !has_failed => self.order_step(cx, Step::CloseUnusable),
             Step::CloseUnusable => self.order_step(cx, Step::RenameUnusable),
@@ -390,10 +390,10 @@ impl Recovery {
     fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let position = self.reader.position();
         let part = self.reader.part(cx.io.memory);
-        let Some(walker) = &mut self.walker else { unreachable!("a segment is being walked") };
-        if let Step::Walk(_) = self.step {
+        let Some(scanner) = &mut self.scanner else { unreachable!("a segment is being walked") };
+        if let Step::Scan(_) = self.step {
             let commits = &mut self.survey.commits;
-            walker.feed(position, part, &mut |item| {
+            scanner.feed(position, part, &mut |item| {
                 if let Item::End(commit) = item {
                     commits.push(Found { segment: at, commit });
                 }
@@ -401,7 +401,7 @@ impl Recovery {
         } else {
             let replay = &mut self.replay;
             let partitions = &mut *cx.partitions;
-            walker.feed(position, part, &mut |item| replay.on_item(partitions, &item));
+            scanner.feed(position, part, &mut |item| replay.on_item(partitions, &item));
             self.deliver_replays(cx);
         }
         self.order_step(cx, self.step);

@@ -17,7 +17,7 @@ impl Recovery {
         for at in from..self.segments.len() {
             let segment = &self.segments[at];
             self.replay.begin(&self.decision, at, segment.empty());
-            let needs_walk = match &segment.index {
+            let needs_scan = match &segment.index {
                 Some(index) => {
                     self.replay.on_index(cx.partitions, index);
                     // A segment with a footer is still scanned in two cases: if it has entries that the shard replays
@@ -28,9 +28,9 @@ impl Recovery {
                 }
                 None => self.replay.has_commits(),
             };
-            if needs_walk {
-                self.replay.begin_walk();
-                self.walker = Some(segment.walker(&cx.common.config, true));
+            if needs_scan {
+                self.replay.begin_scan();
+                self.scanner = Some(segment.scanner(&cx.common.config, true));
                 return self.order_step(cx, Step::Replay(at));
             }
             self.seal(cx, at);
@@ -54,8 +54,8 @@ impl Recovery {
 
     /// Called when the second scan of a segment has reached the end.
     pub(super) fn on_replayed(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
-        self.walker = None;
-        self.replay.end_walk(self.decision.checkpoint == Some(at));
+        self.scanner = None;
+        self.replay.end_scan(self.decision.checkpoint == Some(at));
         self.seal(cx, at);
         self.replay_next(cx, at + 1);
     }

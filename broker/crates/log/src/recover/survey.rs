@@ -5,7 +5,7 @@ use corelog_protocol::ids::Lsn;
 
 use super::decide::{Found, HeaderBounds, RecoveryDecision, decide, void_from};
 use super::decide_replica::decide_replica;
-use super::walk::WalkedCommit;
+use super::scan::ScannedCommit;
 use super::{FoundSegment, Recovery, RecoveryContext, Step, Survey};
 use crate::format::COMMITS_START;
 use crate::format::footer::SegmentIndex;
@@ -14,7 +14,7 @@ use crate::step::LogFailure;
 impl Recovery {
     /// Called once all headers and footers are read. Determines which segments are invalid, and scans those without a
     /// footer.
-    pub(super) fn begin_walks(&mut self, cx: &mut RecoveryContext<'_, '_>) {
+    pub(super) fn begin_scans(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         self.find_missing_files();
 
         // The log starts with the last segment that starts from a snapshot. If this recovery itself starts from a
@@ -48,7 +48,7 @@ impl Recovery {
         let bounds = self.header_bounds();
         self.survey.superseded_from = void_from(&bounds, None);
         self.survey.void_from = void_from(&bounds, resume_at);
-        self.walk_next(cx, 0);
+        self.scan_next(cx, 0);
     }
 
     fn header_bounds(&self) -> Vec<HeaderBounds> {
@@ -60,7 +60,7 @@ impl Recovery {
     }
 
     /// Scans the next segment without a footer. After the last one, decides which entries survive.
-    fn walk_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
+    fn scan_next(&mut self, cx: &mut RecoveryContext<'_, '_>, from: usize) {
         for at in from..self.segments.len() {
             if self.is_behind_lost_file(cx, at) {
                 self.segments[at].index = None;
@@ -81,17 +81,17 @@ impl Recovery {
 
             cx.common.counters.recoveries_scanned_segments += 1;
             self.report.segments_scanned += 1;
-            self.walker = Some(segment.walker(&cx.common.config, false));
-            return self.order_step(cx, Step::Walk(at));
+            self.scanner = Some(segment.scanner(&cx.common.config, false));
+            return self.order_step(cx, Step::Scan(at));
         }
         self.decide(cx);
     }
 
     /// Called when the first scan of a segment has reached the end.
     pub(super) fn on_surveyed(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
-        let walker = self.walker.take();
-        let has_unreadable_tail =
-            walker.is_some_and(|walker| walker.has_unreadable_tail()) || self.is_end_unreadable(at);
+        let scanner = self.scanner.take();
+        let has_unreadable_tail = scanner.is_some_and(|scanner| scanner.has_unreadable_tail())
+            || self.is_end_unreadable(at);
         self.segments[at].has_unreadable_tail = has_unreadable_tail;
 
         // A segment that was never used says nothing about the end of the log.
@@ -103,7 +103,7 @@ impl Recovery {
             survey.has_unreadable_tail =
                 has_unreadable_tail && survey.superseded_from[at] == Lsn(u64::MAX);
         }
-        self.walk_next(cx, at + 1);
+        self.scan_next(cx, at + 1);
     }
 
     /// Decides which entries survive, and starts replaying them.
@@ -151,8 +151,8 @@ impl Recovery {
 }
 
 /// Describes a segment with a footer as a single intact write group.
-fn whole(index: &SegmentIndex) -> WalkedCommit {
-    WalkedCommit {
+fn whole(index: &SegmentIndex) -> ScannedCommit {
+    ScannedCommit {
         position: COMMITS_START,
         number: 0,
         end_position: index.commits_end,

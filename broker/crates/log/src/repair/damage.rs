@@ -212,7 +212,7 @@ impl Damage {
         });
         if let Some(target) = target {
             let mut repair = Box::new(Repair::new(cx.common.config.lane, target));
-            repair.walk_on(cx);
+            repair.scan_on(cx);
             self.keep_repair(cx, tail, repair);
         }
     }

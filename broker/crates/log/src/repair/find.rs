@@ -5,7 +5,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use super::rebuild::{DamagedRange, Rebuild};
 use crate::format::COMMITS_START;
-use crate::recover::walk::WalkedCommit;
+use crate::recover::scan::ScannedCommit;
 
 /// Follows the scan up to the first damaged range.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl DamageFinder {
     }
 
     /// Handles the next write group from the scan.
-    pub fn on_commit(&mut self, commit: &WalkedCommit) {
+    pub fn on_commit(&mut self, commit: &ScannedCommit) {
         if self.is_done() {
             return;
         }
@@ -108,7 +108,7 @@ impl DamageFinder {
     }
 
     /// Records a range without intact write groups. `behind` is the write group that starts where the range ends.
-    fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&WalkedCommit>) {
+    fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&ScannedCommit>) {
         self.found = Some(DamagedRange {
             lane: self.lane,
             nonce: self.nonce,

@@ -15,7 +15,7 @@ use corelog_protocol::ids::{Epoch, Lsn};
 use super::rebuild::{Next, Rebuild};
 use super::{Outcome, Repair, RepairContext, Stage};
 use crate::format::{COMMITS_START, blocks};
-use crate::recover::walk::Item;
+use crate::recover::scan::Item;
 use crate::state::epochs::Epochs;
 use crate::step::{LogEvent, LogFailure, Purpose};
 use crate::store::part_reader::PartStep;
@@ -29,12 +29,12 @@ const TAIL_BYTES: u64 = 1 << 20;
 
 impl Repair {
     /// Continues the scan to the next damaged range.
-    pub fn walk_on(&mut self, cx: &mut RepairContext<'_, '_>) {
-        self.stage = Stage::Walking;
+    pub fn scan_on(&mut self, cx: &mut RepairContext<'_, '_>) {
+        self.stage = Stage::Scanning;
         let end = blocks(self.target.end_position);
-        match self.walker.wants().filter(|_| !self.finder.is_done()) {
+        match self.scanner.wants().filter(|_| !self.finder.is_done()) {
             Some(position) => self.read(cx, position, PIECE_BYTES.min(end - position)),
-            None => self.on_walked(cx),
+            None => self.on_scanned(cx),
         }
     }
 
@@ -49,7 +49,7 @@ impl Repair {
         let has_failed = matches!(done, DiskDone::Failed(_));
         match self.stage {
             _ if self.is_abandoned => self.stage = Stage::Over(Outcome::Abandoned),
-            Stage::Walking | Stage::Reading => self.on_read(cx, has_failed),
+            Stage::Scanning | Stage::Reading => self.on_read(cx, has_failed),
             Stage::Writing | Stage::Flushing if has_failed => {
                 let is_write = self.stage == Stage::Writing;
                 cx.common.fail(if is_write { LogFailure::Write } else { LogFailure::Flush });
@@ -62,7 +62,7 @@ impl Repair {
             }
             Stage::Flushing => {
                 self.counts.rewritten += 1;
-                self.walk_on(cx);
+                self.scan_on(cx);
             }
             Stage::Waiting | Stage::Over(_) => unreachable!("no order is in flight then"),
         }
@@ -84,16 +84,16 @@ impl Repair {
         // The finder detects a write group that is damaged or does not continue the previous one.
         let finder = &mut self.finder;
         let part = self.reader.part(cx.io.memory);
-        self.walker.feed(self.reader.position(), part, &mut |item| {
+        self.scanner.feed(self.reader.position(), part, &mut |item| {
             if let Item::End(commit) = item {
                 finder.on_commit(&commit);
             }
         });
-        self.walk_on(cx);
+        self.scan_on(cx);
     }
 
     /// Handles the end of the scan, whether or not it found a damaged range.
-    fn on_walked(&mut self, cx: &mut RepairContext<'_, '_>) {
+    fn on_scanned(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.finder.on_end();
         let Some(range) = self.finder.take_found() else {
             // All entries are intact. Blocks between them may still be unreadable.
@@ -167,7 +167,7 @@ impl Repair {
                 let file = self.target.file;
                 let position = rebuild.position();
                 self.finder.go_on_behind(rebuild, bytes);
-                self.walker.go_on_at(position + bytes, rebuild.end());
+                self.scanner.go_on_at(position + bytes, rebuild.end());
                 // The disk request now owns the slot.
                 self.new = None;
                 self.new_bytes = 0;

@@ -41,7 +41,7 @@ use find::DamageFinder;
 use rebuild::{Rebuild, Salvaged};
 
 use crate::read::Reads;
-use crate::recover::walk::Walker;
+use crate::recover::scan::SegmentScanner;
 use crate::state::epochs::Epochs;
 use crate::step::{Common, Io, LogEvent};
 use crate::store::part_reader::PartReader;
@@ -76,7 +76,7 @@ pub struct RepairContext<'a, 'i> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     /// Scanning the segment for the first damaged range.
-    Walking,
+    Scanning,
     /// Reading the damaged range.
     Reading,
     /// Waiting for a missing entry from another replica.
@@ -126,7 +126,7 @@ pub struct Repair {
     target: Target,
     stage: Stage,
     finder: DamageFinder,
-    walker: Walker,
+    scanner: SegmentScanner,
     rebuild: Option<Rebuild>,
     /// The entry currently being requested, and its header if that is readable.
     missing_entry: Option<(Lsn, Option<EntryHeader>)>,
@@ -148,9 +148,9 @@ impl Repair {
         let Target { nonce, first, end, end_position, .. } = target;
         Self {
             finder: DamageFinder::new(lane, nonce, first, end, end_position),
-            walker: Walker::new(lane, nonce, end_position, Some(first), false),
+            scanner: SegmentScanner::new(lane, nonce, end_position, Some(first), false),
             target,
-            stage: Stage::Walking,
+            stage: Stage::Scanning,
             rebuild: None,
             missing_entry: None,
             first_missing: None,

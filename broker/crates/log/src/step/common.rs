@@ -37,7 +37,7 @@ pub enum Purpose {
     Manifest,
     Read(ReadId),
     /// A planned read, and the number of the disk request within it.
-    Gather(ReadId, usize),
+    BatchedRead(ReadId, usize),
     Repair,
     /// A request for copying the log to another disk, and the copy's read from the segment with this sequence.
     Copy,

@@ -152,11 +152,14 @@ impl Consumer {
 fn read_no_block_twice(rig: &mut Rig) {
     let mut seen = BTreeSet::new();
     while !rig.orders.is_empty() {
-        let gather = rig.log.counters().reads_cold;
+        let batched_read = rig.log.counters().reads_cold;
         rig.orders.rotate_right(1);
         if let DiskOrder::Read { file, position, len, .. } = rig.complete(|_| true) {
             for block in (position..position + u64::from(len)).step_by(4096) {
-                assert!(seen.insert((gather, file, block)), "the block at {block} is read twice");
+                assert!(
+                    seen.insert((batched_read, file, block)),
+                    "the block at {block} is read twice"
+                );
             }
         }
     }
@@ -397,7 +400,7 @@ fn segment_ends_when_its_index_is_full_and_later_ones_are_sized_for_theirs() {
 }
 
 #[test]
-fn start_after_a_clean_stop_walks_little_and_a_power_cut_during_that_stop_loses_nothing() {
+fn start_after_a_clean_stop_scans_little_and_a_power_cut_during_that_stop_loses_nothing() {
     let config = LogConfig { segment_bytes: 512 << 10, ..config() };
     let mut rig = Rig::started(config.clone(), Disk::new());
     rig.commit_each(P, 0..100, 6_000);

@@ -61,7 +61,7 @@ impl Log {
             Purpose::Recover => self.on_recovery_order_done(io, done),
             Purpose::Manifest => self.on_manifest_order_done(io, &done),
             Purpose::Read(read) => self.on_read_done(io, read, None, &done),
-            Purpose::Gather(read, number) => self.on_read_done(io, read, Some(number), &done),
+            Purpose::BatchedRead(read, number) => self.on_read_done(io, read, Some(number), &done),
             Purpose::Repair => self.on_repair_done(io, &done),
             Purpose::Copy | Purpose::CopyRead(_) => {
                 if let Some(copy) = &mut self.copy {

@@ -135,8 +135,10 @@ impl Log {
     ) -> Option<Read> {
         match source {
             ColdSource::Disk => {
-                let bytes =
-                    self.reads.shelf_mut().serve(io.memory, partition, offset, bytes_max, pieces);
+                let bytes = self
+                    .reads
+                    .read_ahead_mut()
+                    .serve(io.memory, partition, offset, bytes_max, pieces);
                 self.common.counters.reads_ahead_served += u64::from(bytes > 0);
                 (bytes > 0).then_some(Read::Ready { bytes })
             }
@@ -170,12 +172,12 @@ impl Log {
     /// Returns true, once, if a disk load failed to deliver this batch to its fetch. The fetch then falls back to
     /// [`Self::read`].
     pub fn take_miss(&mut self, partition: PartitionId, offset: Offset) -> bool {
-        self.reads.shelf_mut().take_miss(partition, offset)
+        self.reads.read_ahead_mut().take_miss(partition, offset)
     }
 
     /// Memory used by batches loaded from the disk and not yet fetched, in bytes. The bucket tracks its own.
     pub fn unread_bytes(&self) -> usize {
-        self.reads.shelf().unread_bytes()
+        self.reads.read_ahead().unread_bytes()
     }
 
     /// Bytes that the running loads may add to [`Self::unread_bytes`].
@@ -186,7 +188,7 @@ impl Log {
     /// When the oldest loaded batches started waiting for their reader.
     pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
         match source {
-            ColdSource::Disk => self.reads.shelf().unread_since(),
+            ColdSource::Disk => self.reads.read_ahead().unread_since(),
             ColdSource::Bucket => self.bucket_reads.unread_since(),
         }
     }
@@ -194,14 +196,14 @@ impl Log {
     /// Drops the oldest unread batches, because the shard needs their memory. Returns the bytes freed.
     pub fn drop_unread(&mut self, memory: &mut dyn Memory, source: ColdSource) -> usize {
         match source {
-            ColdSource::Disk => self.reads.shelf_mut().drop_unread(memory),
+            ColdSource::Disk => self.reads.read_ahead_mut().drop_unread(memory),
             ColdSource::Bucket => self.bucket_reads.drop_unread(),
         }
     }
 
     /// Drops the batches from the disk that are kept only for a second reader.
     pub fn drop_fetched_batches(&mut self, memory: &mut dyn Memory) {
-        self.reads.shelf_mut().drop_fetched(memory, 0);
+        self.reads.read_ahead_mut().drop_fetched(memory, 0);
     }
 
     /// Finds the first offset from `start` on whose append time is at or after `time`, in ms since the Unix epoch.
@@ -283,18 +285,18 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    /// `gather_order` is the number of the disk request within a batched read, if this is one.
+    /// `batched_read_order` is the number of the disk request within a batched read, if this is one.
     pub(crate) fn on_read_done(
         &mut self,
         io: &mut Io<'_>,
         read: ReadId,
-        gather_order: Option<usize>,
+        batched_read_order: Option<usize>,
         done: &DiskDone,
     ) {
         let (reads, compactor, mut cx) = self.reading(io);
-        let outcome = match gather_order {
+        let outcome = match batched_read_order {
             Some(number) => {
-                reads.on_gather_done(&mut cx, read, number, done);
+                reads.on_batched_read_done(&mut cx, read, number, done);
                 None
             }
             None => reads.on_done(&mut cx, read, done),

@@ -85,7 +85,7 @@ impl Log {
     pub fn is_cleaning(&self) -> bool {
         self.common.purposes().any(|purpose| match purpose {
             Purpose::Rewrite | Purpose::Removal => true,
-            Purpose::Read(read) | Purpose::Gather(read, _) => {
+            Purpose::Read(read) | Purpose::BatchedRead(read, _) => {
                 self.compactor.is_scanning()
                     || self.cleaner.rewrite().is_some_and(|rewrite| rewrite.is_reading(read))
             }

@@ -35,7 +35,7 @@ pub struct Outcomes {
 }
 
 /// A scan of one partition in a window.
-struct Walk<'a> {
+struct Scan<'a> {
     index: &'a Index,
     partition: PartitionId,
     needed: &'a Needed,
@@ -56,24 +56,24 @@ pub async fn decide(
     let mut withheld = Vec::new();
     let mut all: Vec<_> = window.pieces.iter_mut().collect();
     for group in all.chunks_mut(PARTITIONS_AT_ONCE) {
-        let walks = group.iter_mut().map(|(partition, pieces)| {
+        let scans = group.iter_mut().map(|(partition, pieces)| {
             let needed = &partitions[*partition];
             let mut aborted = window.aborted.remove(*partition).unwrap_or_default();
             aborted.extend(&needed.aborted);
 
             let outcomes = Outcomes { aborted, ..Outcomes::default() };
-            Walk { index, partition: **partition, needed, outcomes, withheld: Vec::new() }
+            Scan { index, partition: **partition, needed, outcomes, withheld: Vec::new() }
                 .run(pieces, later, before)
         });
-        for mut walk in try_join_all(walks).await? {
-            window.aborted.insert(walk.partition, walk.outcomes.aborted);
-            withheld.append(&mut walk.withheld);
+        for mut scan in try_join_all(scans).await? {
+            window.aborted.insert(scan.partition, scan.outcomes.aborted);
+            withheld.append(&mut scan.withheld);
         }
     }
     Ok(withheld)
 }
 
-impl Walk<'_> {
+impl Scan<'_> {
     async fn run(
         mut self,
         pieces: &mut Vec<Piece>,

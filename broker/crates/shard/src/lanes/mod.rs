@@ -19,8 +19,8 @@ mod lost_ranges;
 pub mod own_batch;
 pub mod partitions;
 pub mod pending;
+mod read_ahead_loan;
 pub mod replication;
-mod shelf_loan;
 pub mod stage_clock;
 pub mod waiting;
 
@@ -40,7 +40,7 @@ use self::lane_set::LaneSet;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
-use crate::lanes::shelf_loan::ShelfLoan;
+use crate::lanes::read_ahead_loan::ReadAheadLoan;
 use crate::{Cx, LaneIndex, ShardConfig};
 
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(crate) struct Lanes {
     commit_writes: RecentLatency,
     commit_flushes: RecentLatency,
     cache_loan: CacheLoan,
-    shelf_loan: ShelfLoan,
+    read_ahead_loan: ReadAheadLoan,
     windows: BTreeMap<DirectoryId, CommitWindow>,
 }
 
@@ -183,22 +183,22 @@ impl Lanes {
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
         self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
-        self.shelf_loan.on_step_end(cx, &mut self.list);
+        self.read_ahead_loan.on_step_end(cx, &mut self.list);
     }
 
-    /// See [`ShelfLoan::on_cold_fetch`].
+    /// See [`ReadAheadLoan::on_cold_fetch`].
     pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, fetched_bytes: usize) {
-        self.shelf_loan.on_cold_fetch(cx, &mut self.list, fetched_bytes);
+        self.read_ahead_loan.on_cold_fetch(cx, &mut self.list, fetched_bytes);
     }
 
-    /// See [`ShelfLoan::make_room`].
-    pub fn make_room_on_shelves(&mut self, cx: &mut Cx<'_>, source: ColdSource) {
-        self.shelf_loan.make_room(cx, &mut self.list, source);
+    /// See [`ReadAheadLoan::make_room`].
+    pub fn make_room_for_read_ahead(&mut self, cx: &mut Cx<'_>, source: ColdSource) {
+        self.read_ahead_loan.make_room(cx, &mut self.list, source);
     }
 
-    /// See [`ShelfLoan::read_ahead_room`].
+    /// See [`ReadAheadLoan::read_ahead_room`].
     pub fn read_ahead_room(&self, cx: &Cx<'_>) -> usize {
-        ShelfLoan::read_ahead_room(cx, &self.list)
+        ReadAheadLoan::read_ahead_room(cx, &self.list)
     }
 
     /// Lets the logs write the write groups that are due, or offer them to their followers.

@@ -66,7 +66,7 @@ pub fn export(
             |entry: &EntryHeader| starts.get(&entry.partition).copied().unwrap_or_default();
         // The scan yields only the beginning of each batch.
         let mut batches = Vec::new();
-        let walked = segment.walk(
+        let scanned = segment.scan(
             &header,
             durable_end,
             |&StoredEntry { header: entry, position, .. }| {
@@ -81,7 +81,7 @@ pub fn export(
         );
         batches.sort_by_key(|(_, _, position)| *position);
         // A file that cannot be read to the end is already listed as damaged.
-        let (_, Ok(file)) = (walked, File::open(&segment.path)) else { continue };
+        let (_, Ok(file)) = (scanned, File::open(&segment.path)) else { continue };
         for (partition, entry, position) in batches {
             let mut body = vec![0; entry.body_len as usize];
             let plain = file

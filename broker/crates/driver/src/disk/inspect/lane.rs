@@ -16,7 +16,7 @@ use corelog_log::format::name::{
 };
 use corelog_log::format::segment_header::SegmentHeader;
 use corelog_log::format::{COMMITS_START, checkpoint, log_start};
-use corelog_log::{Item, LossKind, WalkedCommit, Walker};
+use corelog_log::{Item, LossKind, ScannedCommit, SegmentScanner};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, Position};
@@ -76,12 +76,12 @@ impl Segment {
     ///
     /// A torn write group can contain old record values in place of its entries (I34). The entries of a write group
     /// whose digest cannot be verified are therefore visited last, and only if it turns out to have been durable.
-    pub fn walk(
+    pub fn scan(
         &self,
         header: &SegmentHeader,
         durable_end: Lsn,
         mut visit: impl FnMut(&StoredEntry),
-    ) -> io::Result<Vec<WalkedCommit>> {
+    ) -> io::Result<Vec<ScannedCommit>> {
         let mut commits = Vec::new();
         let mut entries = Vec::new();
         let mut unverified = Vec::new();
@@ -103,12 +103,13 @@ impl Segment {
         };
 
         let file = File::open(&self.path)?;
-        let mut walker = Walker::new(header.lane, header.nonce, self.file_bytes, None, true);
+        let mut scanner =
+            SegmentScanner::new(header.lane, header.nonce, self.file_bytes, None, true);
         let mut piece = Vec::new();
-        while let Some(position) = walker.wants() {
+        while let Some(position) = scanner.wants() {
             piece.resize(PIECE_BYTES.min(self.file_bytes - position) as usize, 0);
             file.read_exact_at(&mut piece, position)?;
-            walker.feed(position, &piece, &mut on_item);
+            scanner.feed(position, &piece, &mut on_item);
         }
 
         let attested = commits.iter().map(|commit| commit.durable_end).fold(durable_end, Lsn::max);
@@ -186,9 +187,9 @@ impl Lane {
                     void_from: lane.superseded_from,
                     durable_end: lane.durable_end,
                 });
-                let walked = lane.walk(&mut segment, &header, metadata);
+                let scanned = lane.scan(&mut segment, &header, metadata);
                 segment.condition =
-                    walked.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
+                    scanned.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
                 if manifest.oldest_sequence() == Some(header.sequence)
                     && lane.superseded_from > manifest.first_lsn
                 {
@@ -210,14 +211,14 @@ impl Lane {
         Ok(lane)
     }
 
-    fn walk(
+    fn scan(
         &mut self,
         segment: &mut Segment,
         header: &SegmentHeader,
         metadata: &State,
     ) -> io::Result<Condition> {
         let mut batches = Vec::new();
-        let mut commits = segment.walk(header, self.durable_end, |entry| {
+        let mut commits = segment.scan(header, self.durable_end, |entry| {
             let StoredEntry { header, body, .. } = entry;
             if header.next_lsn() > self.superseded_from {
                 return;
@@ -272,7 +273,7 @@ impl Lane {
     }
 
     /// Checks that a segment's write groups are intact and contiguous, and that they reach the next segment.
-    fn check(&mut self, header: &SegmentHeader, commits: &[WalkedCommit]) -> Condition {
+    fn check(&mut self, header: &SegmentHeader, commits: &[ScannedCommit]) -> Condition {
         let attested =
             commits.iter().map(|commit| commit.durable_end).fold(header.durable_end, Lsn::max);
         self.durable_end = self.durable_end.max(attested).min(self.superseded_from);
@@ -437,7 +438,7 @@ mod tests {
             let segment = Segment::new(file.path().into(), header.file_bytes, Condition::Intact);
             let mut epochs = Vec::new();
             segment
-                .walk(&header, Lsn(durable_end), |entry| epochs.push(entry.header.epoch.0))
+                .scan(&header, Lsn(durable_end), |entry| epochs.push(entry.header.epoch.0))
                 .unwrap();
             epochs
         };

@@ -1,8 +1,8 @@
-//! Reads below a partition's local start offset, where the records exist only in the bucket. `shelf` loads batches, and
+//! Reads below a partition's local start offset, where the records exist only in the bucket. `read_ahead` loads batches, and
 //! `search` does lookups by time. The objects themselves are defined in the `history` crate.
 
+mod read_ahead;
 mod search;
-mod shelf;
 
 use std::future::poll_fn;
 
@@ -11,8 +11,8 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_remote_log::cut::Alarm;
 use corelog_remote_log::{Bucket, Index, Job};
+use read_ahead::ReadAheadCache;
 use search::Searches;
-use shelf::Shelf;
 
 use super::ReadContext;
 use crate::state::tail::Tail;
@@ -58,7 +58,7 @@ impl RecentFailure {
 /// The reads and lookups that wait for the bucket, and their results.
 #[derive(Debug, Default)]
 pub struct BucketReads {
-    shelf: Shelf,
+    read_ahead: ReadAheadCache,
     searches: Searches,
     /// The index used by the last read, with the time of that read. It holds the cached tables and pages.
     index: Option<(Index, Monotonic)>,
@@ -68,7 +68,7 @@ pub struct BucketReads {
 impl BucketReads {
     /// The next time at which [`Self::advance`] has work to do, if no other event occurs.
     pub fn deadline(&self) -> Option<Monotonic> {
-        self.shelf.deadline()
+        self.read_ahead.deadline()
     }
 
     /// Returns a read that failed within the last minute, and no earlier than this time.
@@ -81,12 +81,12 @@ impl BucketReads {
     }
 
     pub fn advance(&mut self, common: &mut Common, now: Monotonic, is_closing: bool) {
-        let Self { shelf, searches, index, recent } = self;
+        let Self { read_ahead, searches, index, recent } = self;
 
-        shelf.advance(now, &mut common.events, recent);
+        read_ahead.advance(now, &mut common.events, recent);
         let mut has_ended = searches.advance(now, recent);
         if is_closing {
-            shelf.clear(&mut common.events);
+            read_ahead.clear(&mut common.events);
             has_ended |= std::mem::take(searches).is_searching();
         }
         if has_ended {

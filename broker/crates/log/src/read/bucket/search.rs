@@ -10,7 +10,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_remote_log::{Index, Job, Times, entries};
 
-use super::shelf::FAILURE_LIFETIME;
+use super::read_ahead::FAILURE_LIFETIME;
 use super::{BucketReads, ReadFailure, RecentFailure, charged_job};
 use crate::read::ReadContext;
 use crate::read::timestamps::TimestampFilter;

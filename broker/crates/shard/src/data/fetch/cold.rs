@@ -259,7 +259,7 @@ fn start_loads(
     let mut ahead_room = 0;
     if job.dialect == FetchDialect::Native || round == FetchRound::Ahead {
         for cold in cold_lanes {
-            lanes.make_room_on_shelves(cx, cold.source);
+            lanes.make_room_for_read_ahead(cx, cold.source);
         }
         ahead_room = lanes.read_ahead_room(cx).min(account_room);
     }

@@ -14,11 +14,11 @@ use corelog_base::io::disk::{DiskDone, DiskOrder};
 use corelog_base::io::memory::Piece;
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
+use super::filter::{BatchFilter, Batches, Halt, Output};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
 use super::place::{ReadableSegment, points_in_memory};
 use super::plan::{Limits, Plan, Stop, Want};
-use super::sieve::{Batches, Halt, Output, Sieve};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
 use crate::format::blocks;
 use crate::format::pages::Points;
@@ -32,7 +32,7 @@ const ORDERS_MAX: usize = 16;
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
 
 #[derive(Debug)]
-pub struct Gather {
+pub struct BatchedRead {
     id: ReadId,
     segment: ReadableSegment,
     receiver: Receiver,
@@ -60,7 +60,7 @@ pub enum Receiver {
 }
 
 /// The result of a batched read, for its load.
-pub struct Gathered {
+pub struct BatchedReadResult {
     pub found: Vec<Batches>,
     pub output: Output,
     pub stop: Stop,
@@ -76,7 +76,7 @@ enum Stage {
         /// One per disk request.
         reads: VecDeque<PageRead>,
     },
-    Sieving(Box<Sieve>, Stop),
+    Sieving(Box<BatchFilter>, Stop),
     /// The only stage of an extent read. It has one disk request.
     Extent {
         positions: Range<u32>,
@@ -106,7 +106,7 @@ enum OrderState {
     Failed,
 }
 
-impl Gather {
+impl BatchedRead {
     pub fn new(
         id: ReadId,
         segment: ReadableSegment,
@@ -233,8 +233,8 @@ impl Gather {
             self.wants.iter_mut().for_each(|want| want.bytes_max = bytes_max);
         }
         let stop = plan.stop;
-        let sieve = Sieve::new(cx.common.config.lane, nonce, &self.wants, plan, bytes_max);
-        self.stage = Stage::Sieving(Box::new(sieve), stop);
+        let filter = BatchFilter::new(cx.common.config.lane, nonce, &self.wants, plan, bytes_max);
+        self.stage = Stage::Sieving(Box::new(filter), stop);
     }
 
     /// Processes the completed disk requests, up to the first one still in flight.
@@ -252,10 +252,10 @@ impl Gather {
                         self.take_pages(cx, cache, read.wants);
                     }
                 }
-                Stage::Sieving(sieve, _) => {
+                Stage::Sieving(filter, _) => {
                     // After a failed read, or once the batch filter is full or finished, no later block is useful. The
                     // batches found so far are kept.
-                    if !is_usable || sieve.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
+                    if !is_usable || filter.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
                         self.stop_reading();
                     }
                 }
@@ -287,7 +287,7 @@ impl Gather {
 
             let bytes = end - position;
             let slot = cx.io.memory.allocate(bytes as usize);
-            let purpose = Purpose::Gather(self.id, self.first_order + self.orders.len());
+            let purpose = Purpose::BatchedRead(self.id, self.first_order + self.orders.len());
             let order =
                 DiskOrder::Read { file: self.segment.file, position, slot, len: bytes as u32 };
             cx.common.order(cx.io, purpose, order);
@@ -303,16 +303,20 @@ impl Gather {
 
 impl Reads {
     /// Starts a batched read. The requested ranges must be sorted by partition.
-    pub(super) fn start_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
-        let (segment, count) = (gather.segment, gather.wants.len());
+    pub(super) fn start_batched_read(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        mut batched_read: BatchedRead,
+    ) {
+        let (segment, count) = (batched_read.segment, batched_read.wants.len());
         let sealed = cx.segments.find_sealed(segment.sequence);
         if sealed.is_some_and(|sealed| sealed.trailer().is_some()) {
-            gather.take_pages(cx, &mut self.pages, 0..count);
+            batched_read.take_pages(cx, &mut self.pages, 0..count);
             if let Some(sealed) = cx.segments.find_sealed(segment.sequence) {
-                gather.list_page_reads(sealed);
+                batched_read.list_page_reads(sealed);
             }
         }
-        self.advance_gather(cx, gather);
+        self.advance_batched_read(cx, batched_read);
     }
 
     /// Starts a batched read that needs neither the index nor the batch filter.
@@ -324,7 +328,7 @@ impl Reads {
         positions: Range<u32>,
     ) {
         let in_blocks = block_start(positions.start.into())..blocks(positions.end.into());
-        let gather = Gather {
+        let batched_read = BatchedRead {
             id,
             segment,
             receiver: Receiver::Reader,
@@ -337,76 +341,91 @@ impl Reads {
             orders: VecDeque::new(),
             first_order: 0,
         };
-        self.advance_gather(cx, gather);
+        self.advance_batched_read(cx, batched_read);
     }
 
     /// Called when the disk request with this number completes.
-    pub fn on_gather_done(
+    pub fn on_batched_read_done(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         read: ReadId,
         number: usize,
         done: &DiskDone,
     ) {
-        let Some(at) = self.gathers.iter().position(|gather| gather.id == read) else { return };
-        let mut gather = self.gathers.swap_remove(at);
-        gather.orders[number - gather.first_order].state = match done {
+        let Some(at) = self.batched_reads.iter().position(|batched_read| batched_read.id == read)
+        else {
+            return;
+        };
+        let mut batched_read = self.batched_reads.swap_remove(at);
+        batched_read.orders[number - batched_read.first_order].state = match done {
             DiskDone::Failed(_) => OrderState::Failed,
             _ => OrderState::Done,
         };
 
-        gather.take_completed(cx, &mut self.pages);
-        let is_of_load = gather.is_of_load();
-        self.advance_gather(cx, gather);
+        batched_read.take_completed(cx, &mut self.pages);
+        let is_of_load = batched_read.is_of_load();
+        self.advance_batched_read(cx, batched_read);
         if is_of_load {
             self.run_loads(cx);
         }
     }
 
-    fn advance_gather(&mut self, cx: &mut ReadContext<'_, '_>, mut gather: Gather) {
-        let is_wanted = !cx.is_closing && !gather.requester.has_left();
+    fn advance_batched_read(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        mut batched_read: BatchedRead,
+    ) {
+        let is_wanted = !cx.is_closing && !batched_read.requester.has_left();
         if !is_wanted {
-            gather.stop_reading();
+            batched_read.stop_reading();
         }
         // Nothing is left to read in this stage. If it has loaded index pages, the plan now lists
         // the blocks with the batches. In the other stages `plan` does nothing.
-        if gather.orders.is_empty() && gather.unordered.is_empty() {
-            gather.plan(cx);
+        if batched_read.orders.is_empty() && batched_read.unordered.is_empty() {
+            batched_read.plan(cx);
         }
-        if is_wanted && gather.receiver != Receiver::Canceled {
-            gather.give_orders(cx, ORDERS_MAX.div_ceil(self.gathers.len() + 1));
+        if is_wanted && batched_read.receiver != Receiver::Canceled {
+            batched_read.give_orders(cx, ORDERS_MAX.div_ceil(self.batched_reads.len() + 1));
         }
-        if !gather.orders.is_empty() {
-            return self.gathers.push(gather);
+        if !batched_read.orders.is_empty() {
+            return self.batched_reads.push(batched_read);
         }
 
         self.announce_room(cx.common);
-        let (sieve, stop) = match gather.stage {
+        let (filter, stop) = match batched_read.stage {
             Stage::Loading { .. } => unreachable!("the plan follows the last page"),
-            Stage::Sieving(sieve, stop) => (sieve, stop),
-            Stage::Extent { .. } if gather.receiver == Receiver::Canceled => return,
+            Stage::Sieving(filter, stop) => (filter, stop),
+            Stage::Extent { .. } if batched_read.receiver == Receiver::Canceled => return,
             Stage::Extent { found, .. } => {
                 let answer = found.map_or(Read::Failed, |piece| Read::Ready { bytes: piece.len });
-                let done =
-                    LogEvent::ReadDone { read: gather.id, answer, pieces: Vec::from_iter(found) };
+                let done = LogEvent::ReadDone {
+                    read: batched_read.id,
+                    answer,
+                    pieces: Vec::from_iter(found),
+                };
                 return cx.common.events.push_back(done);
             }
         };
 
-        let (found, output) = sieve.finish();
-        match gather.receiver {
+        let (found, output) = filter.finish();
+        match batched_read.receiver {
             Receiver::Reader => self.answer_reader(
                 cx,
-                gather.id,
-                gather.requester,
-                gather.segment,
-                &gather.wants[0],
+                batched_read.id,
+                batched_read.requester,
+                batched_read.segment,
+                &batched_read.wants[0],
                 &found,
             ),
             Receiver::Canceled => {}
             Receiver::Load(load) => {
-                let gathered = Gathered { found, output, stop, order_count: gather.first_order };
-                return self.on_gathered(cx, load, gathered);
+                let read_result = BatchedReadResult {
+                    found,
+                    output,
+                    stop,
+                    order_count: batched_read.first_order,
+                };
+                return self.on_batched_read(cx, load, read_result);
             }
         }
         output.release(cx.io.memory);
@@ -439,7 +458,7 @@ impl Reads {
                 let question = Question::Records { bytes_max, compacted_end };
                 let selection =
                     PartitionSelection::new(partition, offsets.start, offsets.end, question);
-                return self.start_walk(
+                return self.start_scan(
                     cx,
                     read,
                     requester,

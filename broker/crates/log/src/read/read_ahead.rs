@@ -12,7 +12,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::sieve::{Batches, Output};
+use super::filter::{Batches, Output};
 use super::{ColdPartition, hand_out};
 
 /// A fetched lot is kept for this long, since other consumers may be close behind.
@@ -27,7 +27,7 @@ const MISSES_MAX: usize = 4_096;
 const FETCHED_ENDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub struct Shelf {
+pub struct ReadAheadCache {
     /// No item contains all the offsets of another, so a partition's items are also sorted by start offset.
     items: BTreeMap<Key, Item>,
     lots: Lots,
@@ -115,7 +115,7 @@ fn ending_after(partition: PartitionId, offset: Offset) -> RangeInclusive<Key> {
     ending_from(partition, Offset(offset.0.saturating_add(1)))
 }
 
-impl Shelf {
+impl ReadAheadCache {
     pub fn memory_bytes(&self) -> usize {
         self.lots.unread_bytes + self.lots.fetched_bytes
     }

@@ -31,12 +31,12 @@ pub enum Item<'a> {
     /// it is only the start of the body, including the batch header.
     Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
     /// The write group has ended.
-    End(WalkedCommit),
+    End(ScannedCommit),
 }
 
 /// The result of scanning a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WalkedCommit {
+pub struct ScannedCommit {
     pub position: u64,
     /// Number within the segment. 0 without a header.
     pub number: u64,
@@ -62,7 +62,7 @@ pub struct WalkedCommit {
     pub header: Option<CommitHeader>,
 }
 
-impl WalkedCommit {
+impl ScannedCommit {
     pub fn is_whole(&self) -> bool {
         self.bound && self.lost == 0 && self.damaged == 0
     }
@@ -77,7 +77,7 @@ impl WalkedCommit {
 /// The write group being scanned.
 #[derive(Debug)]
 struct Current {
-    found: WalkedCommit,
+    found: ScannedCommit,
     header: Option<CommitHeader>,
     /// File position at which the entries must end.
     limit: u64,
@@ -105,7 +105,7 @@ struct InBody {
 }
 
 #[derive(Debug)]
-pub struct Walker {
+pub struct SegmentScanner {
     lane: LaneId,
     nonce: u64,
     file_end: u64,
@@ -119,7 +119,7 @@ pub struct Walker {
     has_unreadable_tail: bool,
 }
 
-impl Walker {
+impl SegmentScanner {
     /// `expected` is the LSN after the last entry of the previous segments, if known. If `collect` is set, entry bodies
     /// are delivered for the fold.
     pub fn new(
@@ -245,7 +245,7 @@ impl Walker {
         sink(Item::Commit { position });
         self.has_unreadable_tail = header.is_none();
         self.current = Some(Current {
-            found: WalkedCommit {
+            found: ScannedCommit {
                 position,
                 number: header.map_or(0, |header| header.number),
                 end_position: position,

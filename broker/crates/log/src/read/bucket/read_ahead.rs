@@ -53,7 +53,7 @@ pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
 /// A lane's loads and chunks, keyed by partition and requested offset.
 #[derive(Debug, Default)]
-pub struct Shelf {
+pub struct ReadAheadCache {
     loads: BTreeMap<(PartitionId, Offset), RunningLoad>,
     issued: u64,
     chunks: BTreeMap<(PartitionId, Offset), Chunk>,
@@ -133,7 +133,7 @@ impl BucketReads {
     ) -> Option<AbortedRange> {
         let producer = BatchHeader::decode(head).ok()?.producer_id;
         // A chunk that was loaded for an offset inside a batch has its key above the batch's offset.
-        let chunks = self.shelf.chunks_of(partition, Offset(u64::MAX));
+        let chunks = self.read_ahead.chunks_of(partition, Offset(u64::MAX));
         chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
             let key = |range: &AbortedRange| (range.producer, range.last);
             let at = chunk.aborted.partition_point(|range| key(range) < (producer, offset));
@@ -142,7 +142,9 @@ impl BucketReads {
     }
 
     pub fn has_aborted(&self, partition: PartitionId) -> bool {
-        self.shelf.chunks_of(partition, Offset(u64::MAX)).any(|chunk| !chunk.aborted.is_empty())
+        self.read_ahead
+            .chunks_of(partition, Offset(u64::MAX))
+            .any(|chunk| !chunk.aborted.is_empty())
     }
 
     /// Like [`crate::Log::read`], for an offset in the bucket.
@@ -162,7 +164,7 @@ impl BucketReads {
         }
 
         let read = self.read_loaded(cx, partition, offset, bytes_max, pieces);
-        if let Some(chunk) = self.shelf.take_up(partition, offset, cx.io.now.monotonic)
+        if let Some(chunk) = self.read_ahead.take_up(partition, offset, cx.io.now.monotonic)
             && chunk.progress == Progress::Begun
             && !chunk.is_read_on
         {
@@ -183,8 +185,12 @@ impl BucketReads {
         bytes_max: u32,
         pieces: &mut Vec<Piece>,
     ) -> Option<Read> {
-        let Some(chunk) = self.shelf.take_up(partition, offset, cx.io.now.monotonic) else {
-            return self.shelf.failures.contains_key(&(partition, offset)).then_some(Read::Failed);
+        let Some(chunk) = self.read_ahead.take_up(partition, offset, cx.io.now.monotonic) else {
+            return self
+                .read_ahead
+                .failures
+                .contains_key(&(partition, offset))
+                .then_some(Read::Failed);
         };
         cx.common.counters.reads_bucket += 1;
 
@@ -208,10 +214,10 @@ impl BucketReads {
         // These partitions have batches or will get them. A fetch needs only a few of them to make progress.
         let mut supplied_count = 0;
         for cold in fetch.partitions {
-            let load = self.shelf.loads.get(&(cold.partition, cold.offset));
+            let load = self.read_ahead.loads.get(&(cold.partition, cold.offset));
             supplied_count += usize::from(load.is_some_and(|load| load.need == Need::Required));
             if let Some(chunk) =
-                self.shelf.take_up(cold.partition, cold.offset, cx.io.now.monotonic)
+                self.read_ahead.take_up(cold.partition, cold.offset, cx.io.now.monotonic)
             {
                 supplied_count += 1;
                 // The reply had no space for the chunk's last batch.
@@ -245,7 +251,7 @@ impl BucketReads {
 
     /// Loads the chunk after the one containing this offset, if its reader is likely to want it.
     fn read_ahead(&mut self, cx: &ReadContext<'_, '_>, partition: PartitionId, offset: Offset) {
-        let chunk = self.shelf.chunk_with(partition, offset);
+        let chunk = self.read_ahead.chunk_with(partition, offset);
         if let Some(&Chunk { end, load_bytes, .. }) = chunk.filter(|chunk| chunk.is_read_on)
             && cx.partitions.get(partition).is_some_and(|partition| partition.is_in_bucket(end))
         {
@@ -266,22 +272,22 @@ impl BucketReads {
     ) -> Option<LoadId> {
         let key = (partition, from);
         let now = cx.io.now.monotonic;
-        if self.shelf.chunk_with(partition, from).is_some()
-            || self.shelf.failures.contains_key(&key)
+        if self.read_ahead.chunk_with(partition, from).is_some()
+            || self.read_ahead.failures.contains_key(&key)
         {
             return None;
         }
-        if let Some(running) = self.shelf.loads.get(&key) {
+        if let Some(running) = self.read_ahead.loads.get(&key) {
             return Some(running.id);
         }
-        if self.shelf.loads.len() >= LOADS_MAX {
+        if self.read_ahead.loads.len() >= LOADS_MAX {
             // This load can start as soon as any running load finishes.
-            return self.shelf.loads.first_key_value().map(|(_, running)| running.id);
+            return self.read_ahead.loads.first_key_value().map(|(_, running)| running.id);
         }
 
         let Some((index, mut load)) = self.index_for_read(cx).zip(Load::new(cx, key, bytes, need))
         else {
-            self.shelf.failures.insert(key, now);
+            self.read_ahead.failures.insert(key, now);
             return None;
         };
         if need == Need::Optional && !index.bucket().can_spare(0) {
@@ -289,42 +295,42 @@ impl BucketReads {
         }
 
         // A reader has up to two chunks, and half of the shard's memory is left for the other lanes.
-        let shelf = &mut self.shelf;
-        let share = index.bucket().read_bytes_max() / (2 * shelf.reader_count().max(1) + 2);
+        let read_ahead = &mut self.read_ahead;
+        let share = index.bucket().read_bytes_max() / (2 * read_ahead.reader_count().max(1) + 2);
         load.bytes = bytes.min(share.clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX));
-        if shelf.misses.contains(&key) {
+        if read_ahead.misses.contains(&key) {
             load.bytes = bytes.min(LOAD_BYTES_MIN);
         }
-        load.next_chunk = shelf.next_start(partition, from);
+        load.next_chunk = read_ahead.next_start(partition, from);
 
         let requester = cx.common.requester.clone();
         let mut job = charged_job(index.bucket().clone(), requester.clone(), load.run(index));
         if let Some(result) = job.poll() {
-            shelf.on_load_ended(key, now, result, &mut self.recent);
+            read_ahead.on_load_ended(key, now, result, &mut self.recent);
             return None;
         }
-        shelf.issued += 1;
-        let id = LoadId { source: ColdSource::Bucket, number: shelf.issued };
-        shelf.loads.insert(key, RunningLoad { id, requester, need, job });
+        read_ahead.issued += 1;
+        let id = LoadId { source: ColdSource::Bucket, number: read_ahead.issued };
+        read_ahead.loads.insert(key, RunningLoad { id, requester, need, job });
         Some(id)
     }
 
     /// The time since which the least recently used chunk has been waiting for its reader.
     pub fn unread_since(&self) -> Option<Monotonic> {
-        self.shelf.chunks.values().map(|chunk| chunk.used_at).min()
+        self.read_ahead.chunks.values().map(|chunk| chunk.used_at).min()
     }
 
     /// Drops that chunk and returns its size.
     pub fn drop_unread(&mut self) -> usize {
-        let oldest = self.shelf.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
+        let oldest = self.read_ahead.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
         let Some((&key, chunk)) = oldest else { return 0 };
         let bytes = chunk.bytes();
-        self.shelf.displace(key);
+        self.read_ahead.displace(key);
         bytes
     }
 }
 
-impl Shelf {
+impl ReadAheadCache {
     pub fn deadline(&self) -> Option<Monotonic> {
         self.next_release
     }

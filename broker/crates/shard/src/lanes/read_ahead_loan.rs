@@ -23,17 +23,17 @@ const IDLE_AFTER: Nanos = Nanos::from_secs(1);
 const ABANDONED_AFTER: Nanos = Nanos::from_secs(300);
 
 #[derive(Debug, Default)]
-pub(super) struct ShelfLoan {
+pub(super) struct ReadAheadLoan {
     /// Bytes that consumers must fetch before their read-ahead may evict more batches.
     owed_bytes: usize,
     review_at: Monotonic,
 }
 
-impl ShelfLoan {
+impl ReadAheadLoan {
     /// Returns the bytes that one fetch may read ahead from the disks. Half of the free memory is left to other consumers.
     pub fn read_ahead_room(cx: &Cx<'_>, lanes: &[Lane]) -> usize {
         let promised_bytes: usize = lanes.iter().map(|lane| lane.log().loading_bytes()).sum();
-        let on_shelves = ahead_bytes_max(cx.config).saturating_sub(unread_bytes(lanes));
+        let in_read_ahead = ahead_bytes_max(cx.config).saturating_sub(unread_bytes(lanes));
 
         // The tail caches give up their surplus before the read-ahead caches have to shrink.
         let surplus_of = |lane: &Lane| {
@@ -42,7 +42,7 @@ impl ShelfLoan {
         let surplus_bytes: usize = lanes.iter().map(surplus_of).sum();
         let in_budget = (used_bytes_max(cx.config) + surplus_bytes).saturating_sub(cx.used_bytes());
 
-        on_shelves.min(in_budget).saturating_sub(promised_bytes) / 2
+        in_read_ahead.min(in_budget).saturating_sub(promised_bytes) / 2
     }
 
     /// Called when a consumer has fetched this many cold bytes, and its next loads are about to start.

@@ -24,7 +24,7 @@ const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
 const _: () = assert!(COMMIT_HEADER_BYTES == ENTRY_HEADER_BYTES);
 
 #[derive(Debug)]
-pub struct Sieve {
+pub struct BatchFilter {
     lane: LaneId,
     nonce: u64,
     /// File ranges left to scan. The start of the first run, and its LSN, advance as we go.
@@ -75,7 +75,7 @@ pub struct Output {
 #[derive(Debug)]
 struct BatchCopy {
     header: EntryHeader,
-    /// Index in `Sieve::found`.
+    /// Index in `BatchFilter::found`.
     at: usize,
     target: Piece,
     copied_bytes: usize,
@@ -91,7 +91,7 @@ pub enum Halt {
     Ended,
 }
 
-impl Sieve {
+impl BatchFilter {
     /// `wants` holds the plan's requested ranges, sorted by partition.
     pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
         let mut found = Vec::new();
