@@ -62,7 +62,7 @@ pub enum Bug {
     ErasureSkipsReusedFiles,
     /// An index entry covers only its first batch, although more batches belong to it. Checked by `world/damage.rs`
     /// (I23): no read scans a segment with an intact index.
-    PointTooShort,
+    IndexEntryTooShort,
     /// A lookup by timestamp compares append times. Checked by `check/history.rs`: a search by timestamp skips no
     /// matching record.
     LookupByAppendTime,
@@ -346,7 +346,7 @@ impl Bug {
         Bug::UncommittedServed,
         Bug::RefusalDropped,
         Bug::RetentionTooEager,
-        Bug::PointTooShort,
+        Bug::IndexEntryTooShort,
         Bug::TornTailKept,
         Bug::FullDiskNeverRetried,
         Bug::BudgetIgnored,

@@ -79,8 +79,8 @@ impl Cleaner {
         let SealedSegment { first_lsn, end_lsn, file_bytes, .. } = *sealed;
         let superseded = cx.compactor.superseded_in(first_lsn..end_lsn);
         let kept_bytes = kept_bytes(sealed, superseded.bytes);
-        let kept_points =
-            sealed.point_count() * kept_bytes.min(sealed.batch_bytes) / sealed.batch_bytes.max(1);
+        let kept_index_entries = sealed.index_entry_count() * kept_bytes.min(sealed.batch_bytes)
+            / sealed.batch_bytes.max(1);
 
         // Remove superseded records from a tiny segment immediately, unless a scan is about to find more.
         let is_cheap = superseded.bytes > 0
@@ -135,7 +135,8 @@ impl Cleaner {
         };
 
         let is_adjacent = at > 0 && cx.segments.sealed()[at - 1].end_lsn == first_lsn;
-        let candidate = Candidate { file_bytes, kept_bytes, kept_points, readiness, is_adjacent };
+        let candidate =
+            Candidate { file_bytes, kept_bytes, kept_index_entries, readiness, is_adjacent };
         Assessment { candidate, state, due_at, is_cleanable: is_worthwhile && is_possible }
     }
 }

@@ -33,12 +33,13 @@ impl LiveMap {
         let mut ahead = Vec::new();
         for part in &index.partitions {
             let partition = PartitionId(part.partition);
-            let points = index.points_of(part);
+            let index_entries = index.index_entries_of(part);
             let expired_end = partitions.get(partition).map_or(0, |known| known.expired_end());
-            let ends = points.iter().skip(1).map(|next| next.offset).chain([part.next_offset]);
-            let live = points.iter().zip(ends).filter(|(_, end)| *end > expired_end);
-            ahead.extend(live.map(|(point, end_offset)| Stretch {
-                first_lsn: Lsn(point.lsn),
+            let ends =
+                index_entries.iter().skip(1).map(|next| next.offset).chain([part.next_offset]);
+            let live = index_entries.iter().zip(ends).filter(|(_, end)| *end > expired_end);
+            ahead.extend(live.map(|(index_entry, end_offset)| Stretch {
+                first_lsn: Lsn(index_entry.lsn),
                 partition,
                 end_offset,
             }));

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::store::segment::POINTS_TARGET;
+use crate::store::segment::INDEX_ENTRIES_TARGET;
 
 /// A sealed segment as seen by the planner.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ pub struct Candidate {
     /// Estimated bytes that a rewrite would keep.
     pub kept_bytes: u64,
     /// Estimated number of index entries for the kept bytes.
-    pub kept_points: u64,
+    pub kept_index_entries: u64,
     pub readiness: Readiness,
     /// Whether the segment starts at the LSN where the previous one ends.
     pub is_adjacent: bool,
@@ -47,7 +47,7 @@ pub fn choose_run(
     let mut total = first.file_bytes;
     // Space is reclaimed only when a run finishes, so a run reads at most a few segments.
     let mut read = 0;
-    let mut points = first.kept_points;
+    let mut index_entries = first.kept_index_entries;
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
@@ -65,10 +65,10 @@ pub fn choose_run(
         let fits = is_wanted
             && kept + next.kept_bytes <= kept_max
             && read < 2 * segment_bytes
-            && points + next.kept_points <= POINTS_TARGET;
+            && index_entries + next.kept_index_entries <= INDEX_ENTRIES_TARGET;
         if fits {
             kept += next.kept_bytes;
-            points += next.kept_points;
+            index_entries += next.kept_index_entries;
             total += next.file_bytes;
             read += if next.kept_bytes > 0 { next.file_bytes } else { 0 };
         }

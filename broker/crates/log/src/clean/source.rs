@@ -21,11 +21,11 @@ use super::rewrite::RewriteContext;
 use super::thinning::{CostlyBatch, Thinned, Thinner};
 use crate::format::upkeep::UpkeepImage;
 use crate::step::Body;
-use crate::store::segment::POINT_EVERY_BYTES;
+use crate::store::segment::INDEX_ENTRY_EVERY_BYTES;
 
 /// Bytes per read. The first read of a range is shorter, since many ranges have a single batch.
 const READ_BYTES: u32 = 256 << 10;
-const FIRST_READ_BYTES: u32 = POINT_EVERY_BYTES as u32;
+const FIRST_READ_BYTES: u32 = INDEX_ENTRY_EVERY_BYTES as u32;
 /// Limits on the number and total size of the entries that one rewrite fetches from other replicas.
 const COPIES_MAX: usize = 8_192;
 const COPIES_BYTES_MAX: usize = 2 * BODY_BYTES_HARD;

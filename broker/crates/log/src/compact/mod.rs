@@ -4,7 +4,7 @@
 //! A record is superseded if a later record has the same key, its transaction was aborted, or it is a finished job in a
 //! queue. For a partition with the records `a=1 b=1 a=2`, one compaction cycle works like this:
 //!
-//! 1. The leader advances the partition's compaction offset, a [`CompactionPoint`], past `a=2` in a lane checkpoint
+//! 1. The leader advances the partition's compaction offset, a [`CompactionOffset`], past `a=2` in a lane checkpoint
 //!    (`rounds`).
 //! 2. Once that is committed, each replica reads its own log up to the compaction offset, and finds `a=1` (`scan`).
 //! 3. The cleaner counts `a=1` as dead, and omits it when it rewrites that segment.
@@ -31,10 +31,10 @@ use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, PartitionId};
 use progress::Progress;
 use roaring::RoaringTreemap;
-pub use rounds::{RoundPlanner, move_points};
+pub use rounds::{RoundPlanner, move_compaction_offsets};
 use scan::Scan;
 
-use crate::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
+use crate::format::upkeep::{CompactionOffset, Tombstones, UpkeepImage};
 use crate::read::{ReadContext, Reads};
 use crate::step::{LogConfig, ReadId, Thinning};
 use crate::store::segment::SealedSegment;
@@ -145,18 +145,19 @@ impl Compactor {
     /// Returns the number up to which this replica has completed all strict compaction cycles, or `None` if no purge is
     /// waiting for it.
     pub fn purged_round(&self, image: &UpkeepImage) -> Option<Lsn> {
-        let is_purge =
-            |point: &CompactionPoint| matches!(point.tombstones, Tombstones::Purging { .. });
+        let is_purge = |compaction_offset: &CompactionOffset| {
+            matches!(compaction_offset.tombstones, Tombstones::Purging { .. })
+        };
         if !image.compactions.iter().any(is_purge) {
             return None;
         }
 
         // A follower reports one number for the whole lane, so the slowest partition decides. If no partition has a
         // strict cycle left, the result is `checkpoint_end`, the highest number that any cycle can have so far.
-        let unfinished = image.compactions.iter().filter_map(|point| {
-            let progress = self.partitions.get(&PartitionId(point.partition));
+        let unfinished = image.compactions.iter().filter_map(|compaction_offset| {
+            let progress = self.partitions.get(&PartitionId(compaction_offset.partition));
             let purged = progress.map_or(0, Progress::purged_round);
-            (purged < point.strict_round).then_some(purged)
+            (purged < compaction_offset.strict_round).then_some(purged)
         });
         Some(Lsn(unfinished.min().unwrap_or(image.checkpoint_end)))
     }
@@ -181,39 +182,49 @@ impl Compactor {
         self.sum_by_segment(image);
 
         // The oldest compaction cycle is scanned first, so that no partition starves.
-        let due = self.points(image).filter(|(point, progress)| progress.is_scan_due(point, now));
-        let next = due.map(|(point, _)| *point).min_by_key(|point| point.round);
-        self.gather_strict_rewrites(image, next.map(|point| point.round));
+        let due = self
+            .compaction_offsets(image)
+            .filter(|(compaction_offset, progress)| progress.is_scan_due(compaction_offset, now));
+        let next = due
+            .map(|(compaction_offset, _)| *compaction_offset)
+            .min_by_key(|compaction_offset| compaction_offset.round);
+        self.gather_strict_rewrites(image, next.map(|compaction_offset| compaction_offset.round));
 
         if self.scan.is_none()
             && may_scan
-            && let Some(point) = next
-            && let Some(progress) = self.partitions.get_mut(&PartitionId(point.partition))
+            && let Some(compaction_offset) = next
+            && let Some(progress) =
+                self.partitions.get_mut(&PartitionId(compaction_offset.partition))
         {
-            self.scan = Some(Box::new(progress.begin_scan(point, now)));
+            self.scan = Some(Box::new(progress.begin_scan(compaction_offset, now)));
         }
     }
 
     /// The leader's compaction offsets, each with this replica's progress.
-    fn points<'a>(
+    fn compaction_offsets<'a>(
         &'a self,
         image: &'a UpkeepImage,
-    ) -> impl Iterator<Item = (&'a CompactionPoint, &'a Progress)> {
-        let points = image.compactions.iter();
-        points
-            .filter_map(|point| Some((point, self.partitions.get(&PartitionId(point.partition))?)))
+    ) -> impl Iterator<Item = (&'a CompactionOffset, &'a Progress)> {
+        let compaction_offsets = image.compactions.iter();
+        compaction_offsets.filter_map(|compaction_offset| {
+            Some((
+                compaction_offset,
+                self.partitions.get(&PartitionId(compaction_offset.partition))?,
+            ))
+        })
     }
 
     /// Scans work per partition, but the cleaner chooses segments.
     fn sum_by_segment(&mut self, image: &UpkeepImage) {
         self.by_segment.clear();
-        for point in &image.compactions {
-            let Some(progress) = self.partitions.get_mut(&PartitionId(point.partition)) else {
+        for compaction_offset in &image.compactions {
+            let Some(progress) = self.partitions.get_mut(&PartitionId(compaction_offset.partition))
+            else {
                 continue;
             };
             progress.advance_purged_round();
 
-            let is_strict = progress.is_strict(point);
+            let is_strict = progress.is_strict(compaction_offset);
             for (lsn, bytes) in &progress.findings().superseded_bytes {
                 let sum = self.by_segment.entry(*lsn).or_default();
                 *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
@@ -226,9 +237,11 @@ impl Compactor {
     fn gather_strict_rewrites(&mut self, image: &UpkeepImage, due_round: Option<u64>) {
         // `gathered_round` does not advance while a scan's results are waiting for their rewrite. Otherwise later
         // cycles could delay that rewrite forever.
-        let are_findings_waiting = self.points(image).any(|(point, progress)| {
-            progress.is_purging(point) && progress.scanned_round() <= self.gathered_round
-        });
+        let are_findings_waiting =
+            self.compaction_offsets(image).any(|(compaction_offset, progress)| {
+                progress.is_purging(compaction_offset)
+                    && progress.scanned_round() <= self.gathered_round
+            });
         if !are_findings_waiting {
             self.gathered_round = image.checkpoint_end;
         }
@@ -244,10 +257,10 @@ impl Compactor {
 
     /// A partition without a compaction policy is tracked for the duration of a purge.
     fn follow_purges(&mut self, image: &UpkeepImage) {
-        for point in &image.compactions {
-            let partition = PartitionId(point.partition);
+        for compaction_offset in &image.compactions {
+            let partition = PartitionId(compaction_offset.partition);
             let policy = self.partitions.get(&partition).map(|progress| progress.policy());
-            match (policy, point.tombstones) {
+            match (policy, compaction_offset.tombstones) {
                 (None, Tombstones::Purging { .. }) => {
                     self.set_policy(partition, Some(Thinning::AbortedRecords))
                 }

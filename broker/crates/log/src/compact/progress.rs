@@ -8,7 +8,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::scan::{Findings, Scan, Scanned};
-use crate::format::upkeep::CompactionPoint;
+use crate::format::upkeep::CompactionOffset;
 use crate::state::partitions::Partition;
 use crate::step::{Compaction, LogConfig, Thinning};
 use crate::store::segment::SealedSegment;
@@ -76,23 +76,25 @@ impl Progress {
     }
 
     /// Whether a strict compaction cycle has not been purged yet.
-    pub fn is_strict(&self, point: &CompactionPoint) -> bool {
-        self.purged_round < point.strict_round
+    pub fn is_strict(&self, compaction_offset: &CompactionOffset) -> bool {
+        self.purged_round < compaction_offset.strict_round
     }
 
     /// Whether the current scan results are waiting for strict rewrites.
-    pub fn is_purging(&self, point: &CompactionPoint) -> bool {
-        self.is_strict(point) && self.purged_round < self.scanned_round
+    pub fn is_purging(&self, compaction_offset: &CompactionOffset) -> bool {
+        self.is_strict(compaction_offset) && self.purged_round < self.scanned_round
     }
 
-    pub fn is_scan_due(&self, point: &CompactionPoint, now: Monotonic) -> bool {
+    pub fn is_scan_due(&self, compaction_offset: &CompactionOffset, now: Monotonic) -> bool {
         // New scan results would add to the purge in progress, which might then never finish.
-        self.scanned_round < point.round && !self.is_purging(point) && now >= self.retry_at
+        self.scanned_round < compaction_offset.round
+            && !self.is_purging(compaction_offset)
+            && now >= self.retry_at
     }
 
-    pub fn begin_scan(&mut self, point: CompactionPoint, now: Monotonic) -> Scan {
+    pub fn begin_scan(&mut self, compaction_offset: CompactionOffset, now: Monotonic) -> Scan {
         self.removed_jobs = 0;
-        Scan::new(point, self.policy, now)
+        Scan::new(compaction_offset, self.policy, now)
     }
 
     /// Stores the results of a finished scan. `log_first` is the log's first LSN.

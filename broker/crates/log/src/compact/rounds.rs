@@ -27,7 +27,7 @@ use super::Compactor;
 use super::bucket::BucketNeeds;
 use super::progress::Progress;
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::{CompactionPoint, Tombstones, UpkeepImage};
+use crate::format::upkeep::{CompactionOffset, Tombstones, UpkeepImage};
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{Compaction, LogConfig, Thinning};
@@ -45,12 +45,17 @@ pub struct RoundPlanner<'a> {
 
 impl RoundPlanner<'_> {
     /// The compaction offsets for a lane checkpoint appended now.
-    pub fn next_points(&self, partitions: &Partitions) -> Vec<CompactionPoint> {
+    pub fn next_compaction_offsets(&self, partitions: &Partitions) -> Vec<CompactionOffset> {
         let Tail { upkeep, transactions, .. } = self.tail;
         let mut ids: BTreeSet<_> = self.compactor.partitions.keys().copied().collect();
         // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the gaps
         // in its offsets for corruption.
-        ids.extend(upkeep.compactions.iter().map(|point| PartitionId(point.partition)));
+        ids.extend(
+            upkeep
+                .compactions
+                .iter()
+                .map(|compaction_offset| PartitionId(compaction_offset.partition)),
+        );
         if transactions.is_crowded(self.config) {
             ids.extend(transactions.partitions_with_aborted());
         }
@@ -58,68 +63,72 @@ impl RoundPlanner<'_> {
         ids.into_iter()
             .filter_map(|id| partitions.get(id))
             .filter(|partition| !partition.deleted)
-            .map(|partition| self.next_point(partition))
-            .filter(|point| point.round > 0)
+            .map(|partition| self.next_compaction_offset(partition))
+            .filter(|compaction_offset| compaction_offset.round > 0)
             .collect()
     }
 
-    fn next_point(&self, partition: &Partition) -> CompactionPoint {
-        let first =
-            CompactionPoint { partition: partition.id.0, time_max: i64::MIN, ..Default::default() };
-        let mut point = *self.tail.upkeep.compaction(partition.id).unwrap_or(&first);
+    fn next_compaction_offset(&self, partition: &Partition) -> CompactionOffset {
+        let first = CompactionOffset {
+            partition: partition.id.0,
+            time_max: i64::MIN,
+            ..Default::default()
+        };
+        let mut compaction_offset = *self.tail.upkeep.compaction(partition.id).unwrap_or(&first);
 
         match self.compactor.partitions.get(&partition.id) {
             // The next cycle depends on this cycle's scan results.
-            Some(progress) if progress.scanned_round() < point.round => {}
+            Some(progress) if progress.scanned_round() < compaction_offset.round => {}
             Some(progress) => match progress.policy() {
                 // `min.compaction.lag.ms` and the tombstone grace period rely on the clock.
                 Thinning::ByKey(_) if !self.config.is_clock_confirmed => {}
                 Thinning::ByKey(policy) => {
-                    self.plan_by_key(&mut point, partition, progress, policy)
+                    self.plan_by_key(&mut compaction_offset, partition, progress, policy)
                 }
                 Thinning::FinishedJobs | Thinning::AbortedRecords => {
-                    self.plan_without_keys(&mut point, partition, progress)
+                    self.plan_without_keys(&mut compaction_offset, partition, progress)
                 }
             },
             // The compactor will pick up this purge in one of its next ticks.
-            None if matches!(point.tombstones, Tombstones::Purging { .. }) => {}
-            None => self.plan_aborted(&mut point, partition),
+            None if matches!(compaction_offset.tombstones, Tombstones::Purging { .. }) => {}
+            None => self.plan_aborted(&mut compaction_offset, partition),
         }
-        point
+        compaction_offset
     }
 
     fn plan_by_key(
         &self,
-        point: &mut CompactionPoint,
+        compaction_offset: &mut CompactionOffset,
         partition: &Partition,
         progress: &Progress,
         policy: Compaction,
     ) {
         // Records younger than `min.compaction.lag.ms` are excluded.
         let time_max = self.time.saturating_sub_unsigned(policy.lag_ms_min);
-        let since_last_ms = time_max.saturating_sub(point.time_max);
+        let since_last_ms = time_max.saturating_sub(compaction_offset.time_max);
         let stable_end = self.stable_end(partition);
         let mut begins_round =
             progress.is_round_due(policy, partition, since_last_ms, stable_end, self.now);
 
         // Partitions start purging at aligned times, so that they share the rewrites.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
-        let is_new_period = time_max.div_euclid(period_ms) > point.time_max.div_euclid(period_ms);
+        let is_new_period =
+            time_max.div_euclid(period_ms) > compaction_offset.time_max.div_euclid(period_ms);
 
         // A purge ignores `min.compaction.lag.ms`, so it may reach only as far as the last scan did.
         let findings = progress.findings();
         let purge_end = if policy.lag_ms_min == 0 { stable_end } else { findings.end };
 
-        match point.tombstones {
+        match compaction_offset.tombstones {
             Tombstones::None if findings.has_tombstones && is_new_period => {
-                self.begin_purge(point, findings.end);
+                self.begin_purge(compaction_offset, findings.end);
                 begins_round = true;
             }
             Tombstones::Purging { end, round } if self.purged_everywhere(progress) >= round => {
-                point.tombstones = Tombstones::InGrace { end, since: self.time };
+                compaction_offset.tombstones = Tombstones::InGrace { end, since: self.time };
                 // A later cycle may be strict for a different reason.
-                if point.strict_round == round {
-                    point.strict_round = 0;
+                if compaction_offset.strict_round == round {
+                    compaction_offset.strict_round = 0;
                 }
             }
             Tombstones::InGrace { end, since }
@@ -127,8 +136,8 @@ impl RoundPlanner<'_> {
                     && !self.bucket.needs_tombstones(partition, Offset(end)) =>
             {
                 // From this cycle on, scans count these tombstones as superseded.
-                point.tombstone_end = point.tombstone_end.max(end);
-                point.tombstones = Tombstones::None;
+                compaction_offset.tombstone_end = compaction_offset.tombstone_end.max(end);
+                compaction_offset.tombstones = Tombstones::None;
                 begins_round = true;
             }
             // The lane's transaction table is half full, so its aborted ranges cannot wait. A compaction offset has
@@ -137,7 +146,7 @@ impl RoundPlanner<'_> {
             Tombstones::None | Tombstones::InGrace { .. }
                 if self.wants_purge(partition, purge_end) =>
             {
-                self.begin_purge(point, purge_end);
+                self.begin_purge(compaction_offset, purge_end);
                 begins_round = true;
             }
             _ => {}
@@ -146,13 +155,13 @@ impl RoundPlanner<'_> {
         // Kafka can compact superseded records once `segment.ms` has rolled their segment. A lane's segment is shared
         // by its partitions and may stay open much longer. So once per `segment.ms`, a strict cycle is forced if the
         // superseded fraction reaches the dirty ratio.
-        let is_rewrite_due = progress.is_rewrite_due(policy, point.time_max..time_max);
+        let is_rewrite_due = progress.is_rewrite_due(policy, compaction_offset.time_max..time_max);
         if begins_round || is_rewrite_due {
-            self.begin_round(point, partition, time_max);
+            self.begin_round(compaction_offset, partition, time_max);
             // `max.compaction.lag.ms` promises that old values are removed from disk, whether or not that frees much
             // space.
             if policy.lag_ms_max.is_some() || is_rewrite_due {
-                point.strict_round = self.new_round();
+                compaction_offset.strict_round = self.new_round();
             }
         }
     }
@@ -160,47 +169,52 @@ impl RoundPlanner<'_> {
     /// Without keys there are no tombstones, so a purge needs no grace period.
     fn plan_without_keys(
         &self,
-        point: &mut CompactionPoint,
+        compaction_offset: &mut CompactionOffset,
         partition: &Partition,
         progress: &Progress,
     ) {
-        if let Tombstones::Purging { round, .. } = point.tombstones {
+        if let Tombstones::Purging { round, .. } = compaction_offset.tombstones {
             if self.purged_everywhere(progress) >= round {
-                end_purge(point);
+                end_purge(compaction_offset);
             }
             // This purge's ranges are still listed, and must not trigger another purge.
             return;
         }
 
         if progress.are_removed_jobs_worth_a_round(self.now) {
-            self.begin_round(point, partition, self.time);
+            self.begin_round(compaction_offset, partition, self.time);
         }
-        self.plan_aborted(point, partition);
+        self.plan_aborted(compaction_offset, partition);
     }
 
     /// Starts a purge of the aborted records in a partition without keys, if the lane needs one.
-    fn plan_aborted(&self, point: &mut CompactionPoint, partition: &Partition) {
+    fn plan_aborted(&self, compaction_offset: &mut CompactionOffset, partition: &Partition) {
         let end = self.stable_end(partition);
         if self.wants_purge(partition, end) {
-            self.begin_round(point, partition, self.time);
-            self.begin_purge(point, end);
+            self.begin_round(compaction_offset, partition, self.time);
+            self.begin_purge(compaction_offset, end);
         } else {
             // A previous policy may have left its state behind.
-            end_purge(point);
+            end_purge(compaction_offset);
         }
     }
 
-    fn begin_round(&self, point: &mut CompactionPoint, partition: &Partition, time_max: i64) {
-        point.round = self.new_round();
-        point.time_max = time_max;
+    fn begin_round(
+        &self,
+        compaction_offset: &mut CompactionOffset,
+        partition: &Partition,
+        time_max: i64,
+    ) {
+        compaction_offset.round = self.new_round();
+        compaction_offset.time_max = time_max;
         // A record in an open transaction may still be aborted, so it must not supersede anything. A compaction offset
         // never decreases.
-        point.end = point.end.max(self.stable_end(partition));
+        compaction_offset.end = compaction_offset.end.max(self.stable_end(partition));
     }
 
-    fn begin_purge(&self, point: &mut CompactionPoint, end: u64) {
-        point.strict_round = self.new_round();
-        point.tombstones = Tombstones::Purging { end, round: self.new_round() };
+    fn begin_purge(&self, compaction_offset: &mut CompactionOffset, end: u64) {
+        compaction_offset.strict_round = self.new_round();
+        compaction_offset.tombstones = Tombstones::Purging { end, round: self.new_round() };
     }
 
     /// The number of a compaction cycle that starts now: the LSN after its lane checkpoint.
@@ -233,24 +247,27 @@ impl RoundPlanner<'_> {
     }
 }
 
-fn end_purge(point: &mut CompactionPoint) {
-    point.strict_round = 0;
-    point.tombstones = Tombstones::None;
+fn end_purge(compaction_offset: &mut CompactionOffset) {
+    compaction_offset.strict_round = 0;
+    compaction_offset.tombstones = Tombstones::None;
 }
 
 /// Stores new compaction offsets in a lane checkpoint, and drops the aborted ranges of each purge that they complete.
-pub fn move_points(
+pub fn move_compaction_offsets(
     image: &mut CheckpointImage,
-    points: Vec<CompactionPoint>,
+    compaction_offsets: Vec<CompactionOffset>,
     bucket: &BucketNeeds,
 ) {
     let old = UpkeepImage {
-        compactions: std::mem::replace(&mut image.upkeep.compactions, points),
+        compactions: std::mem::replace(&mut image.upkeep.compactions, compaction_offsets),
         ..Default::default()
     };
     image.transactions.aborted.retain(|range| {
-        let stage =
-            |points: &UpkeepImage| points.compaction(range.partition).map(|point| point.tombstones);
+        let stage = |compaction_offsets: &UpkeepImage| {
+            compaction_offsets
+                .compaction(range.partition)
+                .map(|compaction_offset| compaction_offset.tombstones)
+        };
         match stage(&old) {
             // The purge is complete, so no replica has aborted records below `end`. A range is kept only if it reaches
             // `end`, or if the bucket has its records but not yet its marker.

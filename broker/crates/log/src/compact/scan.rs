@@ -31,7 +31,7 @@ use roaring::RoaringTreemap;
 
 use super::digest::Digest;
 use super::keys::{KeyTable, Version};
-use crate::format::upkeep::{CompactionPoint, Tombstones};
+use crate::format::upkeep::{CompactionOffset, Tombstones};
 use crate::read::{ReadContext, Reads};
 use crate::state::clock::corrected_time;
 use crate::step::{Pace, Priority, Read, ReadId, Thinning};
@@ -47,7 +47,7 @@ const KEYS_PER_STEP: usize = 2_048;
 
 #[derive(Debug)]
 pub struct Scan {
-    point: CompactionPoint,
+    compaction_offset: CompactionOffset,
     state: ScanState,
     findings: Findings,
     pace: Pace,
@@ -135,16 +135,16 @@ impl Findings {
 }
 
 impl Scan {
-    pub fn new(point: CompactionPoint, policy: Thinning, began_at: Monotonic) -> Self {
+    pub fn new(compaction_offset: CompactionOffset, policy: Thinning, began_at: Monotonic) -> Self {
         let goal = match policy {
             Thinning::ByKey(_) => Goal::SupersededKeys,
             Thinning::AbortedRecords => Goal::AbortedRecords(None),
             Thinning::FinishedJobs => Goal::ListOfJobs { removed: OffsetSet::default(), end: None },
         };
-        let findings = Findings { end: point.end, ..Findings::default() };
+        let findings = Findings { end: compaction_offset.end, ..Findings::default() };
 
         Self {
-            point,
+            compaction_offset,
             state: ScanState::Ready,
             findings,
             pace: Pace::default(),
@@ -159,7 +159,7 @@ impl Scan {
     }
 
     pub fn partition(&self) -> PartitionId {
-        PartitionId(self.point.partition)
+        PartitionId(self.compaction_offset.partition)
     }
 
     /// Invalidates the scan. It runs to completion, and its results are then discarded.
@@ -190,7 +190,11 @@ impl Scan {
         if !self.is_done() || self.is_void {
             return None;
         }
-        Some(Scanned { round: self.point.round, began_at: self.began_at, findings: self.findings })
+        Some(Scanned {
+            round: self.compaction_offset.round,
+            began_at: self.began_at,
+            findings: self.findings,
+        })
     }
 
     /// Reads the next batches if the next step is due.
@@ -319,9 +323,9 @@ impl Scan {
             header.append_time,
             cx.tail.append_time,
         );
-        let is_purged =
-            matches!(self.point.tombstones, Tombstones::Purging { end, .. } if base < end);
-        let is_young = matches!(self.goal, Goal::SupersededKeys) && time > self.point.time_max;
+        let is_purged = matches!(self.compaction_offset.tombstones, Tombstones::Purging { end, .. } if base < end);
+        let is_young =
+            matches!(self.goal, Goal::SupersededKeys) && time > self.compaction_offset.time_max;
         if is_young && !is_purged {
             self.findings.end = self.findings.end.min(base);
         }
@@ -425,7 +429,7 @@ impl Scan {
     /// means that its aborted range is still in the lane's state.
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
-            Goal::SupersededKeys => header.base_offset.0 < self.point.tombstone_end,
+            Goal::SupersededKeys => header.base_offset.0 < self.compaction_offset.tombstone_end,
             Goal::RemovedJobs(removed) => removed.contains(header.base_offset),
             Goal::ListOfJobs { .. } | Goal::AbortedRecords(_) => false,
         };
@@ -435,7 +439,7 @@ impl Scan {
         // The cleaner empties the last batch below a compaction offset instead of dropping it, and not every client can
         // read an empty marker. A marker whose range is still listed is also kept, because clients end the range at the
         // marker.
-        let is_last = header.next_offset().0 >= self.point.end;
+        let is_last = header.next_offset().0 >= self.compaction_offset.end;
         if !is_last && is_due && !is_listed {
             self.findings.remove_batch(header, segment);
         }
@@ -453,7 +457,7 @@ impl Scan {
             // A tombstone is removed after its grace period, and never while this disk still has a value that it
             // deletes.
             if version.is_tombstone
-                && version.offset < self.point.tombstone_end
+                && version.offset < self.compaction_offset.tombstone_end
                 && !version.has_older
             {
                 self.findings.remove(version);

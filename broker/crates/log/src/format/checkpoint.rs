@@ -82,9 +82,9 @@ impl CheckpointImage {
             .unfinished
             .iter_mut()
             .for_each(|transaction| shift(&mut transaction.deadline.0));
-        for point in &mut self.upkeep.compactions {
-            shift(&mut point.time_max);
-            if let Tombstones::InGrace { since, .. } = &mut point.tombstones {
+        for compaction_offset in &mut self.upkeep.compactions {
+            shift(&mut compaction_offset.time_max);
+            if let Tombstones::InGrace { since, .. } = &mut compaction_offset.tombstones {
                 // `since` is when the grace period of these tombstones began. A backward jump may merely undo a forward
                 // jump that counted as downtime and therefore shifted nothing. Moving `since` back would then end the
                 // period early, so it follows only forward jumps, and is capped at the new time.
@@ -190,11 +190,11 @@ mod tests {
 
     use super::*;
     use crate::format::producers::{KnownBatch, Pair};
-    use crate::format::upkeep::CompactionPoint;
+    use crate::format::upkeep::CompactionOffset;
 
     #[test]
     fn jump_back_of_the_clock_does_not_shorten_the_grace_of_tombstones() {
-        let in_grace = |since| CompactionPoint {
+        let in_grace = |since| CompactionOffset {
             tombstones: Tombstones::InGrace { end: 1, since },
             ..Default::default()
         };
@@ -202,7 +202,8 @@ mod tests {
         image.upkeep.compactions = vec![in_grace(90), in_grace(500)];
 
         image.shift_times(ClockStep { lsn: 1, time: 100, jump_ms: -400 });
-        let shifted = image.upkeep.compactions.iter().map(|point| point.tombstones);
+        let shifted =
+            image.upkeep.compactions.iter().map(|compaction_offset| compaction_offset.tombstones);
         assert!(shifted.eq([90, 100].map(|since| in_grace(since).tombstones)));
     }
 

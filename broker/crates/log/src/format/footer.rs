@@ -27,9 +27,9 @@ pub const FOOTER_BYTES_MAX: u64 = 16 << 20;
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPartition {
     pub partition: u32,
-    /// Index of its first index entry in `SegmentIndex::points`.
-    pub point_first: u32,
-    pub point_count: u32,
+    /// Index of its first index entry in `SegmentIndex::index_entries`.
+    pub index_entry_first: u32,
+    pub index_entry_count: u32,
     pub first_offset: u64,
     pub next_offset: u64,
     /// Stored bytes of its entries.
@@ -42,7 +42,7 @@ pub struct IndexPartition {
 
 /// An index entry, covering batches of one partition that are close together in the file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IndexPoint {
+pub struct IndexEntry {
     pub offset: u64,
     pub lsn: u64,
     /// File position of the first batch's entry header.
@@ -55,7 +55,7 @@ pub struct IndexPoint {
     pub timestamp_max: i64,
 }
 
-impl IndexPoint {
+impl IndexEntry {
     /// File position just past the last batch.
     pub fn end(&self) -> u64 {
         u64::from(self.position) + u64::from(self.length)
@@ -84,7 +84,7 @@ pub struct SegmentIndex {
     /// Sorted by partition.
     pub partitions: Vec<IndexPartition>,
     /// Grouped by partition, in offset order. Empty in the serialized form.
-    pub points: Vec<IndexPoint>,
+    pub index_entries: Vec<IndexEntry>,
     /// All partitions of the lane when the segment was sealed.
     pub states: Vec<PartitionImage>,
     /// All epochs of the log so far.
@@ -97,26 +97,27 @@ impl SegmentIndex {
         self.partitions.get(at)
     }
 
-    pub fn points_of(&self, partition: &IndexPartition) -> &[IndexPoint] {
-        let first = partition.point_first as usize;
-        self.points.get(first..first + partition.point_count as usize).unwrap_or(&[])
+    pub fn index_entries_of(&self, partition: &IndexPartition) -> &[IndexEntry] {
+        let first = partition.index_entry_first as usize;
+        self.index_entries.get(first..first + partition.index_entry_count as usize).unwrap_or(&[])
     }
 
-    /// Checks the relationships between fields, which bytecheck cannot. The footer has `point_count` index entries.
-    fn is_sane(&self, file_bytes: u64, point_count: usize) -> bool {
+    /// Checks the relationships between fields, which bytecheck cannot. The footer has `index_entry_count` index entries.
+    fn is_sane(&self, file_bytes: u64, index_entry_count: usize) -> bool {
         let sorted = self.partitions.is_sorted_by(|a, b| a.partition < b.partition);
         // Each partition's index entries must follow those of the previous partition.
         let mut end = 0;
         let ranges = self.partitions.iter().all(|entry| {
-            let is_adjacent = u64::from(entry.point_first) == end;
-            end += u64::from(entry.point_count);
+            let is_adjacent = u64::from(entry.index_entry_first) == end;
+            end += u64::from(entry.index_entry_count);
             is_adjacent
                 && entry.first_offset <= entry.next_offset
                 && entry.next_offset <= POSITION_MAX
                 && entry.bytes <= file_bytes
-                && end <= point_count as u64
+                && end <= index_entry_count as u64
         });
-        let positions = self.points.iter().all(|point| point.is_within(self.commits_end));
+        let positions =
+            self.index_entries.iter().all(|index_entry| index_entry.is_within(self.commits_end));
         sorted
             && ranges
             && positions
@@ -132,10 +133,10 @@ impl SegmentIndex {
     }
 }
 
-/// Upper bound on a footer's size on disk, in bytes. `points` includes the index entries in the lane page.
-pub const fn bytes_bound(partitions: u64, points: u64, states: u64, epochs: u64) -> u64 {
+/// Upper bound on a footer's size on disk, in bytes. `index_entries` includes the index entries in the lane page.
+pub const fn bytes_bound(partitions: u64, index_entries: u64, states: u64, epochs: u64) -> u64 {
     256 + 64 * partitions
-        + 40 * points
+        + 40 * index_entries
         + 24 * states
         + CHECKPOINT_EPOCH_BYTES as u64 * epochs
         + TRAILER_BYTES as u64
@@ -207,7 +208,7 @@ pub const fn disk_bytes(index_bytes: u64) -> u64 {
 pub fn lay_out(index: &SegmentIndex, nonce: u64) -> (AlignedVec, Vec<u8>) {
     let table = SegmentIndex {
         partitions: index.partitions.clone(),
-        points: Vec::new(),
+        index_entries: Vec::new(),
         states: index.states.clone(),
         epochs: index.epochs.clone(),
         ..*index
@@ -232,8 +233,9 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     // There is one page per partition, plus one for lookups by LSN. Each ends with a seal, consisting of its number and
     // checksum. All other bytes in the pages are index entries.
     let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
-    let point_count = (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::POINT_BYTES;
-    index.is_sane(file_bytes, point_count).then_some(index)
+    let index_entry_count =
+        (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::INDEX_ENTRY_BYTES;
+    index.is_sane(file_bytes, index_entry_count).then_some(index)
 }
 
 /// Like [`decode`], but including all index entries. `bytes` starts with the serialized index.
@@ -241,13 +243,13 @@ pub fn decode_whole(trailer: &Trailer, bytes: &[u8], file_bytes: u64) -> Option<
     let (image, mut rest) = bytes.split_at_checked(trailer.image_bytes as usize)?;
     let mut index = decode(trailer, image, file_bytes)?;
 
-    index.points.clear();
+    index.index_entries.clear();
     for (number, partition) in index.partitions.iter().enumerate() {
-        let page = rest.split_off(..pages::start_of(1, partition.point_count))?;
+        let page = rest.split_off(..pages::start_of(1, partition.index_entry_count))?;
         if !pages::is_intact(page, trailer.nonce, number, index.commits_end) {
             return None;
         }
-        index.points.extend_from_slice(&pages::Points::of_page(page).decoded());
+        index.index_entries.extend_from_slice(&pages::IndexEntries::of_page(page).decoded());
     }
     Some(index)
 }
@@ -266,16 +268,16 @@ mod tests {
             replay_end: 0,
             partitions: vec![IndexPartition {
                 partition: 4,
-                point_first: 0,
-                point_count: 2,
+                index_entry_first: 0,
+                index_entry_count: 2,
                 first_offset: 100,
                 next_offset: 120,
                 bytes: 9_000,
                 time_max: 77,
                 timestamp_max: 60,
             }],
-            points: vec![
-                IndexPoint {
+            index_entries: vec![
+                IndexEntry {
                     offset: 100,
                     lsn: 10,
                     position: 8256,
@@ -283,7 +285,7 @@ mod tests {
                     time: 70,
                     timestamp_max: 60,
                 },
-                IndexPoint {
+                IndexEntry {
                     offset: 110,
                     lsn: 20,
                     position: 16_448,
@@ -365,8 +367,8 @@ mod tests {
         let wrong: [fn(&mut SegmentIndex); 7] = [
             |index| index.epochs[1].first_lsn = 30,
             |index| index.epochs[1].epoch = 1,
-            |index| index.points[1].length = 1 << 20,
-            |index| index.partitions[0].point_count = 3,
+            |index| index.index_entries[1].length = 1 << 20,
+            |index| index.partitions[0].index_entry_count = 3,
             |index| index.commits_end = 1 << 50,
             |index| index.end_lsn = 9,
             |index| index.partitions[0].next_offset = 1,

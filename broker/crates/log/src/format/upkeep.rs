@@ -18,7 +18,7 @@ pub struct UpkeepImage {
     /// Oldest first.
     pub clock_steps: Vec<ClockStep>,
     /// Sorted by partition.
-    pub compactions: Vec<CompactionPoint>,
+    pub compactions: Vec<CompactionOffset>,
     /// `None` if the lane has never had a bucket.
     #[rkyv(with = rkyv::with::Skip)]
     pub tier: Option<Arc<TierImage>>,
@@ -38,7 +38,7 @@ pub struct ClockStep {
 /// A compaction offset: how far every replica may compact a partition. A compaction cycle is identified by the
 /// `checkpoint_end` that started it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct CompactionPoint {
+pub struct CompactionOffset {
     pub partition: u32,
     pub round: u64,
     /// The latest compaction cycle whose superseded records must be removed from disk even if that frees little space,
@@ -71,20 +71,22 @@ impl UpkeepImage {
         Lsn(self.checkpoint_end.saturating_sub(1))
     }
 
-    pub fn compaction(&self, partition: PartitionId) -> Option<&CompactionPoint> {
-        let at = self.compactions.binary_search_by_key(&partition.0, |point| point.partition);
+    pub fn compaction(&self, partition: PartitionId) -> Option<&CompactionOffset> {
+        let at = self
+            .compactions
+            .binary_search_by_key(&partition.0, |compaction_offset| compaction_offset.partition);
         self.compactions.get(at.ok()?)
     }
 
     /// Offset below which compaction may have removed batches of the partition.
     pub fn compacted_end(&self, partition: PartitionId) -> u64 {
-        self.compaction(partition).map_or(0, |point| point.end)
+        self.compaction(partition).map_or(0, |compaction_offset| compaction_offset.end)
     }
 
     /// Size of the lists in a checkpoint, in bytes.
     pub fn list_bytes(&self) -> usize {
         self.clock_steps.len() * size_of::<ArchivedClockStep>()
-            + self.compactions.len() * size_of::<ArchivedCompactionPoint>()
+            + self.compactions.len() * size_of::<ArchivedCompactionOffset>()
             + self.tier.as_deref().map_or(0, TierImage::bytes_bound)
     }
 

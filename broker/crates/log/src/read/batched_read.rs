@@ -17,11 +17,11 @@ use super::cursor::{FilePart, READ_BYTES_MAX};
 use super::filter::{BatchFilter, Batches, Halt, Output};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
-use super::place::{ReadableSegment, points_in_memory};
+use super::place::{ReadableSegment, index_entries_in_memory};
 use super::plan::{Limits, Plan, Stop, Want};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
 use crate::format::blocks;
-use crate::format::pages::Points;
+use crate::format::pages::IndexEntries;
 use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
@@ -214,12 +214,14 @@ impl BatchedRead {
     fn plan(&mut self, cx: &mut ReadContext<'_, '_>) {
         let Stage::Loading { pages, .. } = &self.stage else { return };
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;
-        let points_of = |(want, page): (&Want, &Option<Piece>)| match page {
-            Some(page) => Points::of_page(cx.io.memory.piece(*page)),
-            None => points_in_memory(cx, sequence, want).unwrap_or(Points::Decoded(&[])),
+        let index_entries_of = |(want, page): (&Want, &Option<Piece>)| match page {
+            Some(page) => IndexEntries::of_page(cx.io.memory.piece(*page)),
+            None => {
+                index_entries_in_memory(cx, sequence, want).unwrap_or(IndexEntries::Decoded(&[]))
+            }
         };
-        let points: Vec<_> = self.wants.iter().zip(pages).map(points_of).collect();
-        let plan = Plan::new(&self.wants, &points, self.limits, end_position);
+        let index_entries: Vec<_> = self.wants.iter().zip(pages).map(index_entries_of).collect();
+        let plan = Plan::new(&self.wants, &index_entries, self.limits, end_position);
 
         for page in pages.iter().flatten() {
             cx.io.memory.release(page.slot);

@@ -89,7 +89,7 @@ pub struct SegmentCursor {
     expects: Expects,
     /// Set if the position came from the index. A repair may have moved the entry, in which case the cursor scans the
     /// segment from its first write group, which starts at this LSN.
-    is_at_point: Option<Lsn>,
+    is_at_index_entry: Option<Lsn>,
     /// Minimum size of the next read, in bytes.
     read_bytes_min: u64,
     /// Bytes of the entries taken so far.
@@ -129,7 +129,7 @@ impl SegmentCursor {
             end_position,
             next_lsn: Lsn(0),
             expects: Expects::Commit,
-            is_at_point: None,
+            is_at_index_entry: None,
             read_bytes_min: 0,
             found_bytes: 0,
             large: None,
@@ -144,13 +144,13 @@ impl SegmentCursor {
     }
 
     /// Starts at an index entry. `first_lsn` is the segment's first LSN.
-    pub fn start_at_point(&mut self, position: u64, next_lsn: Lsn, first_lsn: Lsn) {
+    pub fn start_at_index_entry(&mut self, position: u64, next_lsn: Lsn, first_lsn: Lsn) {
         self.start_at(Bookmark {
             position,
             next_lsn,
             expects: Expects::Entry { commit_end: None },
         });
-        self.is_at_point = Some(first_lsn);
+        self.is_at_index_entry = Some(first_lsn);
     }
 
     /// Starts at the segment's first write group, which begins at `first_lsn`.
@@ -256,7 +256,7 @@ impl SegmentCursor {
         // A wrong index entry must not cause any log entry to be lost, so the scan restarts at the segment's first
         // write group.
         let found = entry_header(bytes, self.lane, self.next_lsn);
-        if let Some(first_lsn) = self.is_at_point.take()
+        if let Some(first_lsn) = self.is_at_index_entry.take()
             && found.is_none()
         {
             self.start_at_first_commit(first_lsn);

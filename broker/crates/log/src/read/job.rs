@@ -14,15 +14,16 @@ use super::entries::Scope;
 use super::page_cache::blocks_of;
 use super::partition::{Finding, Question};
 use super::place::{
-    ReadableSegment, locate_time, page_for, point_in_active, point_in_index, point_in_page,
+    ReadableSegment, entry_in_index, index_entry_in_active, index_entry_in_page, locate_time,
+    page_for,
 };
 use super::{
     IndexSearch, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
     release_all,
 };
 use crate::format::blocks;
-use crate::format::footer::IndexPoint;
-use crate::format::pages::Points;
+use crate::format::footer::IndexEntry;
+use crate::format::pages::IndexEntries;
 use crate::state::clock::corrected_time;
 use crate::step::{LaneRead, Located, LogEvent, Lookup, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
@@ -107,25 +108,28 @@ impl Reads {
         }
 
         let active = cx.segments.active().filter(|active| active.sequence == sequence);
-        let point = match active {
-            Some(active) => point_in_active(active, &job.target, cx.partitions),
+        let index_entry = match active {
+            Some(active) => index_entry_in_active(active, &job.target, cx.partitions),
             None => {
                 let Some(sealed) = cx.segments.find_sealed(sequence) else {
                     unreachable!("a segment that is read stays");
                 };
                 match (&sealed.index, page_for(sealed, &job.target)) {
-                    (Some(index), _) => point_in_index(index, &job.target),
+                    (Some(index), _) => entry_in_index(index, &job.target),
                     (None, Some(number)) => {
                         let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
                             return self.order_page(cx, at, sealed, number);
                         };
-                        point_in_page(Points::of_page(cx.io.memory.piece(page)), &job.target)
+                        index_entry_in_page(
+                            IndexEntries::of_page(cx.io.memory.piece(page)),
+                            &job.target,
+                        )
                     }
                     (None, None) => None,
                 }
             }
         };
-        self.start_at(cx, at, point);
+        self.start_at(cx, at, index_entry);
     }
 
     /// Continues searching the pages of all partitions, then starts at the best index entry found.
@@ -142,8 +146,13 @@ impl Reads {
             let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
                 return self.order_page(cx, at, sealed, number);
             };
-            let point = point_in_page(Points::of_page(cx.io.memory.piece(page)), &job.target);
-            *best = best.take().into_iter().chain(point).max_by_key(|point| point.lsn);
+            let index_entry =
+                index_entry_in_page(IndexEntries::of_page(cx.io.memory.piece(page)), &job.target);
+            *best = best
+                .take()
+                .into_iter()
+                .chain(index_entry)
+                .max_by_key(|index_entry| index_entry.lsn);
             *next_page += 1;
         }
         let best = *best;
@@ -164,17 +173,24 @@ impl Reads {
     }
 
     /// Starts at an index entry if there is one, and otherwise at the segment's first write group.
-    fn start_at(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, point: Option<IndexPoint>) {
+    fn start_at(
+        &mut self,
+        cx: &mut ReadContext<'_, '_>,
+        at: usize,
+        index_entry: Option<IndexEntry>,
+    ) {
         let job = &mut self.jobs[at];
         job.needs_index = false;
         if let IndexSearch::AllPages { .. } = job.index_search {
             job.index_search = IndexSearch::Exhausted;
         }
         let first_lsn = job.segment.first_lsn;
-        match point {
-            Some(point) => {
-                job.cursor.start_at_point(point.position.into(), Lsn(point.lsn), first_lsn)
-            }
+        match index_entry {
+            Some(index_entry) => job.cursor.start_at_index_entry(
+                index_entry.position.into(),
+                Lsn(index_entry.lsn),
+                first_lsn,
+            ),
             None => job.cursor.start_at_first_commit(first_lsn),
         }
         self.order_next_part(cx, at);
@@ -279,10 +295,10 @@ impl Reads {
     ) -> Option<ReadOutcome> {
         let job = &mut self.jobs[at];
         let sealed = cx.segments.find_sealed(job.segment.sequence);
-        let has_more_points = sealed.is_some_and(|sealed| sealed.index.is_none())
+        let has_more_index_entries = sealed.is_some_and(|sealed| sealed.index.is_none())
             && matches!(job.index_search, IndexSearch::LanePage);
         let is_hidden = job.cursor.next_lsn() < lsn;
-        if has_more_points && is_hidden && !job.target.is_scrub() {
+        if has_more_index_entries && is_hidden && !job.target.is_scrub() {
             job.index_search = IndexSearch::AllPages { next_page: 0, best: None };
             job.needs_index = true;
             self.begin(cx, at);

@@ -18,7 +18,7 @@ use crate::store::segments::Segments;
 
 /// Reading the batches of a single index entry wastes about one block. From this average size on, that is less than a
 /// tenth.
-const LARGE_POINT_BYTES: u64 = 40 << 10;
+const LARGE_INDEX_ENTRY_BYTES: u64 = 40 << 10;
 /// Number of disk requests after which a load wakes its readers, even if it has not loaded much.
 const ORDERS_PER_WAKE: usize = 32;
 
@@ -192,10 +192,11 @@ impl Load {
         let (segment, mut wants) = self.next_wants(cx, read_ahead)?;
 
         let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
-        let point_count: u64 = wants.iter().map(|want| u64::from(want.point_count)).sum();
+        let index_entry_count: u64 =
+            wants.iter().map(|want| u64::from(want.index_entry_count)).sum();
         // If index entries cover few bytes, their batches share disk blocks with other partitions. The partitions then
         // advance together, so that those blocks are not read twice.
-        let keeps_together = stored_bytes < point_count * LARGE_POINT_BYTES;
+        let keeps_together = stored_bytes < index_entry_count * LARGE_INDEX_ENTRY_BYTES;
 
         // The first partition that reaches its limit stops the others too. Doubling the limits lets most of them load a
         // whole fetch before that.

@@ -57,7 +57,7 @@ use plan::Limits;
 use read_ahead::ReadAheadCache;
 pub use timestamps::TimestampFilter;
 
-use crate::format::footer::IndexPoint;
+use crate::format::footer::IndexEntry;
 use crate::format::{COMMITS_START, blocks};
 use crate::state::clock;
 use crate::state::partitions::{Partition, Partitions};
@@ -65,7 +65,7 @@ use crate::state::tail::Tail;
 use crate::step::{
     Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId, Requester,
 };
-use crate::store::segment::POINT_EVERY_BYTES;
+use crate::store::segment::INDEX_ENTRY_EVERY_BYTES;
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
@@ -115,7 +115,7 @@ enum IndexSearch {
     /// `next_page`.
     AllPages {
         next_page: usize,
-        best: Option<IndexPoint>,
+        best: Option<IndexEntry>,
     },
     Exhausted,
 }
@@ -442,7 +442,7 @@ impl Reads {
 
 /// Size of the first piece of a read for `bytes_max`. It covers at least the distance between two index entries.
 fn first_piece(bytes_max: u32) -> u64 {
-    blocks(bytes_max.into()).clamp(POINT_EVERY_BYTES, PIECE_BYTES)
+    blocks(bytes_max.into()).clamp(INDEX_ENTRY_EVERY_BYTES, PIECE_BYTES)
 }
 
 /// Rounds a position down to the start of its block.

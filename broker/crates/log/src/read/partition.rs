@@ -8,7 +8,7 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::cursor::{Choice, Selection};
-use crate::format::footer::IndexPoint;
+use crate::format::footer::IndexEntry;
 
 /// What a partition read is looking for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,23 +71,25 @@ impl PartitionSelection {
     }
 
     /// The partition's index entry at which the read starts.
-    pub fn start_point(&self, points: &[IndexPoint]) -> Option<IndexPoint> {
+    pub fn start_index_entry(&self, index_entries: &[IndexEntry]) -> Option<IndexEntry> {
         let from = match self.question {
             Question::Records { .. } => Lsn(0),
             Question::Time { from, .. } => from,
         };
 
         // The last index entry before the wanted entry is the earliest useful start.
-        let after =
-            points.partition_point(|point| point.offset <= self.wanted.0 || point.lsn <= from.0);
-        let points = &points[after.saturating_sub(1)..];
+        let after = index_entries.partition_point(|index_entry| {
+            index_entry.offset <= self.wanted.0 || index_entry.lsn <= from.0
+        });
+        let index_entries = &index_entries[after.saturating_sub(1)..];
 
         // An index entry has the latest time of the batches it covers, so a lookup can skip those that are too old.
         match self.question {
-            Question::Records { .. } => points.first(),
-            Question::Time { time, .. } => {
-                points.iter().find(|point| point.time >= time).or(points.last())
-            }
+            Question::Records { .. } => index_entries.first(),
+            Question::Time { time, .. } => index_entries
+                .iter()
+                .find(|index_entry| index_entry.time >= time)
+                .or(index_entries.last()),
         }
         .copied()
     }

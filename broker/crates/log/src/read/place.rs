@@ -8,8 +8,8 @@ use corelog_protocol::ids::{Lsn, Offset};
 use super::partition::{PartitionSelection, Question};
 use super::plan::Want;
 use super::{ReadContext, Target};
-use crate::format::footer::{IndexPoint, SegmentIndex};
-use crate::format::pages::Points;
+use crate::format::footer::{IndexEntry, SegmentIndex};
+use crate::format::pages::IndexEntries;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::LaneRead;
@@ -45,7 +45,7 @@ struct Stored {
     segment: ReadableSegment,
     offsets: Range<u64>,
     bytes: u64,
-    point_count: u32,
+    index_entry_count: u32,
 }
 
 /// Finds the segment containing the next batch for a reader at offset `asked`.
@@ -62,7 +62,7 @@ pub fn locate_want(
     let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
-    let Stored { segment, offsets, bytes, point_count } =
+    let Stored { segment, offsets, bytes, index_entry_count } =
         locate(cx.segments, partition, start).map_err(|end| start..end)?;
 
     let want = Want {
@@ -72,21 +72,21 @@ pub fn locate_want(
         compacted_end,
         bytes_max,
         part_bytes: bytes,
-        point_count,
+        index_entry_count,
         offset_bytes: bytes.div_ceil(offsets.end.saturating_sub(offsets.start).max(1)),
     };
     Ok((segment, want))
 }
 
 /// The index entries for the requested partition, if the segment's index is in memory and lists every batch.
-pub fn points_in_memory<'a>(
+pub fn index_entries_in_memory<'a>(
     cx: &'a ReadContext<'_, '_>,
     sequence: u64,
     want: &Want,
-) -> Option<Points<'a>> {
+) -> Option<IndexEntries<'a>> {
     if let Some(active) = cx.segments.active().filter(|active| active.sequence == sequence) {
         let part = active.active_part(cx.partitions.get(want.partition)?)?;
-        return Some(active.points().points_of(&part));
+        return Some(active.index_entries().index_entries_of(&part));
     }
 
     // With an incomplete index, only the LSNs seen by a scan can distinguish compaction from data loss.
@@ -95,7 +95,7 @@ pub fn points_in_memory<'a>(
         .index
         .as_ref()
         .filter(|_| !matches!(sealed.index_location, IndexLocation::Incomplete))?;
-    Some(Points::Decoded(index.points_of(index.find(want.partition.0)?)))
+    Some(IndexEntries::Decoded(index.index_entries_of(index.find(want.partition.0)?)))
 }
 
 /// Finds the segment that contains an uncached offset.
@@ -113,7 +113,7 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
                 segment: active.into(),
                 offsets,
                 bytes: part.bytes,
-                point_count: part.points,
+                index_entry_count: part.index_entries,
             });
         }
         lost_to = lost_to.min(Offset(part.first_offset));
@@ -141,7 +141,7 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
         segment: (&segments.sealed()[at]).into(),
         offsets: part.first..part.next,
         bytes: part.bytes,
-        point_count: segments.sealed()[at].point_count_of(partition.id),
+        index_entry_count: segments.sealed()[at].index_entry_count_of(partition.id),
     })
 }
 
@@ -230,40 +230,44 @@ pub fn segment_with(
 }
 
 /// The active segment's index entry at which a read starts.
-pub fn point_in_active(
+pub fn index_entry_in_active(
     active: &ActiveSegment,
     target: &Target,
     partitions: &Partitions,
-) -> Option<IndexPoint> {
+) -> Option<IndexEntry> {
     match target {
         Target::Partition(selection) => {
             let part = active.active_part(partitions.get(selection.partition())?)?;
-            let points = active.points().points_of(&part);
+            let index_entries = active.index_entries().index_entries_of(&part);
             let is_read = matches!(selection.question(), Question::Records { .. });
-            let reached =
-                points.last_reached(|point| is_read && point.offset <= selection.wanted().0);
-            reached.and_then(|at| points.get(at)).or_else(|| {
+            let reached = index_entries
+                .last_reached(|index_entry| is_read && index_entry.offset <= selection.wanted().0);
+            reached.and_then(|at| index_entries.get(at)).or_else(|| {
                 // A lookup by time may be for a batch that is not on disk yet.
-                let mut points: Vec<_> = points.iter().collect();
-                points.retain(|point| u64::from(point.position) < active.durable_position);
-                selection.start_point(&points)
+                let mut index_entries: Vec<_> = index_entries.iter().collect();
+                index_entries.retain(|index_entry| {
+                    u64::from(index_entry.position) < active.durable_position
+                });
+                selection.start_index_entry(&index_entries)
             })
         }
-        Target::Lane(selection) => active.points().point_before(selection.from()),
+        Target::Lane(selection) => active.index_entries().index_entry_before(selection.from()),
         Target::Index(_) => None,
     }
 }
 
 /// The sealed segment's index entry at which a read starts.
-pub fn point_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexPoint> {
+pub fn entry_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexEntry> {
     match target {
-        Target::Partition(selection) => {
-            selection.start_point(index.points_of(index.find(selection.partition().0)?))
-        }
+        Target::Partition(selection) => selection
+            .start_index_entry(index.index_entries_of(index.find(selection.partition().0)?)),
         // Index entries are sorted by partition first.
         Target::Lane(selection) => {
-            let points = index.points.iter().filter(|point| point.lsn <= selection.from().0);
-            points.max_by_key(|point| point.lsn).copied()
+            let index_entries = index
+                .index_entries
+                .iter()
+                .filter(|index_entry| index_entry.lsn <= selection.from().0);
+            index_entries.max_by_key(|index_entry| index_entry.lsn).copied()
         }
         Target::Index(_) => None,
     }
@@ -279,12 +283,11 @@ pub fn page_for(sealed: &SealedSegment, target: &Target) -> Option<usize> {
 }
 
 /// The index entry in that page at which the scan starts.
-pub fn point_in_page(points: Points<'_>, target: &Target) -> Option<IndexPoint> {
+pub fn index_entry_in_page(index_entries: IndexEntries<'_>, target: &Target) -> Option<IndexEntry> {
     match target {
-        Target::Partition(selection) => selection.start_point(&points.decoded()),
-        Target::Lane(selection) => {
-            points.get(points.last_reached(|point| point.lsn <= selection.from().0)?)
-        }
+        Target::Partition(selection) => selection.start_index_entry(&index_entries.decoded()),
+        Target::Lane(selection) => index_entries
+            .get(index_entries.last_reached(|index_entry| index_entry.lsn <= selection.from().0)?),
         Target::Index(_) => None,
     }
 }

@@ -20,7 +20,7 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use super::block_start;
 use crate::format::blocks;
-use crate::format::pages::Points;
+use crate::format::pages::IndexEntries;
 
 /// A plan takes no more index entries once it covers this many bytes of the file. This bounds the duration of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -42,7 +42,7 @@ pub struct Want {
     pub part_bytes: u64,
     pub offset_bytes: u64,
     /// Number of the partition's index entries in the segment.
-    pub point_count: u32,
+    pub index_entry_count: u32,
 }
 
 /// The limits of a whole plan.
@@ -94,7 +94,7 @@ pub struct Plan {
 struct Next {
     position: u32,
     want: usize,
-    point: usize,
+    index_entry: usize,
 }
 
 impl Limits {
@@ -113,15 +113,25 @@ impl Want {
 }
 
 impl Plan {
-    /// `points` has one page per requested range. The file is readable below `file_end`.
-    pub fn new(wants: &[Want], points: &[Points<'_>], limits: Limits, file_end: u64) -> Self {
+    /// `index_entries` has one page per requested range. The file is readable below `file_end`.
+    pub fn new(
+        wants: &[Want],
+        index_entries: &[IndexEntries<'_>],
+        limits: Limits,
+        file_end: u64,
+    ) -> Self {
         let Limits { bytes_max, keeps_together, mut barrier } = limits;
         let mut plan = Self { bytes_by_want: vec![0; wants.len()], ..Self::default() };
         let mut queue = BinaryHeap::with_capacity(wants.len());
-        for (at, (want, points)) in wants.iter().zip(points).enumerate() {
-            let first = points.last_reached(|point| point.offset <= want.offsets.start.0);
-            let next = first.and_then(|point| {
-                Some(Next { position: points.get(point)?.position, want: at, point })
+        for (at, (want, index_entries)) in wants.iter().zip(index_entries).enumerate() {
+            let first = index_entries
+                .last_reached(|index_entry| index_entry.offset <= want.offsets.start.0);
+            let next = first.and_then(|index_entry| {
+                Some(Next {
+                    position: index_entries.get(index_entry)?.position,
+                    want: at,
+                    index_entry,
+                })
             });
             // A requested range without an index entry counts as reached, and gets nothing.
             plan.ends.push(next.is_none().then_some(want.offsets.start));
@@ -136,29 +146,32 @@ impl Plan {
                 continue;
             }
             let want = &wants[next.want];
-            let Some(point) = points[next.want].get(next.point) else { continue };
-            let following = points[next.want].get(next.point + 1);
+            let Some(index_entry) = index_entries[next.want].get(next.index_entry) else {
+                continue;
+            };
+            let following = index_entries[next.want].get(next.index_entry + 1);
             let end_offset = following.map_or(want.offsets.end, |following| {
                 want.offsets.end.min(Offset(following.offset))
             });
 
-            let start = u64::from(point.position);
-            let end = point.end();
+            let start = u64::from(index_entry.position);
+            let end = index_entry.end();
             // The batch filter checks that a run ends with an entry of this partition. That is unknown if the index
             // entry extends beyond the readable part of the file.
             let last = (end <= file_end).then_some(want.partition);
 
-            let offsets = want.offsets.start.max(Offset(point.offset))..end_offset;
+            let offsets = want.offsets.start.max(Offset(index_entry.offset))..end_offset;
             // Estimate the wanted bytes for this index entry. If it covers a single offset, its length is exact.
             // Otherwise use the partition's average size per offset.
-            let bytes = if point.offset < offsets.start.0 && offsets.start < want.compacted_end {
-                // Compaction may have removed the rest of this index entry's batches, so the next one is needed too.
-                0
-            } else if end_offset.0.saturating_sub(point.offset) == 1 {
-                point.length.into()
-            } else {
-                want.bytes_of(&offsets).min(end.saturating_sub(start))
-            };
+            let bytes =
+                if index_entry.offset < offsets.start.0 && offsets.start < want.compacted_end {
+                    // Compaction may have removed the rest of this index entry's batches, so the next one is needed too.
+                    0
+                } else if end_offset.0.saturating_sub(index_entry.offset) == 1 {
+                    index_entry.length.into()
+                } else {
+                    want.bytes_of(&offsets).min(end.saturating_sub(start))
+                };
 
             // An index entry that does not fit is left for the next read, so that no block is read needlessly.
             if plan.wanted_bytes > 0 && plan.wanted_bytes + bytes > bytes_max.into()
@@ -178,15 +191,18 @@ impl Plan {
             *planned_bytes += bytes;
             plan.wanted_bytes += bytes;
             plan.ends[next.want] = Some(end_offset);
-            file_bytes +=
-                plan.add(Run { bytes: start..end.min(file_end), first_lsn: Lsn(point.lsn), last });
+            file_bytes += plan.add(Run {
+                bytes: start..end.min(file_end),
+                first_lsn: Lsn(index_entry.lsn),
+                last,
+            });
 
             if let Some(following) = following
                 && end_offset < want.offsets.end
-                && following.position > point.position
+                && following.position > index_entry.position
             {
                 let position = following.position;
-                queue.push(Reverse(Next { position, point: next.point + 1, ..next }));
+                queue.push(Reverse(Next { position, index_entry: next.index_entry + 1, ..next }));
             }
         }
         Self { stop: Stop::Exhausted { barrier }, ..plan }

@@ -12,8 +12,8 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use super::page_cache::PageCache;
 use super::place::ReadableSegment;
 use super::{ReadContext, Reads, Target};
-use crate::format::footer::IndexPoint;
-use crate::format::pages::Points;
+use crate::format::footer::IndexEntry;
+use crate::format::pages::IndexEntries;
 use crate::step::{Io, Located, Lookup};
 use crate::store::segment::SealedSegment;
 
@@ -55,11 +55,11 @@ impl TimestampFilter {
     }
 
     /// Returns the offset to read from, given the partition's index entries in one segment and the offset after them.
-    fn skip_points(&mut self, points: &[IndexPoint], end: u64) -> Offset {
-        let ends = points.iter().skip(1).map(|point| point.offset).chain([end]);
-        let mut stretches = points.iter().zip(ends).map(|(point, end)| Stretch {
-            offsets: point.offset..end,
-            timestamp_max: point.timestamp_max,
+    fn skip_index_entries(&mut self, index_entries: &[IndexEntry], end: u64) -> Offset {
+        let ends = index_entries.iter().skip(1).map(|index_entry| index_entry.offset).chain([end]);
+        let mut stretches = index_entries.iter().zip(ends).map(|(index_entry, end)| Stretch {
+            offsets: index_entry.offset..end,
+            timestamp_max: index_entry.timestamp_max,
         });
         self.raise_bound(stretches.clone());
         let first = stretches.find(|stretch| self.may_match(stretch));
@@ -73,14 +73,14 @@ impl TimestampFilter {
         pages: &mut PageCache,
         sealed: &SealedSegment,
     ) -> Option<Lookup> {
-        let points = match &sealed.index {
-            Some(index) => index.points_of(index.find(self.partition.0)?).into(),
+        let index_entries = match &sealed.index {
+            Some(index) => index.index_entries_of(index.find(self.partition.0)?).into(),
             None => {
                 let page = pages.get(io.now.monotonic, sealed, sealed.page_of(self.partition)?)?;
-                Points::of_page(io.memory.piece(page)).decoded()
+                IndexEntries::of_page(io.memory.piece(page)).decoded()
             }
         };
-        Some(read_from(self.skip_points(&points, sealed.find(self.partition)?.next)))
+        Some(read_from(self.skip_index_entries(&index_entries, sealed.find(self.partition)?.next)))
     }
 
     /// The answer if the index is unreadable.
@@ -117,10 +117,10 @@ impl Reads {
         let Some((segment, stretch)) = sealed().find(|(_, stretch)| filter.may_match(stretch))
         else {
             return match active.filter(|(_, _, stretch)| filter.may_match(stretch)) {
-                Some((active, part, _)) => read_from(
-                    filter
-                        .skip_points(&active.points().points_of(&part).decoded(), part.next_offset),
-                ),
+                Some((active, part, _)) => read_from(filter.skip_index_entries(
+                    &active.index_entries().index_entries_of(&part).decoded(),
+                    part.next_offset,
+                )),
                 None => Lookup::Found(None),
             };
         };

@@ -120,7 +120,7 @@ impl Recovery {
                 // Recovery holds all footers in memory at the same time, and for a terabyte of data their index entries
                 // would take half a gigabyte. Readers reload the index entries of their segment.
                 Some(index) => {
-                    index.points = Vec::new();
+                    index.index_entries = Vec::new();
                     // `states` has the offsets of all partitions when the footer was written. The cleaner may have
                     // rewritten the segment while the lane had a single replica, and recorded the offsets of later
                     // entries. A replica may have to truncate those entries, so it ignores `states`.

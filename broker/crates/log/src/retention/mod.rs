@@ -19,7 +19,7 @@ use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
-use crate::format::footer::{IndexPoint, SegmentIndex};
+use crate::format::footer::{IndexEntry, SegmentIndex};
 use crate::format::upkeep::ClockStep;
 use crate::format::{blocks, footer};
 use crate::state::clock::corrected_time_max;
@@ -190,7 +190,7 @@ impl Retainer {
 
         if let Some(active) = segments.active()
             && let Some(part) = active.active_part(partition)
-            && let Some(start) = active.points().offset_with_bytes_behind(&part, kept)
+            && let Some(start) = active.index_entries().offset_with_bytes_behind(&part, kept)
         {
             self.request(partition, Offset(start));
         }
@@ -227,7 +227,7 @@ impl Retainer {
             // Without index entries, the partition's batches in this segment expire together.
             let offset = part.first;
             let lsn = sealed.first_lsn.0;
-            let whole = [IndexPoint {
+            let whole = [IndexEntry {
                 offset,
                 lsn,
                 position: 0,
@@ -235,10 +235,11 @@ impl Retainer {
                 time: part.time_max,
                 timestamp_max: part.timestamp_max,
             }];
-            let points =
-                index.find(partition.id.0).map_or(&whole[..], |indexed| index.points_of(indexed));
+            let index_entries = index
+                .find(partition.id.0)
+                .map_or(&whole[..], |indexed| index.index_entries_of(indexed));
             let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
-            if !self.expire_points(partition, points, end, cutoff, time) {
+            if !self.expire_index_entries(partition, index_entries, end, cutoff, time) {
                 return None;
             }
         }
@@ -246,9 +247,9 @@ impl Retainer {
         let active = segments.active()?;
         let part = active.active_part(partition)?;
         let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
-        self.expire_points(
+        self.expire_index_entries(
             partition,
-            &active.points().points_of(&part).decoded(),
+            &active.index_entries().index_entries_of(&part).decoded(),
             end,
             cutoff,
             time,
@@ -257,27 +258,32 @@ impl Retainer {
     }
 
     /// Expires the batches that these index entries cover. Returns true if all are older than `cutoff`.
-    fn expire_points(
+    fn expire_index_entries(
         &mut self,
         partition: &mut Partition,
-        points: &[IndexPoint],
+        index_entries: &[IndexEntry],
         end: PartEnd,
         cutoff: i64,
         LaneTime { now, steps }: LaneTime<'_>,
     ) -> bool {
         // Start at the index entry that contains the log start offset.
         let start = self.start_of(partition).0;
-        let first = points.partition_point(|point| point.offset <= start).saturating_sub(1);
+        let first = index_entries
+            .partition_point(|index_entry| index_entry.offset <= start)
+            .saturating_sub(1);
         let time_of = |at: usize| {
-            let next = points.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
-            corrected_time_max(steps, Lsn(points[at].lsn)..next, points[at].time, now)
+            let next = index_entries.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
+            corrected_time_max(steps, Lsn(index_entries[at].lsn)..next, index_entries[at].time, now)
         };
 
         // The log start offset moves to the first index entry that has not expired. Caching its time lets the next
         // ticks skip this search.
-        let oldest = (first..points.len()).find(|at| time_of(*at) >= cutoff);
-        if oldest.unwrap_or(points.len()) > first {
-            self.request(partition, Offset(oldest.map_or(end.offset, |at| points[at].offset)));
+        let oldest = (first..index_entries.len()).find(|at| time_of(*at) >= cutoff);
+        if oldest.unwrap_or(index_entries.len()) > first {
+            self.request(
+                partition,
+                Offset(oldest.map_or(end.offset, |at| index_entries[at].offset)),
+            );
         }
         partition.expiry.oldest_time = oldest.map(time_of);
         oldest.is_none()

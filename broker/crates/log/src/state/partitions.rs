@@ -37,10 +37,10 @@ pub struct ActivePart {
     pub timestamp_max: i64,
     /// Start and length of the partition's list in the segment's index.
     pub list_start: u32,
-    pub points: u32,
-    pub bytes_since_point: u64,
+    pub index_entries: u32,
+    pub bytes_since_index_entry: u64,
     /// Append time of the batch at the latest index entry.
-    pub point_time: i64,
+    pub index_entry_time: i64,
 }
 
 /// Summary of a partition's data in a sealed segment: offsets from `first` up to `next`, stored bytes, latest append
@@ -49,7 +49,7 @@ pub struct ActivePart {
 pub struct Part {
     pub partition: PartitionId,
     /// Number of index entries in this part and all earlier ones.
-    pub point_end: u32,
+    pub index_entry_end: u32,
     pub first: u64,
     pub next: u64,
     pub bytes: u64,

@@ -6,14 +6,14 @@
 
 use corelog_protocol::ids::Lsn;
 
-use crate::format::footer::IndexPoint;
-use crate::format::pages::Points;
+use crate::format::footer::IndexEntry;
+use crate::format::pages::IndexEntries;
 use crate::state::partitions::ActivePart;
 
 #[derive(Debug, Default)]
 pub struct ActiveIndex {
     /// In file order.
-    points: Vec<IndexPoint>,
+    index_entries: Vec<IndexEntry>,
     /// For each index entry, the bytes that its partition has stored before it in this segment.
     bytes_before: Vec<u32>,
     /// The lists of all partitions. Including the space that moved lists leave behind, this takes fewer than four
@@ -22,13 +22,13 @@ pub struct ActiveIndex {
 }
 
 impl ActiveIndex {
-    pub fn point_count(&self) -> usize {
-        self.points.len()
+    pub fn index_entry_count(&self) -> usize {
+        self.index_entries.len()
     }
 
     /// Adds an index entry after the part's existing batches.
-    pub fn push(&mut self, part: &mut ActivePart, point: IndexPoint) {
-        let count = part.points as usize;
+    pub fn push(&mut self, part: &mut ActivePart, index_entry: IndexEntry) {
+        let count = part.index_entries as usize;
         // A list's capacity is not stored. It doubles from 1, so a list is full at each power of two.
         let is_list_full = count == 0 || count.is_power_of_two();
         if is_list_full {
@@ -39,25 +39,25 @@ impl ActiveIndex {
             part.list_start = start as u32;
         }
 
-        self.lists[part.list_start as usize + count] = self.points.len() as u32;
-        part.points += 1;
-        self.points.push(point);
+        self.lists[part.list_start as usize + count] = self.index_entries.len() as u32;
+        part.index_entries += 1;
+        self.index_entries.push(index_entry);
         self.bytes_before.push(part.bytes as u32);
     }
 
     fn list_of(&self, part: &ActivePart) -> &[u32] {
-        &self.lists[part.list_start as usize..][..part.points as usize]
+        &self.lists[part.list_start as usize..][..part.index_entries as usize]
     }
 
     /// The part's latest index entry, which further batches may extend.
-    pub fn latest_mut(&mut self, part: &ActivePart) -> Option<&mut IndexPoint> {
+    pub fn latest_mut(&mut self, part: &ActivePart) -> Option<&mut IndexEntry> {
         let number = *self.list_of(part).last()?;
-        Some(&mut self.points[number as usize])
+        Some(&mut self.index_entries[number as usize])
     }
 
     /// A partition's index entries, in offset order.
-    pub fn points_of(&self, part: &ActivePart) -> Points<'_> {
-        Points::Listed { all: &self.points, numbers: self.list_of(part) }
+    pub fn index_entries_of(&self, part: &ActivePart) -> IndexEntries<'_> {
+        IndexEntries::Listed { all: &self.index_entries, numbers: self.list_of(part) }
     }
 
     /// Offset of the latest index entry that is followed by at least `bytes` of this partition's data.
@@ -66,17 +66,17 @@ impl ActiveIndex {
         let list = self.list_of(part);
         let after = list
             .partition_point(|number| u64::from(self.bytes_before[*number as usize]) <= before_max);
-        Some(self.points[*list[..after].last()? as usize].offset)
+        Some(self.index_entries[*list[..after].last()? as usize].offset)
     }
 
     /// The latest index entry at or before this LSN. A reader starts its search for the log entry there.
-    pub fn point_before(&self, lsn: Lsn) -> Option<IndexPoint> {
-        let after = self.points.partition_point(|point| point.lsn <= lsn.0);
-        self.points[..after].last().copied()
+    pub fn index_entry_before(&self, lsn: Lsn) -> Option<IndexEntry> {
+        let after = self.index_entries.partition_point(|index_entry| index_entry.lsn <= lsn.0);
+        self.index_entries[..after].last().copied()
     }
 
     pub fn clear(&mut self) {
-        self.points.clear();
+        self.index_entries.clear();
         self.bytes_before.clear();
         self.lists.clear();
     }

@@ -15,23 +15,23 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::active_index::ActiveIndex;
-use crate::format::footer::{IndexPartition, IndexPoint, SegmentIndex, Trailer};
+use crate::format::footer::{IndexEntry, IndexPartition, SegmentIndex, Trailer};
 use crate::format::{COMMITS_START, footer, pages};
 use crate::state::epochs::Epochs;
 use crate::state::partitions::{ActivePart, Part, Partition, Partitions};
 
 /// A batch that begins this many bytes after its partition's latest index entry gets a new index entry.
-pub const POINT_EVERY_BYTES: u64 = 64 << 10;
+pub const INDEX_ENTRY_EVERY_BYTES: u64 = 64 << 10;
 /// Time between a partition's index entries, in ms. This is the precision of time-based retention.
-const POINT_EVERY_MS: u64 = 2_000;
+const INDEX_ENTRY_EVERY_MS: u64 = 2_000;
 /// Segments are sized for this many index entries. The resulting 4 MB are laid out in one step, and fit in a lane's
 /// index page cache.
-pub const POINTS_TARGET: u64 = 100_000;
+pub const INDEX_ENTRIES_TARGET: u64 = 100_000;
 /// The active segment is sealed at this number of index entries, if the next segment is ready.
-const POINTS_FULL: usize = 125_000;
+const INDEX_ENTRIES_FULL: usize = 125_000;
 /// A segment that cannot be sealed gets coarse index entries from this number on, so that its footer stays below
 /// 16 MiB.
-const EXACT_POINTS_MAX: usize = 250_000;
+const EXACT_INDEX_ENTRIES_MAX: usize = 250_000;
 
 const _: () =
     assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
@@ -57,7 +57,7 @@ pub struct ActiveSegment {
     pub replay_end: u64,
     /// See [`super::prepare::Prepared`].
     pub is_reserved: bool,
-    points: ActiveIndex,
+    index_entries: ActiveIndex,
     /// Indexes of the partitions that have batches in this segment.
     touched: Vec<u32>,
 }
@@ -105,14 +105,14 @@ impl ActiveSegment {
             epoch_last: 0,
             replay_end: 0,
             is_reserved: false,
-            points: ActiveIndex::default(),
+            index_entries: ActiveIndex::default(),
             touched: Vec::new(),
         }
     }
 
     /// Reuses the lists of an earlier segment, to save allocations.
-    pub fn reuse_lists(mut self, room: SparePoints) -> Self {
-        self.points = room.points;
+    pub fn reuse_lists(mut self, room: SpareIndexEntries) -> Self {
+        self.index_entries = room.index_entries;
         self.touched = room.touched;
         self
     }
@@ -122,7 +122,7 @@ impl ActiveSegment {
     }
 
     pub fn is_index_full(&self) -> bool {
-        self.points.point_count() >= POINTS_FULL
+        self.index_entries.index_entry_count() >= INDEX_ENTRIES_FULL
     }
 
     /// Marks the [`ActivePart`]s that belong to this segment, which invalidates the previous segment's without visiting
@@ -138,11 +138,12 @@ impl ActiveSegment {
 
     /// Upper bound on the footer's size in bytes after one more entry.
     pub fn footer_bound(&self, states: usize, epochs: usize) -> u64 {
-        let points = self.points.point_count() as u64 + 1;
-        let lane_points = points.min(self.file_bytes / pages::LANE_POINT_EVERY_BYTES + 1);
+        let index_entries = self.index_entries.index_entry_count() as u64 + 1;
+        let lane_index_entries =
+            index_entries.min(self.file_bytes / pages::LANE_INDEX_ENTRY_EVERY_BYTES + 1);
         footer::bytes_bound(
             self.touched.len() as u64 + 1,
-            points + lane_points,
+            index_entries + lane_index_entries,
             states as u64 + 1,
             epochs as u64 + 1,
         )
@@ -177,19 +178,19 @@ impl ActiveSegment {
         //   bytes of its partition (invariant I23).
         // - It is far from the index entry's start. This bounds the bytes before a requested offset.
         // - It is much newer. This lets retention advance the log start offset promptly.
-        let is_coarse = self.points.point_count() >= EXACT_POINTS_MAX;
-        let needs_point = match self.points.latest_mut(state) {
+        let is_coarse = self.index_entries.index_entry_count() >= EXACT_INDEX_ENTRIES_MAX;
+        let needs_index_entry = match self.index_entries.latest_mut(state) {
             None => true,
-            Some(_) if is_coarse => state.bytes_since_point >= POINT_EVERY_BYTES,
-            Some(point) => {
-                let distance = entry.position - u64::from(point.position);
-                entry.position >= point.end() + BLOCK_BYTES as u64
-                    || distance >= POINT_EVERY_BYTES
-                    || entry.time.abs_diff(state.point_time) >= POINT_EVERY_MS
+            Some(_) if is_coarse => state.bytes_since_index_entry >= INDEX_ENTRY_EVERY_BYTES,
+            Some(index_entry) => {
+                let distance = entry.position - u64::from(index_entry.position);
+                entry.position >= index_entry.end() + BLOCK_BYTES as u64
+                    || distance >= INDEX_ENTRY_EVERY_BYTES
+                    || entry.time.abs_diff(state.index_entry_time) >= INDEX_ENTRY_EVERY_MS
             }
         };
-        if needs_point {
-            let point = IndexPoint {
+        if needs_index_entry {
+            let index_entry = IndexEntry {
                 offset: entry.base,
                 lsn: entry.lsn,
                 position: entry.position as u32,
@@ -197,27 +198,29 @@ impl ActiveSegment {
                 time: entry.time,
                 timestamp_max: entry.timestamp_max,
             };
-            state.bytes_since_point = 0;
-            state.point_time = entry.time;
-            self.points.push(state, point);
+            state.bytes_since_index_entry = 0;
+            state.index_entry_time = entry.time;
+            self.index_entries.push(state, index_entry);
         }
 
         // The batch extends the partition's part and its latest index entry.
         state.bytes += entry.bytes;
-        state.bytes_since_point += entry.bytes;
+        state.bytes_since_index_entry += entry.bytes;
         state.next_offset = entry.next;
         state.time_max = state.time_max.max(entry.time);
         state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
-        let point = self.points.latest_mut(state).expect("the first batch of a part gets a point");
-        if needs_point || !is_planted(Bug::PointTooShort) {
-            point.length = (entry.position + entry.bytes - u64::from(point.position)) as u32;
+        let index_entry =
+            self.index_entries.latest_mut(state).expect("the first batch of a part gets a point");
+        if needs_index_entry || !is_planted(Bug::IndexEntryTooShort) {
+            index_entry.length =
+                (entry.position + entry.bytes - u64::from(index_entry.position)) as u32;
         }
-        point.time = point.time.max(entry.time);
-        point.timestamp_max = point.timestamp_max.max(entry.timestamp_max);
+        index_entry.time = index_entry.time.max(entry.time);
+        index_entry.timestamp_max = index_entry.timestamp_max.max(entry.timestamp_max);
     }
 
-    pub fn points(&self) -> &ActiveIndex {
-        &self.points
+    pub fn index_entries(&self) -> &ActiveIndex {
+        &self.index_entries
     }
 
     /// The index of the segment, if it ends at this LSN.
@@ -236,7 +239,7 @@ impl ActiveSegment {
             commits_end: self.position,
             replay_end: self.replay_end,
             partitions: Vec::with_capacity(self.touched.len()),
-            points: Vec::with_capacity(self.points.point_count()),
+            index_entries: Vec::with_capacity(self.index_entries.index_entry_count()),
             states: partitions.states(),
             epochs: epochs.images(),
         };
@@ -245,12 +248,12 @@ impl ActiveSegment {
         for at in &self.touched {
             let partition = &partitions.list[*at as usize];
             let state = partition.active;
-            let point_first = index.points.len();
-            index.points.extend(self.points.points_of(&state).iter());
+            let index_entry_first = index.index_entries.len();
+            index.index_entries.extend(self.index_entries.index_entries_of(&state).iter());
             index.partitions.push(IndexPartition {
                 partition: partition.id.0,
-                point_first: point_first as u32,
-                point_count: state.points,
+                index_entry_first: index_entry_first as u32,
+                index_entry_count: state.index_entries,
                 first_offset: state.first_offset,
                 next_offset: state.next_offset,
                 bytes: state.bytes,
@@ -267,7 +270,7 @@ impl ActiveSegment {
         partitions: &Partitions,
         epochs: &Epochs,
         end_lsn: Lsn,
-    ) -> (SealedSegment, SparePoints) {
+    ) -> (SealedSegment, SpareIndexEntries) {
         let index = self.build_index(partitions, epochs, end_lsn);
         let sealed = SealedSegment::new(
             self.sequence,
@@ -277,16 +280,16 @@ impl ActiveSegment {
             Rc::new(index),
             IndexLocation::Memory,
         );
-        self.points.clear();
+        self.index_entries.clear();
         self.touched.clear();
-        (sealed, SparePoints { points: self.points, touched: self.touched })
+        (sealed, SpareIndexEntries { index_entries: self.index_entries, touched: self.touched })
     }
 }
 
 /// Emptied lists of a sealed segment, which the next one reuses.
 #[derive(Debug, Default)]
-pub struct SparePoints {
-    points: ActiveIndex,
+pub struct SpareIndexEntries {
+    index_entries: ActiveIndex,
     touched: Vec<u32>,
 }
 
@@ -355,7 +358,7 @@ impl SealedSegment {
     ) -> Self {
         let part = |entry: &IndexPartition| Part {
             partition: PartitionId(entry.partition),
-            point_end: entry.point_first + entry.point_count,
+            index_entry_end: entry.index_entry_first + entry.index_entry_count,
             first: entry.first_offset,
             next: entry.next_offset,
             bytes: entry.bytes,
@@ -437,14 +440,14 @@ impl SealedSegment {
         if let IndexLocation::Footer(trailer) = &self.index_location { Some(trailer) } else { None }
     }
 
-    pub fn point_count(&self) -> u64 {
-        self.parts.last().map_or(0, |last| last.point_end.into())
+    pub fn index_entry_count(&self) -> u64 {
+        self.parts.last().map_or(0, |last| last.index_entry_end.into())
     }
 
-    pub fn point_count_of(&self, partition: PartitionId) -> u32 {
+    pub fn index_entry_count_of(&self, partition: PartitionId) -> u32 {
         let Some(at) = self.page_of(partition) else { return 0 };
-        let before = self.parts[..at].last().map_or(0, |previous| previous.point_end);
-        self.parts[at].point_end.saturating_sub(before)
+        let before = self.parts[..at].last().map_or(0, |previous| previous.index_entry_end);
+        self.parts[at].index_entry_end.saturating_sub(before)
     }
 
     /// Number of the page that holds a partition's index entries.
@@ -460,6 +463,6 @@ impl SealedSegment {
     /// Position of a page, relative to the first one. Returns `None` for a number past the lane page.
     pub fn page_start(&self, number: usize) -> Option<usize> {
         let before = self.parts.get(..number)?;
-        Some(pages::start_of(number, before.last().map_or(0, |last| last.point_end)))
+        Some(pages::start_of(number, before.last().map_or(0, |last| last.index_entry_end)))
     }
 }

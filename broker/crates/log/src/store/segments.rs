@@ -10,7 +10,9 @@ use corelog_protocol::ids::Lsn;
 
 use super::footer::FooterWriter;
 use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
-use super::segment::{ActiveSegment, CleaningState, POINTS_TARGET, SealedSegment, SparePoints};
+use super::segment::{
+    ActiveSegment, CleaningState, INDEX_ENTRIES_TARGET, SealedSegment, SpareIndexEntries,
+};
 use super::sizes::SegmentSizes;
 use crate::format::blocks;
 use crate::state::partitions::{Part, Partition, Partitions};
@@ -34,7 +36,7 @@ pub struct Segments {
     footers: FooterWriter,
     /// Expired bytes are counted in the segments below this sequence.
     counted_end: u64,
-    spare_points: SparePoints,
+    spare_index_entries: SpareIndexEntries,
 }
 
 impl Segments {
@@ -49,7 +51,7 @@ impl Segments {
             reserved_bytes: 0,
             footers: FooterWriter::default(),
             counted_end: 0,
-            spare_points: SparePoints::default(),
+            spare_index_entries: SpareIndexEntries::default(),
         }
     }
 
@@ -180,9 +182,12 @@ impl Segments {
 
         // With small batches from many partitions, the index fills up first, so the rest of a larger file would stay
         // empty.
-        let dense = self.sealed.back().filter(|sealed| sealed.point_count() >= POINTS_TARGET / 8);
+        let dense = self
+            .sealed
+            .back()
+            .filter(|sealed| sealed.index_entry_count() >= INDEX_ENTRIES_TARGET / 8);
         let indexable = dense.map_or(u64::MAX, |sealed| {
-            blocks(sealed.written_bytes() * POINTS_TARGET / sealed.point_count())
+            blocks(sealed.written_bytes() * INDEX_ENTRIES_TARGET / sealed.index_entry_count())
         });
         let wanted = sizes.config.next_segment_bytes(previous).min(indexable).max(least);
         self.preparer.begin(sequence, wanted, least);
@@ -235,10 +240,11 @@ impl Segments {
     /// Seals the active segment, if there is one.
     pub fn seal_active(&mut self, partitions: &Partitions, tail: &Tail) {
         if let Some(active) = self.active.take() {
-            let (sealed, spare_points) = active.seal(partitions, &tail.epochs, tail.next_lsn);
+            let (sealed, spare_index_entries) =
+                active.seal(partitions, &tail.epochs, tail.next_lsn);
             self.sealed.push_back(sealed);
             self.footers.on_sealed();
-            self.spare_points = spare_points;
+            self.spare_index_entries = spare_index_entries;
         }
     }
 
@@ -250,7 +256,7 @@ impl Segments {
         if !is_reserved {
             self.reserved_bytes = 0;
         }
-        self.active = Some(active.reuse_lists(std::mem::take(&mut self.spare_points)));
+        self.active = Some(active.reuse_lists(std::mem::take(&mut self.spare_index_entries)));
         self.needs_roll = false;
     }
 

@@ -53,7 +53,7 @@ fn clock_that_jumps_by_a_century_changes_no_age() {
 }
 
 #[test]
-fn record_that_shares_an_index_point_with_one_before_two_jumps_keeps_its_age() {
+fn record_that_shares_an_index_entry_with_one_before_two_jumps_keeps_its_age() {
     let mut rig = started(Disk::new(), TODAY);
     // The batches share a write group, since a block between them would end the index entry.
     rig.append(P, &body(0, 100)).unwrap();

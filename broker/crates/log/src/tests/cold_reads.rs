@@ -229,10 +229,12 @@ fn reader_of_a_quiet_partition_takes_only_its_blocks_and_its_pages() {
 }
 
 #[test]
-fn planted_short_point_is_caught_and_costs_no_record() {
+fn planted_short_index_entry_is_caught_and_costs_no_record() {
     let scenario = reader_of_a_quiet_partition_takes_only_its_blocks_and_its_pages;
-    assert!(std::panic::catch_unwind(|| planted::with(Bug::PointTooShort, scenario)).is_err());
-    planted::with(Bug::PointTooShort, || assert_quiet_is_whole(&mut quiet_beside_loud(uncached())));
+    assert!(std::panic::catch_unwind(|| planted::with(Bug::IndexEntryTooShort, scenario)).is_err());
+    planted::with(Bug::IndexEntryTooShort, || {
+        assert_quiet_is_whole(&mut quiet_beside_loud(uncached()))
+    });
 }
 
 fn trailer_of(rig: &Rig, name: &str) -> Option<Trailer> {
@@ -389,7 +391,7 @@ fn partition_in_which_the_consumer_is_stuck_does_not_hold_up_its_neighbor() {
 fn segment_ends_when_its_index_is_full_and_later_ones_are_sized_for_theirs() {
     let config = LogConfig { segment_bytes: 16 << 20, segment_bytes_first: 16 << 20, ..uncached() };
     let mut rig = scattered(config, 2_000, 130_000, 8);
-    assert_eq!(rig.log.segments.sealed()[0].point_count(), 125_000);
+    assert_eq!(rig.log.segments.sealed()[0].index_entry_count(), 125_000);
     assert_eq!(rig.log.counters().footers_written, 1);
 
     rig.log.common.config.segment_bytes_first = 1 << 20;

@@ -18,7 +18,7 @@ pub fn make_footers_old(disk: &mut Disk) -> u64 {
         let Some(paged) = Trailer::decode(&file.live, file_bytes) else { continue };
         let blocks = &mut file.live[paged.image_position as usize..];
         let mut index = footer::decode_whole(&paged, blocks, file_bytes).unwrap();
-        index.points.iter_mut().for_each(|point| point.length = 0);
+        index.index_entries.iter_mut().for_each(|index_entry| index_entry.length = 0);
         let image = footer::encode(&index);
 
         let image_bytes = image.len() as u64;

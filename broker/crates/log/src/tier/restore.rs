@@ -36,7 +36,7 @@ use crate::state::clock::is_downtime;
 use crate::state::epochs::Epochs;
 use crate::step::{Body, NO_PARTITION, PartitionBounds};
 use crate::store::footer::footer_blocks;
-use crate::store::segment::{ActiveSegment, IndexLocation, POINTS_TARGET, SealedSegment};
+use crate::store::segment::{ActiveSegment, INDEX_ENTRIES_TARGET, IndexLocation, SealedSegment};
 
 /// A segment ends with the entry that brings it to this size.
 const SEGMENT_BYTES: usize = 64 << 20;
@@ -229,7 +229,7 @@ impl LaneRestore {
                     on_batch(&header, &body);
                     self.keep(header, body)?;
                     if self.pending_bytes >= SEGMENT_BYTES
-                        || self.pending.len() as u64 >= POINTS_TARGET
+                        || self.pending.len() as u64 >= INDEX_ENTRIES_TARGET
                     {
                         on_file(self.lay_out(memory, header.next_lsn(), Vec::new()))?;
                     }

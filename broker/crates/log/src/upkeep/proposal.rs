@@ -6,15 +6,15 @@
 
 use corelog_base::io::time::Monotonic;
 
-use crate::compact::{BucketNeeds, RoundPlanner, move_points};
+use crate::compact::{BucketNeeds, RoundPlanner, move_compaction_offsets};
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::CompactionPoint;
+use crate::format::upkeep::CompactionOffset;
 use crate::state::clock::IDLE_MS_MAX;
 use crate::step::Common;
 use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
 
 pub struct Proposal {
-    points: Vec<CompactionPoint>,
+    compaction_offsets: Vec<CompactionOffset>,
     /// Includes the next tiering state.
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
@@ -45,13 +45,18 @@ impl Proposal {
 
         let LogView { compactor, tail, partitions, .. } = log;
         let planner = RoundPlanner { config, compactor, tail, bucket: &bucket, time, now };
-        Self { points: planner.next_points(partitions), bucket, time, awaits_root_check }
+        Self {
+            compaction_offsets: planner.next_compaction_offsets(partitions),
+            bucket,
+            time,
+            awaits_root_check,
+        }
     }
 
     /// Whether the lane checkpoint would decide something, or let a cleaner go further.
     pub fn is_needed(&self, log: LogView<'_>, uploader: &Uploader) -> bool {
         let last = &log.tail.upkeep;
-        if self.points != last.compactions || self.bucket.image != last.tier {
+        if self.compaction_offsets != last.compactions || self.bucket.image != last.tier {
             return true;
         }
 
@@ -76,7 +81,7 @@ impl Proposal {
     }
 
     pub(super) fn apply_to(self, image: &mut CheckpointImage) {
-        move_points(image, self.points, &self.bucket);
+        move_compaction_offsets(image, self.compaction_offsets, &self.bucket);
         image.upkeep.tier = self.bucket.image;
     }
 }

@@ -3,10 +3,10 @@
 
 use corelog_log::format::checkpoint::{self, CheckpointImage, EpochImage, PartitionImage};
 use corelog_log::format::commit_header::CommitHeader;
-use corelog_log::format::footer::{self, IndexPartition, IndexPoint, SegmentIndex, Trailer};
+use corelog_log::format::footer::{self, IndexEntry, IndexPartition, SegmentIndex, Trailer};
 use corelog_log::format::producers::{ForgottenImage, KnownBatch, Pair, ProducersImage};
 use corelog_log::format::segment_header::SegmentHeader;
-use corelog_log::format::upkeep::{ClockStep, CompactionPoint, UpkeepImage};
+use corelog_log::format::upkeep::{ClockStep, CompactionOffset, UpkeepImage};
 use corelog_log::format::{log_start, pages};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -35,20 +35,21 @@ pub fn footer(image: &[u8]) -> bool {
     pages::is_intact(image, 1, 0, file_bytes);
     let Some(index) = footer::decode(&trailer(image), image, file_bytes) else { return false };
     for partition in &index.partitions {
-        let point_end = partition.point_first + partition.point_count;
-        assert!(pages::start_of(index.partitions.len(), point_end) < PAGES_BYTES as usize);
+        let index_entry_end = partition.index_entry_first + partition.index_entry_count;
+        assert!(pages::start_of(index.partitions.len(), index_entry_end) < PAGES_BYTES as usize);
         let found = index.find(partition.partition).expect("the list is sorted");
         assert!(found == partition);
     }
 
     // A stored footer image has no index entries. If this one has any, they serve as input for the pages.
-    let has_points =
-        |part: &IndexPartition| index.points_of(part).len() == part.point_count as usize;
-    if index.partitions.iter().all(has_points) {
+    let has_index_entries = |part: &IndexPartition| {
+        index.index_entries_of(part).len() == part.index_entry_count as usize
+    };
+    if index.partitions.iter().all(has_index_entries) {
         let (table, pages) = footer::lay_out(&index, 1);
         let paged = Trailer { pages_bytes: pages.len() as u32, ..trailer(&table) };
         let whole = footer::decode_whole(&paged, &[&table[..], &pages].concat(), file_bytes);
-        assert!(whole.is_some_and(|whole| index.points.starts_with(&whole.points)));
+        assert!(whole.is_some_and(|whole| index.index_entries.starts_with(&whole.index_entries)));
     }
 
     let again = footer::encode(&index);
@@ -110,7 +111,7 @@ pub fn headers(bytes: &[u8]) -> bool {
 pub fn samples() -> [Vec<u8>; 3] {
     let state = |partition| PartitionImage { partition, deleted: 0, log_start: 1, next_offset: 9 };
     let states: Vec<_> = (1..4).map(state).collect();
-    let point = |number: u64| IndexPoint {
+    let index_entry = |number: u64| IndexEntry {
         offset: 1 + number,
         lsn: 10 + number,
         position: 8192 + 64 * number as u32,
@@ -120,8 +121,8 @@ pub fn samples() -> [Vec<u8>; 3] {
     };
     let partition = |number: u32| IndexPartition {
         partition: 1 + number,
-        point_first: 2 * number,
-        point_count: 2,
+        index_entry_first: 2 * number,
+        index_entry_count: 2,
         first_offset: 1,
         next_offset: 9,
         bytes: 300,
@@ -138,7 +139,7 @@ pub fn samples() -> [Vec<u8>; 3] {
         commits_end: 20_480,
         replay_end: 12,
         partitions: (0..2).map(partition).collect(),
-        points: (0..4).map(point).collect(),
+        index_entries: (0..4).map(index_entry).collect(),
         states: states.clone(),
         epochs: epochs.clone(),
     };
@@ -158,7 +159,7 @@ pub fn samples() -> [Vec<u8>; 3] {
             upkeep: UpkeepImage {
                 checkpoint_end: 3,
                 clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
-                compactions: vec![CompactionPoint::default()],
+                compactions: vec![CompactionOffset::default()],
                 tier: None,
             },
             transactions: Default::default(),
