@@ -12,22 +12,22 @@ pub const RECEIVE_BYTES: usize = 64 << 10;
 
 /// A write group stops growing at this size, so that it cannot delay later ones for long: 1 MiB takes about 0.7 ms on a
 /// 1.5 GB/s device. A single larger entry gets its own write group.
-pub const COMMIT_BYTES_TARGET: usize = 1 << 20;
+pub const WRITE_GROUP_BYTES_TARGET: usize = 1 << 20;
 
 /// With n write groups in flight, the next one is submitted only once it has accumulated n times this many bytes.
 pub const GATHER_BYTES_DEFAULT: usize = 128 << 10;
 
 /// A write group lingers if neither a durable batch nor a tailing consumer is waiting for it. It is submitted once it
-/// holds `COMMIT_LINGER_BYTES`, or after `COMMIT_LINGER_NS`.
+/// holds `WRITE_GROUP_LINGER_BYTES`, or after `WRITE_GROUP_LINGER_NS`.
 ///
 /// A durable batch that joins such a write group is delayed by the time to write these bytes, 0.2 to 0.5 ms. The time
 /// limit bounds how many records acknowledged in memory can be lost in a crash.
-pub const COMMIT_LINGER_BYTES: usize = 256 << 10;
-pub const COMMIT_LINGER_NS: u64 = 4_000_000;
+pub const WRITE_GROUP_LINGER_BYTES: usize = 256 << 10;
+pub const WRITE_GROUP_LINGER_NS: u64 = 4_000_000;
 
 /// Maximum number of write groups in flight, that is, submitted but not yet durable. Two are enough to overlap an fsync
 /// with the next write, and more than 4 only add latency.
-pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
+pub const WRITE_GROUPS_IN_FLIGHT_MAX: usize = 4;
 
 /// Frame size limits, counting control table and payload together. In order: the limit before the hello and the login,
 /// which must fit a token with many claims; the lowest setting; the default; and the hard limit.
@@ -287,8 +287,8 @@ const _: () =
 const _: () = assert!(RECEIVE_BYTES >= FRAME_BYTES_PRE_HELLO);
 const _: () = assert!(corelog_protocol::message::CREDENTIALS_BYTES_MAX < FRAME_BYTES_PRE_HELLO);
 const _: () = assert!(FRAME_BYTES_DEFAULT <= FRAME_BYTES_HARD);
-const _: () = assert!(COMMIT_BYTES_TARGET < SEGMENT_BYTES_DEFAULT);
-const _: () = assert!(COMMIT_LINGER_BYTES < COMMIT_BYTES_TARGET);
+const _: () = assert!(WRITE_GROUP_BYTES_TARGET < SEGMENT_BYTES_DEFAULT);
+const _: () = assert!(WRITE_GROUP_LINGER_BYTES < WRITE_GROUP_BYTES_TARGET);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES_DEFAULT);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT <= SEGMENT_BYTES_MAX);
 

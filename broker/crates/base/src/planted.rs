@@ -53,7 +53,7 @@ pub enum Bug {
     BodyChecksumNotChecked,
     /// Recovery treats any block as a write group if the expected entry seems to begin there. Checked by
     /// `check/forgeries.rs` (I34): the contents of a record never become an entry.
-    ValueTakenForCommit,
+    ValueTakenForWriteGroup,
     /// A write group's padding keeps the previous contents of the buffer. Checked by `check/disks.rs`: old contents of
     /// memory never reach a disk.
     PaddingNotZeroed,
@@ -365,7 +365,7 @@ impl Bug {
         Bug::FollowerServesStaleEpoch,
         Bug::EmptyDiskVotes,
         Bug::LeadershipNotConfirmed,
-        Bug::ValueTakenForCommit,
+        Bug::ValueTakenForWriteGroup,
     ];
 }
 

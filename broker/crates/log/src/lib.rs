@@ -72,7 +72,7 @@ pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNum
 use read::{BucketReads, Reads};
 pub use read::{ColdFetch, ColdPartition, ReadFailure, TimestampFilter};
 use recover::Recovery;
-pub use recover::scan::{Item, ScannedCommit, SegmentScanner};
+pub use recover::scan::{Item, ScannedWriteGroup, SegmentScanner};
 use repair::damage::Damage;
 use retention::Retainer;
 use retention::bucket::BucketExpiry;

@@ -512,7 +512,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,
         _ if options.pools => Bug::POOLS,
-        _ if options.forger => &[Bug::ValueTakenForCommit],
+        _ if options.forger => &[Bug::ValueTakenForWriteGroup],
         _ if options.deadlines => &[Bug::ExpiredRecordSent],
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,

@@ -27,9 +27,9 @@ pub use addresses::is_reachable_address;
 pub use admin::AdminSettings;
 pub use cluster::{ClusterSettings, NamedBroker};
 use corelog_base::limits::{
-    COMMITS_IN_FLIGHT_MAX, CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT,
-    FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD, LANES_PER_SHARD_MAX, PARTITIONS_PER_TOPIC_MAX,
-    PORT_DEFAULT, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX,
+    CONNECTIONS_DEFAULT, CONNECTIONS_PER_ADDRESS_DEFAULT, FRAME_BYTES_DEFAULT, FRAME_BYTES_HARD,
+    LANES_PER_SHARD_MAX, PARTITIONS_PER_TOPIC_MAX, PORT_DEFAULT, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN, SHARD_MEMORY_BYTES_MIN, SHARDS_MAX, WRITE_GROUPS_IN_FLIGHT_MAX,
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
@@ -391,7 +391,7 @@ impl Config {
         within!(log.scrub_interval_ms, 0, 365 * 24 * 60 * 60 * 1_000);
         within!(log.lanes_per_shard, 0, u64::from(LANES_PER_SHARD_MAX));
         within!(log.lanes_per_shard_max, 1, u64::from(LANES_PER_SHARD_MAX));
-        within!(log.commits_in_flight, 1, COMMITS_IN_FLIGHT_MAX as u64);
+        within!(log.commits_in_flight, 1, WRITE_GROUPS_IN_FLIGHT_MAX as u64);
         within!(memory.io_bytes, 64 << 10, 1 << 30);
         if self.memory.shard_bytes != 0 {
             within!(memory.shard_bytes, SHARD_MEMORY_BYTES_MIN as u64, 1 << 40);

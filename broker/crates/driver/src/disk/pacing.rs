@@ -35,11 +35,11 @@ const BUDGET_BYTES: u64 = 512 << 10;
 /// A shorter read occupies a device about as long as one of this size.
 const READ_BYTES_MIN: u32 = 32 << 10;
 /// The largest append that suggests a low-volume producer.
-const SMALL_COMMIT_BYTES_MAX: u32 = 16 << 10;
+const SMALL_WRITE_GROUP_BYTES_MAX: u32 = 16 << 10;
 /// How many consecutive small appends indicate a low-volume producer. A bulk load also has isolated small appends.
 const SMALL_APPENDS_MIN: u32 = 4;
 /// How long after a write group another one is expected.
-const COMMITS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
+const WRITE_GROUPS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
 const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
 
 /// The devices of a broker's data directories. Each shard gets a clone.
@@ -88,7 +88,7 @@ impl PacedFile {
     /// Returns true if this write continues a series of small write groups.
     fn count_write(&self, position: u64, len: u32) -> bool {
         let is_append = self.written_end.replace(position + u64::from(len)) == position;
-        if is_append && len <= SMALL_COMMIT_BYTES_MAX {
+        if is_append && len <= SMALL_WRITE_GROUP_BYTES_MAX {
             self.small_appends.update(|count| count.saturating_add(1));
         } else {
             self.small_appends.set(0);
@@ -136,14 +136,14 @@ impl Pacing {
             }
             DiskOrder::Write { file, position, len, .. } => {
                 if paced.count_write(position, len) {
-                    queues.bulk_writes.announce_commit(now);
+                    queues.bulk_writes.announce_write_group(now);
                 }
                 if len as usize > RING_WRITE_BYTES_MAX {
                     queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, order);
                     return None;
                 }
             }
-            DiskOrder::Flush { .. } => queues.reads.announce_commit(now),
+            DiskOrder::Flush { .. } => queues.reads.announce_write_group(now),
             _ => {}
         }
         Some(order)
@@ -202,10 +202,10 @@ impl Queue {
     }
 
     /// Starts enforcing the budget on all shards.
-    fn announce_commit(&mut self, now: Monotonic) {
+    fn announce_write_group(&mut self, now: Monotonic) {
         if now >= self.next_announcement {
             self.next_announcement = now + ANNOUNCE_INTERVAL;
-            self.budget.in_force_until.fetch_max((now + COMMITS_EXPECTED_FOR).0, Relaxed);
+            self.budget.in_force_until.fetch_max((now + WRITE_GROUPS_EXPECTED_FOR).0, Relaxed);
         }
     }
 
@@ -292,7 +292,7 @@ mod tests {
         assert_eq!(start_all(&mut first, NOW), 0);
         first.on_done(OpId(3));
         assert_eq!(start_all(&mut first, NOW), 1);
-        assert_eq!(start_all(&mut first, NOW + COMMITS_EXPECTED_FOR), ORDERS_MAX - 3);
+        assert_eq!(start_all(&mut first, NOW + WRITE_GROUPS_EXPECTED_FOR), ORDERS_MAX - 3);
     }
 
     #[test]
@@ -324,7 +324,7 @@ mod tests {
             pacing.on_done(op);
         }
 
-        assert_eq!(start_all(&mut pacing, NOW + COMMITS_EXPECTED_FOR), ORDERS_MAX);
+        assert_eq!(start_all(&mut pacing, NOW + WRITE_GROUPS_EXPECTED_FOR), ORDERS_MAX);
         pacing.admit(NOW, &file_on(0), OpId(102), write(0, 1 << 20));
         assert_eq!(pacing.next_order(NOW).unwrap().0, OpId(102));
     }

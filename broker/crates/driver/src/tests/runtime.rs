@@ -15,7 +15,7 @@ use crate::executor::mail::Mailbox;
 use crate::net::readiness::watch_mailbox;
 
 #[test]
-fn more_commits_than_the_ring_has_room_for_all_complete() {
+fn more_write_groups_than_the_ring_has_room_for_all_complete() {
     const COMMITS: usize = 3 * DISK_CALLS_MAX;
     on_both_executors(async || {
         let Some(directory) = real_directory() else { return };

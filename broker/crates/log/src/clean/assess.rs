@@ -10,7 +10,7 @@ use corelog_protocol::ids::Lsn;
 use super::Cleaner;
 use super::plan::{Candidate, Readiness};
 use super::swap::CleanContext;
-use crate::format::COMMITS_START;
+use crate::format::WRITE_GROUPS_START;
 use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 
 /// Ticks that a half-live segment waits before a rewrite, since the rest often expires soon. Emptier segments wait
@@ -33,7 +33,7 @@ impl Cleaner {
         // The reasons, in order: the active segment's first checkpoint is not durable, so recovery needs the older
         // segments. The segment has uncommitted entries (`None` sorts below every LSN). Its file is being written. The
         // shard still needs its entries for a replay. A restore point has yet to upload it.
-        cx.segments.active().is_none_or(|active| active.durable_position == COMMITS_START)
+        cx.segments.active().is_none_or(|active| active.durable_position == WRITE_GROUPS_START)
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
             || sealed.replay_end > self.needed_from.0
@@ -154,7 +154,9 @@ fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
     // A rewritten segment's header, gaps and footer shrink only along with its batches. If they counted as dead, the
     // segment would be rewritten forever.
     let unused = match &sealed.index_location {
-        IndexLocation::Footer(trailer) => trailer.image_position.saturating_sub(sealed.commits_end),
+        IndexLocation::Footer(trailer) => {
+            trailer.image_position.saturating_sub(sealed.write_groups_end)
+        }
         _ => 0,
     };
     let used = sealed.file_bytes - unused;

@@ -15,10 +15,10 @@ use crate::state::epochs::Epochs;
 use crate::state::partitions::Partitions;
 use crate::step::Body;
 use crate::store::segment::{ActiveSegment, Indexed};
-use crate::write::commit::OpenCommit;
+use crate::write::write_group::OpenWriteGroup;
 
 /// Write group size in bytes. A producer's write group may have to queue behind one, which takes 0.2 ms at 1.3 GB/s.
-const COMMIT_BYTES: usize = 256 << 10;
+const WRITE_GROUP_BYTES: usize = 256 << 10;
 
 /// Blocks waiting to be written. They hold a reference to their buffer pool slot.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub struct Output {
     epochs: Epochs,
     /// The LSN after the last entry so far.
     next: Lsn,
-    open: Option<OpenCommit>,
+    open: Option<OpenWriteGroup>,
     pub ready: VecDeque<Blocks>,
 }
 
@@ -103,19 +103,21 @@ impl Output {
 
     fn put(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         let bytes = header.entry_bytes();
-        let is_full =
-            |commit: &OpenCommit| commit.len + bytes > COMMIT_BYTES || !commit.has_room_for(bytes);
+        let is_full = |write_group: &OpenWriteGroup| {
+            write_group.len + bytes > WRITE_GROUP_BYTES || !write_group.has_room_for(bytes)
+        };
         if self.open.as_ref().is_some_and(is_full) {
-            self.close_commit(memory);
+            self.close_write_group(memory);
         }
 
-        let ActiveSegment { commits, position, .. } = self.segment;
-        let open = || OpenCommit::open(memory, commits, position, header.lsn, bytes, Vec::new());
-        let commit = self.open.get_or_insert_with(open);
-        commit.make_room(memory, bytes);
+        let ActiveSegment { write_groups, position, .. } = self.segment;
+        let open =
+            || OpenWriteGroup::open(memory, write_groups, position, header.lsn, bytes, Vec::new());
+        let write_group = self.open.get_or_insert_with(open);
+        write_group.make_room(memory, bytes);
         // The read has verified the body already.
-        commit.copy_body(memory, body, true).expect("a body begins with its checksum");
-        let start = commit.push(memory, header);
+        write_group.copy_body(memory, body, true).expect("a body begins with its checksum");
+        let start = write_group.push(memory, header);
 
         self.next = header.next_lsn();
         self.segment.note(header);
@@ -124,24 +126,32 @@ impl Output {
             self.segment.index(
                 at,
                 &mut self.partitions.list[at as usize],
-                Indexed::of(header, commit.body(memory, header, start), position + start as u64),
+                Indexed::of(
+                    header,
+                    write_group.body(memory, header, start),
+                    position + start as u64,
+                ),
             );
         }
     }
 
-    fn close_commit(&mut self, memory: &mut dyn Memory) {
-        let Some(commit) = self.open.take() else { return };
-        commit.finish(memory, self.segment.nonce, commit.number, commit.first_lsn);
-        let len = commit.disk_bytes() as u32;
-        self.ready.push_back(Blocks { position: commit.position, slot: commit.slot, len });
+    fn close_write_group(&mut self, memory: &mut dyn Memory) {
+        let Some(write_group) = self.open.take() else { return };
+        write_group.finish(memory, self.segment.nonce, write_group.number, write_group.first_lsn);
+        let len = write_group.disk_bytes() as u32;
+        self.ready.push_back(Blocks {
+            position: write_group.position,
+            slot: write_group.slot,
+            len,
+        });
         self.segment.position += u64::from(len);
-        self.segment.commits += 1;
+        self.segment.write_groups += 1;
     }
 
     /// Ends the segment at this LSN and returns its index, without partition states.
     pub fn finish(&mut self, memory: &mut dyn Memory, end: Lsn) -> SegmentIndex {
         self.put_gaps(memory, end);
-        self.close_commit(memory);
+        self.close_write_group(memory);
         SegmentIndex {
             states: Vec::new(),
             ..self.segment.build_index(&self.partitions, &self.epochs, end)
@@ -153,7 +163,7 @@ impl Output {
     }
 
     pub fn release(&mut self, memory: &mut dyn Memory) {
-        self.close_commit(memory);
+        self.close_write_group(memory);
         self.drop_ready(memory);
     }
 }

@@ -25,7 +25,7 @@ use super::source::Source;
 use crate::compact::Compactor;
 use crate::format::footer::SegmentIndex;
 use crate::format::segment_header::SegmentHeader;
-use crate::format::{COMMITS_START, blocks, footer, is_possible, name};
+use crate::format::{WRITE_GROUPS_START, blocks, footer, is_possible, name};
 use crate::read::{ReadContext, Reads, Scope};
 use crate::repair::RepairCounts;
 use crate::state::epochs::Epochs;
@@ -148,9 +148,9 @@ impl Run {
             replaces_through: Some(*self.sequences.end()),
             rewrites: self.rewrites,
         };
-        let slot = cx.io.memory.allocate(COMMITS_START as usize);
+        let slot = cx.io.memory.allocate(WRITE_GROUPS_START as usize);
         header.write_blocks(cx.io.memory.bytes_mut(slot));
-        Blocks { position: 0, slot, len: COMMITS_START as u32 }
+        Blocks { position: 0, slot, len: WRITE_GROUPS_START as u32 }
     }
 }
 
@@ -295,7 +295,7 @@ impl Rewrite {
         let index = self.finish_output(cx);
         let (image, pages) = footer::lay_out(&index, self.run.nonce);
         self.run.file_bytes =
-            index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
+            index.write_groups_end + footer::disk_bytes((image.len() + pages.len()) as u64);
 
         self.output.release(cx.io.memory);
         self.output = self.run.output(cx);

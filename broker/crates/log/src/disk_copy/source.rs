@@ -55,12 +55,12 @@ impl Original<'_> {
         for sealed in self.segments.sealed().iter().filter(|sealed| !sealed.is_unused) {
             let (end, unused) = match sealed.index_location {
                 IndexLocation::Footer(trailer) => {
-                    (sealed.file_bytes, sealed.commits_end..trailer.image_position)
+                    (sealed.file_bytes, sealed.write_groups_end..trailer.image_position)
                 }
                 // The segment's last write groups or its footer may be in flight.
                 _ if !is_final && self.writer.is_in_flight(sealed.file) => (0, 0..0),
                 // The footer has not been written yet, so only the write groups can be copied now.
-                IndexLocation::Memory if !is_final => (sealed.commits_end, 0..0),
+                IndexLocation::Memory if !is_final => (sealed.write_groups_end, 0..0),
                 // Recovery scans such a segment, and needs to see any traces of damaged write groups after the last
                 // one.
                 _ => (sealed.file_bytes, 0..0),

@@ -13,7 +13,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::checkpoint::{self, CHECKPOINT_EPOCH_BYTES, EpochImage, PartitionImage};
-use super::{COMMITS_START, EPOCH_END, POSITION_MAX, blocks, pages, put, u32_at, u64_at};
+use super::{EPOCH_END, POSITION_MAX, WRITE_GROUPS_START, blocks, pages, put, u32_at, u64_at};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CRLGFOOT");
 const VERSION: u32 = 4;
@@ -61,10 +61,10 @@ impl IndexEntry {
         u64::from(self.position) + u64::from(self.length)
     }
 
-    pub(super) fn is_within(&self, commits_end: u64) -> bool {
-        (COMMITS_START..commits_end).contains(&self.position.into())
+    pub(super) fn is_within(&self, write_groups_end: u64) -> bool {
+        (WRITE_GROUPS_START..write_groups_end).contains(&self.position.into())
             && self.position.is_multiple_of(8)
-            && self.end() <= commits_end
+            && self.end() <= write_groups_end
     }
 }
 
@@ -78,7 +78,7 @@ pub struct SegmentIndex {
     /// Append time of the last entry.
     pub time_last: i64,
     /// File position just past the last write group.
-    pub commits_end: u64,
+    pub write_groups_end: u64,
     /// The LSN after the last entry that is replayed to the shard, or 0 if there is none.
     pub replay_end: u64,
     /// Sorted by partition.
@@ -116,8 +116,10 @@ impl SegmentIndex {
                 && entry.bytes <= file_bytes
                 && end <= index_entry_count as u64
         });
-        let positions =
-            self.index_entries.iter().all(|index_entry| index_entry.is_within(self.commits_end));
+        let positions = self
+            .index_entries
+            .iter()
+            .all(|index_entry| index_entry.is_within(self.write_groups_end));
         sorted
             && ranges
             && positions
@@ -128,8 +130,8 @@ impl SegmentIndex {
             && self.epoch_last < EPOCH_END
             && self.replay_end <= self.end_lsn
             && self.first_lsn <= self.end_lsn
-            && self.commits_end <= file_bytes
-            && self.commits_end >= COMMITS_START
+            && self.write_groups_end <= file_bytes
+            && self.write_groups_end >= WRITE_GROUPS_START
     }
 }
 
@@ -192,7 +194,7 @@ impl Trailer {
             && trailer.image_bytes > 0
             && trailer.index_bytes() <= FOOTER_BYTES_MAX
             && trailer.image_position.is_multiple_of(corelog_base::limits::BLOCK_BYTES as u64)
-            && trailer.image_position >= COMMITS_START
+            && trailer.image_position >= WRITE_GROUPS_START
             && trailer.image_position.checked_add(disk_bytes(trailer.index_bytes()))
                 == Some(file_bytes);
         (intact && sane).then_some(trailer)
@@ -246,7 +248,7 @@ pub fn decode_whole(trailer: &Trailer, bytes: &[u8], file_bytes: u64) -> Option<
     index.index_entries.clear();
     for (number, partition) in index.partitions.iter().enumerate() {
         let page = rest.split_off(..pages::start_of(1, partition.index_entry_count))?;
-        if !pages::is_intact(page, trailer.nonce, number, index.commits_end) {
+        if !pages::is_intact(page, trailer.nonce, number, index.write_groups_end) {
             return None;
         }
         index.index_entries.extend_from_slice(&pages::IndexEntries::of_page(page).decoded());
@@ -264,7 +266,7 @@ mod tests {
             end_lsn: 30,
             epoch_last: 2,
             time_last: 77,
-            commits_end: 20_480,
+            write_groups_end: 20_480,
             replay_end: 0,
             partitions: vec![IndexPartition {
                 partition: 4,
@@ -369,7 +371,7 @@ mod tests {
             |index| index.epochs[1].epoch = 1,
             |index| index.index_entries[1].length = 1 << 20,
             |index| index.partitions[0].index_entry_count = 3,
-            |index| index.commits_end = 1 << 50,
+            |index| index.write_groups_end = 1 << 50,
             |index| index.end_lsn = 9,
             |index| index.partitions[0].next_offset = 1,
         ];

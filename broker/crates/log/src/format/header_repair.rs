@@ -9,7 +9,7 @@ use corelog_protocol::batch::BATCH_FORMAT;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, ENTRY_MAGIC, ENTRY_VERSION, EntryHeader};
 use corelog_protocol::ids::{LaneId, Lsn};
 
-use super::commit_header::{COMMIT_HEADER_BYTES, CommitHeader, MAGIC};
+use super::write_group_header::{MAGIC, WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 
 /// Restores an entry header with at most one wrong bit.
 #[cold]
@@ -45,21 +45,21 @@ pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
 
 /// Restores a write group header with at most one wrong bit.
 #[cold]
-pub fn commit_header(bytes: &[u8], nonce: u64, position: u64) -> Option<CommitHeader> {
-    let bytes: [u8; COMMIT_HEADER_BYTES] = *bytes.first_chunk()?;
+pub fn write_group_header(bytes: &[u8], nonce: u64, position: u64) -> Option<WriteGroupHeader> {
+    let bytes: [u8; WRITE_GROUP_HEADER_BYTES] = *bytes.first_chunk()?;
     let wrong = wrong_bits(&bytes[..4], &MAGIC.to_le_bytes())
         + wrong_bits(&bytes[8..16], &nonce.to_le_bytes())
         + wrong_bits(&bytes[24..32], &position.to_le_bytes());
     if wrong > 1 {
         return None;
     }
-    bit_flip::correct(bytes, CommitHeader::decode)
+    bit_flip::correct(bytes, WriteGroupHeader::decode)
         .filter(|header| header.nonce == nonce && header.position == position)
 }
 
 /// Whether the bytes look like a damaged write group header of this segment: at most two bytes of the nonce are wrong,
 /// and the magic number or the position is correct. A header from an earlier use of the file has a different nonce.
-pub fn is_damaged_commit_header(bytes: &[u8], nonce: u64, position: u64) -> bool {
+pub fn is_damaged_write_group_header(bytes: &[u8], nonce: u64, position: u64) -> bool {
     let field = |at: usize, expected: &[u8]| bytes.get(at..at + expected.len()) == Some(expected);
     let stored = bytes.get(8..16).unwrap_or_default();
     let intact_bytes =
@@ -73,9 +73,10 @@ pub fn is_damaged_commit_header(bytes: &[u8], nonce: u64, position: u64) -> bool
 /// of the nonce proves that the broker wrote the block, so the first entry follows the header.
 ///
 /// A well-formed entry after the header would prove nothing, because a reused file is full of old record values.
-pub fn begins_damaged_commit(bytes: &[u8], nonce: u64, position: u64) -> bool {
+pub fn begins_damaged_write_group(bytes: &[u8], nonce: u64, position: u64) -> bool {
     // An intact header that names another position belongs to a misdirected write.
-    is_damaged_commit_header(bytes, nonce, position) && CommitHeader::decode(bytes).is_none()
+    is_damaged_write_group_header(bytes, nonce, position)
+        && WriteGroupHeader::decode(bytes).is_none()
 }
 
 fn wrong_bits(found: &[u8], expected: &[u8]) -> u32 {
@@ -121,8 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_bit_in_a_commit_header_is_corrected_only_at_its_own_position() {
-        let header = CommitHeader {
+    fn one_wrong_bit_in_a_write_group_header_is_corrected_only_at_its_own_position() {
+        let header = WriteGroupHeader {
             nonce: 1 << 63 | 9,
             number: 3,
             position: 8192,
@@ -133,12 +134,12 @@ mod tests {
             durable_end: Lsn(40),
             entries_digest: 0xdead_beef,
         };
-        for bit in 0..COMMIT_HEADER_BYTES * 8 {
+        for bit in 0..WRITE_GROUP_HEADER_BYTES * 8 {
             let mut damaged = header.encode();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(commit_header(&damaged, header.nonce, 8192), Some(header), "bit {bit}");
-            assert_eq!(commit_header(&damaged, header.nonce, 4096), None);
-            assert_eq!(commit_header(&damaged, 7, 8192), None);
+            assert_eq!(write_group_header(&damaged, header.nonce, 8192), Some(header), "bit {bit}");
+            assert_eq!(write_group_header(&damaged, header.nonce, 4096), None);
+            assert_eq!(write_group_header(&damaged, 7, 8192), None);
         }
     }
 }

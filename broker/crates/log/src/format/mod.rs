@@ -14,7 +14,6 @@
 //! and `if` adds a check for the decoder.
 
 pub mod checkpoint;
-pub mod commit_header;
 pub mod epoch_start;
 pub mod footer;
 pub mod header_repair;
@@ -28,11 +27,12 @@ pub mod segment_header;
 pub mod tier;
 pub mod transactions;
 pub mod upkeep;
+pub mod write_group_header;
 
 use corelog_protocol::entry::EntryHeader;
 
 /// File position of a segment's first write group, after the two copies of the segment header.
-pub const COMMITS_START: u64 = 2 * corelog_base::limits::BLOCK_BYTES as u64;
+pub const WRITE_GROUPS_START: u64 = 2 * corelog_base::limits::BLOCK_BYTES as u64;
 
 /// Upper limit on every LSN, offset and sequence number in a segment. Larger values are forged, and arithmetic on them
 /// could overflow.

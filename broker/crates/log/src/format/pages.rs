@@ -96,16 +96,17 @@ pub fn encode(index: &SegmentIndex, nonce: u64) -> Vec<u8> {
 }
 
 /// True if these bytes are the page with this number, in the segment with this nonce and end.
-pub fn is_intact(page: &[u8], nonce: u64, number: usize, commits_end: u64) -> bool {
+pub fn is_intact(page: &[u8], nonce: u64, number: usize, write_groups_end: u64) -> bool {
     let (index_entries, stored_seal) = page.as_chunks::<INDEX_ENTRY_BYTES>();
     stored_seal == seal(index_entries.as_flattened(), nonce, number)
         && index_entries
             .iter()
-            .all(|index_entry| decode_index_entry(index_entry).is_within(commits_end))
+            .all(|index_entry| decode_index_entry(index_entry).is_within(write_groups_end))
 }
 
 fn lane_index_entries(index: &SegmentIndex) -> Vec<IndexEntry> {
-    let mut firsts = vec![None; index.commits_end.div_ceil(LANE_INDEX_ENTRY_EVERY_BYTES) as usize];
+    let mut firsts =
+        vec![None; index.write_groups_end.div_ceil(LANE_INDEX_ENTRY_EVERY_BYTES) as usize];
     for index_entry in &index.index_entries {
         let part = u64::from(index_entry.position) / LANE_INDEX_ENTRY_EVERY_BYTES;
         if let Some(first) = firsts.get_mut(part as usize)

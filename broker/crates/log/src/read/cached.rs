@@ -9,10 +9,10 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Lsn, Offset};
 
 use super::hand_out;
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use crate::state::partitions::Partition;
 use crate::step::LaneRead;
-use crate::write::cache::{CachedCommit, TailCache};
+use crate::write::cache::{CachedWriteGroup, TailCache};
 
 /// Adds a partition's cached batches in the range `offsets` to the output: about `bytes_max` bytes, and at least one
 /// batch. Returns the number of bytes.
@@ -31,7 +31,7 @@ pub fn read_partition(
         // The read stops before a batch that is marked as lost. The next read begins there, and the caller then reports
         // the loss.
         let is_enough = bytes > 0 && bytes + entry.len > bytes_max;
-        let Some(commit) = cache.get(entry.commit) else { break };
+        let Some(write_group) = cache.get(entry.write_group) else { break };
         if entry.next > offsets.end || is_enough || entry.is_lost {
             break;
         }
@@ -39,11 +39,13 @@ pub fn read_partition(
         bytes += entry.len;
         match &mut run {
             // Adjacent entries in one write group are returned as one piece.
-            Some(piece) if piece.slot == commit.slot && piece.start + piece.len == entry.start => {
+            Some(piece)
+                if piece.slot == write_group.slot && piece.start + piece.len == entry.start =>
+            {
                 piece.len += entry.len;
             }
             _ => {
-                let piece = Piece { slot: commit.slot, start: entry.start, len: entry.len };
+                let piece = Piece { slot: write_group.slot, start: entry.start, len: entry.len };
                 if let Some(piece) = run.replace(piece) {
                     hand_out(memory, piece, pieces);
                 }
@@ -60,25 +62,25 @@ pub fn read_partition(
 /// Outputs the cached write groups starting at LSN `from`. The last one is partial if they exceed `bytes_max`.
 pub fn read_lane<'a>(
     memory: &mut dyn Memory,
-    commits: impl Iterator<Item = &'a CachedCommit>,
+    write_groups: impl Iterator<Item = &'a CachedWriteGroup>,
     from: Lsn,
     bytes_max: u32,
     pieces: &mut Vec<Piece>,
 ) -> LaneRead {
     let mut end = from;
     let mut bytes = 0;
-    for commit in commits {
+    for write_group in write_groups {
         // Such a write group has only local entries, which no other replica needs.
-        if commit.end_lsn == commit.first_lsn {
+        if write_group.end_lsn == write_group.first_lsn {
             continue;
         }
 
         let room = bytes_max.saturating_sub(bytes);
-        let start = COMMIT_HEADER_BYTES as u32;
-        let whole = Piece { slot: commit.slot, start, len: commit.len - start };
-        if commit.first_lsn == end && whole.len <= room {
+        let start = WRITE_GROUP_HEADER_BYTES as u32;
+        let whole = Piece { slot: write_group.slot, start, len: write_group.len - start };
+        if write_group.first_lsn == end && whole.len <= room {
             hand_out(memory, whole, pieces);
-            end = commit.end_lsn;
+            end = write_group.end_lsn;
             bytes += whole.len;
             continue;
         }
@@ -89,7 +91,7 @@ pub fn read_lane<'a>(
         hand_out(memory, part, pieces);
         bytes += part.len;
         end = part_end;
-        if end < commit.end_lsn {
+        if end < write_group.end_lsn {
             break;
         }
     }
@@ -119,12 +121,12 @@ pub fn read_open(
 /// returns the LSN after them.
 fn part_of(
     memory: &dyn Memory,
-    commit: Piece,
+    write_group: Piece,
     from: Lsn,
     room: u32,
     least: u32,
 ) -> Option<(Piece, Lsn)> {
-    let bytes = memory.piece(commit);
+    let bytes = memory.piece(write_group);
     let (mut at, mut end, mut count) = (0, from, 0);
     let mut start = None;
     while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
@@ -140,10 +142,10 @@ fn part_of(
             end = header.next_lsn();
         }
         at += len;
-        if at >= commit.len {
+        if at >= write_group.len {
             break;
         }
     }
     let start = start.filter(|_| count > 0)?;
-    Some((Piece { slot: commit.slot, start: commit.start + start, len: at - start }, end))
+    Some((Piece { slot: write_group.slot, start: write_group.start + start, len: at - start }, end))
 }

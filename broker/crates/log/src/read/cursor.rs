@@ -13,8 +13,8 @@ use corelog_protocol::ids::{LaneId, Lsn};
 use super::hand_out;
 use super::large::Large;
 use super::seek::{BlockStart, block_start, entry_header};
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
-use crate::format::{COMMITS_START, blocks};
+use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
+use crate::format::{WRITE_GROUPS_START, blocks};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -103,7 +103,7 @@ enum Expects {
     /// The next write group. The position is a block boundary.
     Commit,
     /// The next entry in a write group. The group's end position is known if the cursor has read its header.
-    Entry { commit_end: Option<u64> },
+    Entry { write_group_end: Option<u64> },
 }
 
 /// Where a cursor stopped. The position alone is not enough to resume, because after damage it may be inside a record.
@@ -148,14 +148,14 @@ impl SegmentCursor {
         self.start_at(Bookmark {
             position,
             next_lsn,
-            expects: Expects::Entry { commit_end: None },
+            expects: Expects::Entry { write_group_end: None },
         });
         self.is_at_index_entry = Some(first_lsn);
     }
 
     /// Starts at the segment's first write group, which begins at `first_lsn`.
-    pub fn start_at_first_commit(&mut self, first_lsn: Lsn) {
-        self.position = COMMITS_START;
+    pub fn start_at_first_write_group(&mut self, first_lsn: Lsn) {
+        self.position = WRITE_GROUPS_START;
         self.next_lsn = first_lsn;
         self.expects = Expects::Commit;
     }
@@ -244,8 +244,8 @@ impl SegmentCursor {
         let is_last = part_end >= self.end_position;
         match self.expects {
             Expects::Commit => return self.seek(selection, bytes),
-            Expects::Entry { commit_end: Some(end) } if self.position >= end => {
-                return self.leave_commit();
+            Expects::Entry { write_group_end: Some(end) } if self.position >= end => {
+                return self.leave_write_group();
             }
             Expects::Entry { .. } => {}
         }
@@ -259,12 +259,12 @@ impl SegmentCursor {
         if let Some(first_lsn) = self.is_at_index_entry.take()
             && found.is_none()
         {
-            self.start_at_first_commit(first_lsn);
+            self.start_at_first_write_group(first_lsn);
             return Step::Done(Progress::More);
         }
         let Some((header, is_corrected)) = found else {
             // The write group ends here, or a header is damaged. Continue with the next write group.
-            return self.leave_commit();
+            return self.leave_write_group();
         };
 
         match selection.choose(&header, self.found_bytes) {
@@ -326,7 +326,7 @@ impl SegmentCursor {
 
     /// Looks for a write group at this block.
     fn seek<S: Selection>(&mut self, selection: &mut S, bytes: &[u8]) -> Step<S::End> {
-        let commit_end = match block_start(bytes, self.nonce, self.position) {
+        let write_group_end = match block_start(bytes, self.nonce, self.position) {
             BlockStart::Commit(header) => {
                 if header.first_lsn < self.next_lsn && header.end_lsn() <= self.next_lsn {
                     // All its entries have already been seen.
@@ -341,19 +341,19 @@ impl SegmentCursor {
                 self.next_lsn = header.first_lsn;
                 Some(self.position + u64::from(header.length))
             }
-            BlockStart::DamagedCommit => None,
+            BlockStart::DamagedWriteGroup => None,
             BlockStart::Nothing => {
                 self.position += BLOCK;
                 return Step::Moved;
             }
         };
-        self.position += COMMIT_HEADER_BYTES as u64;
-        self.expects = Expects::Entry { commit_end };
+        self.position += WRITE_GROUP_HEADER_BYTES as u64;
+        self.expects = Expects::Entry { write_group_end };
         Step::Moved
     }
 
     /// Moves to the next block boundary, where another write group may begin.
-    fn leave_commit<End>(&mut self) -> Step<End> {
+    fn leave_write_group<End>(&mut self) -> Step<End> {
         self.position = blocks(self.position);
         self.expects = Expects::Commit;
         Step::Moved

@@ -37,9 +37,9 @@ impl Reads {
     ) -> Option<u32> {
         if let Ok(at) = partition.cached.binary_search_by_key(&base, |entry| entry.base) {
             let entry = &partition.cached[at];
-            let commit = cache.get(entry.commit)?;
-            let commit_start = commit.end_position - blocks(commit.len.into());
-            return Some(commit_start as u32 + entry.start);
+            let write_group = cache.get(entry.write_group)?;
+            let write_group_start = write_group.end_position - blocks(write_group.len.into());
+            return Some(write_group_start as u32 + entry.start);
         }
 
         // The batch is not in the tail cache, so its position is known only if the latest single-partition disk read

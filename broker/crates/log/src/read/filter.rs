@@ -14,14 +14,14 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 use super::cursor::{FilePart, READ_BYTES_MAX};
 use super::extent::BatchPosition;
 use super::plan::{Plan, Run, Want};
-use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::format::{blocks, is_possible};
 
 /// How much buffer space is reserved for a partition at a time, based on its estimate.
 const ROOM_STEP_BYTES: usize = 64 << 10;
 
 const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
-const _: () = assert!(COMMIT_HEADER_BYTES == ENTRY_HEADER_BYTES);
+const _: () = assert!(WRITE_GROUP_HEADER_BYTES == ENTRY_HEADER_BYTES);
 
 #[derive(Debug)]
 pub struct BatchFilter {
@@ -170,7 +170,8 @@ impl BatchFilter {
         };
         let Some(header) = EntryHeader::decode(&bytes).ok().filter(is_next) else {
             self.previous = None;
-            run.bytes.start = skip_between_commits(&bytes, self.nonce, position, run.first_lsn)?;
+            run.bytes.start =
+                skip_between_write_groups(&bytes, self.nonce, position, run.first_lsn)?;
             return Ok(());
         };
 
@@ -309,7 +310,7 @@ fn header_at(
 
 /// Returns the position after a write group's padding, or after the next write group's header. A damaged entry is
 /// mistaken for padding at first, but then the next write group does not start with the expected LSN.
-fn skip_between_commits(
+fn skip_between_write_groups(
     bytes: &[u8],
     nonce: u64,
     position: u64,
@@ -319,9 +320,10 @@ fn skip_between_commits(
         return Ok(blocks(position));
     }
 
-    let commit = CommitHeader::decode(bytes).ok_or(Halt::Ended)?;
-    let is_next =
-        commit.nonce == nonce && commit.position == position && commit.first_lsn == next_lsn;
+    let write_group = WriteGroupHeader::decode(bytes).ok_or(Halt::Ended)?;
+    let is_next = write_group.nonce == nonce
+        && write_group.position == position
+        && write_group.first_lsn == next_lsn;
     if is_next { Ok(position + HEADER) } else { Err(Halt::Ended) }
 }
 

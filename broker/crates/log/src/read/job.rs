@@ -191,7 +191,7 @@ impl Reads {
                 Lsn(index_entry.lsn),
                 first_lsn,
             ),
-            None => job.cursor.start_at_first_commit(first_lsn),
+            None => job.cursor.start_at_first_write_group(first_lsn),
         }
         self.order_next_part(cx, at);
     }

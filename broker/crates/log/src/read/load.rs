@@ -317,7 +317,7 @@ fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 
             break;
         }
         first = sealed.sequence;
-        distance += sealed.commits_end;
+        distance += sealed.write_groups_end;
     }
     first
 }
@@ -326,5 +326,5 @@ fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 
 fn bytes_between(segments: &Segments, first: u64, later: u64) -> u64 {
     let between =
         segments.sealed().iter().filter(|sealed| (first..later).contains(&sealed.sequence));
-    between.map(|sealed| sealed.commits_end).sum()
+    between.map(|sealed| sealed.write_groups_end).sum()
 }

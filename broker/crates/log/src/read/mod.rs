@@ -58,7 +58,7 @@ use read_ahead::ReadAheadCache;
 pub use timestamps::TimestampFilter;
 
 use crate::format::footer::IndexEntry;
-use crate::format::{COMMITS_START, blocks};
+use crate::format::{WRITE_GROUPS_START, blocks};
 use crate::state::clock;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
@@ -400,9 +400,9 @@ impl Reads {
                 pieces,
             );
         }
-        if let Some(commits) = cx.writer.cache().commits_from(from) {
+        if let Some(write_groups) = cx.writer.cache().write_groups_from(from) {
             cx.common.counters.reads_cached += 1;
-            return cached::read_lane(cx.io.memory, commits, from, bytes_max, pieces);
+            return cached::read_lane(cx.io.memory, write_groups, from, bytes_max, pieces);
         }
         self.read_lane_from_disk(cx, from, bytes_max, Scope::Entries)
     }
@@ -431,7 +431,7 @@ impl Reads {
         let active = cx.segments.active().map(ReadableSegment::from);
         let Some(segment) = sealed.or(active) else { return LaneRead::AtEnd };
         // The segment has no durable write group yet, so its checkpoint cannot be read.
-        if segment.end_position == COMMITS_START {
+        if segment.end_position == WRITE_GROUPS_START {
             return LaneRead::Busy;
         }
         let selection = EntrySelection::new(segment.first_lsn, Lsn(u64::MAX), 1, Scope::Snapshot);

@@ -172,7 +172,7 @@ fn verify(
 
     let is_damaged = |&number: &usize| {
         let page = memory.piece(page_in(piece, sealed, numbers.start, number));
-        !pages::is_intact(page, sealed.nonce, number, sealed.commits_end)
+        !pages::is_intact(page, sealed.nonce, number, sealed.write_groups_end)
     };
     let damaged: Vec<_> = numbers.clone().filter(is_damaged).collect();
     if damaged.len() == numbers.len() {

@@ -35,8 +35,8 @@ impl From<&ActiveSegment> for ReadableSegment {
 
 impl From<&SealedSegment> for ReadableSegment {
     fn from(sealed: &SealedSegment) -> Self {
-        let SealedSegment { sequence, file, nonce, first_lsn, commits_end, .. } = *sealed;
-        Self { sequence, file, nonce, first_lsn, end_position: commits_end }
+        let SealedSegment { sequence, file, nonce, first_lsn, write_groups_end, .. } = *sealed;
+        Self { sequence, file, nonce, first_lsn, end_position: write_groups_end }
     }
 }
 

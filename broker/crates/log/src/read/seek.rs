@@ -3,27 +3,27 @@
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{LaneId, Lsn};
 
-use crate::format::commit_header::CommitHeader;
 use crate::format::header_repair;
+use crate::format::write_group_header::WriteGroupHeader;
 
 /// Content at the beginning of a block.
 pub enum BlockStart {
-    Commit(CommitHeader),
+    Commit(WriteGroupHeader),
     /// A write group whose header is damaged.
-    DamagedCommit,
+    DamagedWriteGroup,
     Nothing,
 }
 
 /// Examines the block at `position` in the segment with this nonce.
 pub fn block_start(bytes: &[u8], nonce: u64, position: u64) -> BlockStart {
-    let header = CommitHeader::decode(bytes)
-        .or_else(|| header_repair::commit_header(bytes, nonce, position));
+    let header = WriteGroupHeader::decode(bytes)
+        .or_else(|| header_repair::write_group_header(bytes, nonce, position));
     match header {
         Some(header) if header.nonce == nonce && header.position == position => {
             BlockStart::Commit(header)
         }
-        None if header_repair::begins_damaged_commit(bytes, nonce, position) => {
-            BlockStart::DamagedCommit
+        None if header_repair::begins_damaged_write_group(bytes, nonce, position) => {
+            BlockStart::DamagedWriteGroup
         }
         _ => BlockStart::Nothing,
     }

@@ -13,7 +13,7 @@
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-use super::scan::ScannedCommit;
+use super::scan::ScannedWriteGroup;
 
 /// The limits that a segment's header declares.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct HeaderBounds {
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     pub segment: usize,
-    pub commit: ScannedCommit,
+    pub write_group: ScannedWriteGroup,
 }
 
 /// A surviving write group, with its entries up to `end_lsn` (exclusive).
@@ -94,50 +94,50 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let mut decision = RecoveryDecision { durable_end, ..RecoveryDecision::default() };
 
     let first = headers.first().and_then(|header| header.supersedes);
-    let mut next = first.or(found.first().map(|found| found.commit.first_lsn));
+    let mut next = first.or(found.first().map(|found| found.write_group.first_lsn));
     let mut epoch = 0;
     let mut has_ended = false;
     // The segment and number of the next write group, if none is lost.
     let mut expected_segment = 0;
     let mut expected_number = 0;
-    for Found { segment, commit } in found {
+    for Found { segment, write_group } in found {
         let limit = limits[*segment];
-        let next_lsn = next.unwrap_or(commit.first_lsn);
+        let next_lsn = next.unwrap_or(write_group.first_lsn);
         // A checkpoint at the limit describes only entries below it, so it is still valid.
-        let is_at_limit = commit.first_lsn == limit;
-        let is_checkpoint_valid = commit.has_checkpoint && commit.is_whole();
+        let is_at_limit = write_group.first_lsn == limit;
+        let is_checkpoint_valid = write_group.has_checkpoint && write_group.is_whole();
         let number = if expected_segment == *segment { expected_number } else { 0 };
         expected_segment = *segment;
-        expected_number = number.max(commit.number) + 1;
-        if commit.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
+        expected_number = number.max(write_group.number) + 1;
+        if write_group.first_lsn > limit || is_at_limit && !is_checkpoint_valid {
             continue;
         }
 
         // None of its entries can be trusted, so the write group counts as missing.
-        if commit.has_foreign_entries() {
-            decision.commits_truncated += u64::from(commit.first_lsn >= durable_end);
+        if write_group.has_foreign_entries() {
+            decision.commits_truncated += u64::from(write_group.first_lsn >= durable_end);
             continue;
         }
 
         // LSNs and epochs never decrease, so such a write group is not part of this log.
-        let is_stale = commit.first_lsn < next_lsn;
-        let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < epoch;
+        let is_stale = write_group.first_lsn < next_lsn;
+        let epoch_decreases = write_group.epoch_first != 0 && write_group.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
-            if commit.first_lsn >= durable_end {
+            if write_group.first_lsn >= durable_end {
                 decision.commits_truncated += 1;
             }
             // From D on, a decreasing epoch ends the log, as missing entries would. Below D the write group is only
             // skipped, because durable entries are never truncated.
-            has_ended |= epoch_decreases && !is_stale && commit.first_lsn >= durable_end;
+            has_ended |= epoch_decreases && !is_stale && write_group.first_lsn >= durable_end;
             continue;
         }
 
-        let mut end_lsn = commit.end_lsn.min(limit);
-        if end_lsn == commit.first_lsn && !commit.is_whole() {
+        let mut end_lsn = write_group.end_lsn.min(limit);
+        if end_lsn == write_group.first_lsn && !write_group.is_whole() {
             // The write group had only local entries, which take no LSN. If its checkpoint is needed, an older one is
             // used instead.
             if end_lsn < flushed_ends[*segment] {
-                decision.entries_corrupt += commit.lost + commit.damaged;
+                decision.entries_corrupt += write_group.lost + write_group.damaged;
                 decision.damaged_segments.push(*segment);
             }
             continue;
@@ -145,56 +145,57 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
 
         // Entries are missing before this write group. Above the durable end that is a torn tail, and below it,
         // corruption.
-        if commit.first_lsn > next_lsn && commit.first_lsn > durable_end {
+        if write_group.first_lsn > next_lsn && write_group.first_lsn > durable_end {
             has_ended = true;
             decision.commits_truncated += 1;
             continue;
         }
-        if commit.first_lsn > next_lsn {
-            decision.entries_corrupt += commit.first_lsn.0 - next_lsn.0;
+        if write_group.first_lsn > next_lsn {
+            decision.entries_corrupt += write_group.first_lsn.0 - next_lsn.0;
             decision.damaged_segments.push(*segment);
         }
 
         // The same rule applies to damage inside the write group.
         let keeps_torn = is_planted(Bug::TornTailKept);
-        if !commit.is_whole() && end_lsn > durable_end && !keeps_torn {
+        if !write_group.is_whole() && end_lsn > durable_end && !keeps_torn {
             // The log ends where the durable entries do.
             has_ended = true;
             decision.commits_truncated += 1;
             end_lsn = end_lsn.min(durable_end);
-            if end_lsn <= commit.first_lsn {
-                next = Some(commit.first_lsn);
+            if end_lsn <= write_group.first_lsn {
+                next = Some(write_group.first_lsn);
                 continue;
             }
         }
 
-        if !commit.is_whole() {
-            decision.entries_corrupt += commit.lost + commit.damaged;
+        if !write_group.is_whole() {
+            decision.entries_corrupt += write_group.lost + write_group.damaged;
             decision.damaged_segments.push(*segment);
         }
 
         // A lost write group of local entries leaves no gap in the LSNs, only in the write group numbers. And without a
         // checkpoint, the start of the log is unknown.
-        let is_local_lost = commit.number > number && commit.first_lsn < flushed_ends[*segment];
+        let is_local_lost =
+            write_group.number > number && write_group.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
-            decision.accepted.is_empty() && commit.is_whole() && !is_checkpoint_valid;
+            decision.accepted.is_empty() && write_group.is_whole() && !is_checkpoint_valid;
         // A write group that follows missing LSNs was already counted as corruption above.
-        if commit.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
+        if write_group.first_lsn <= next_lsn && (is_local_lost || lacks_checkpoint) {
             decision.entries_corrupt += 1;
             decision.damaged_segments.push(*segment);
         }
 
-        if commit.has_checkpoint {
+        if write_group.has_checkpoint {
             decision.checkpoint = Some(*segment);
         }
         decision.accepted.push(Accepted {
             segment: *segment,
-            position: commit.position,
-            end_position: commit.end_position,
-            first_lsn: commit.first_lsn,
+            position: write_group.position,
+            end_position: write_group.end_position,
+            first_lsn: write_group.first_lsn,
             end_lsn,
         });
-        epoch = commit.epoch_last.max(epoch);
+        epoch = write_group.epoch_last.max(epoch);
         next = Some(end_lsn);
     }
 
@@ -215,8 +216,9 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
     }
     let in_headers =
         headers.iter().zip(limits).map(|(header, limit)| header.durable_end.min(*limit));
-    let in_commits = found.iter().map(|found| found.commit.durable_end.min(limits[found.segment]));
-    in_headers.chain(in_commits).max().unwrap_or_default()
+    let in_write_groups =
+        found.iter().map(|found| found.write_group.durable_end.min(limits[found.segment]));
+    in_headers.chain(in_write_groups).max().unwrap_or_default()
 }
 
 /// Computes D for each segment, using only the headers written before the next startup. Only these prove that a write
@@ -224,8 +226,8 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
 /// it.
 pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
     let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
-    for Found { segment, commit } in found {
-        ends[*segment] = ends[*segment].max(commit.durable_end);
+    for Found { segment, write_group } in found {
+        ends[*segment] = ends[*segment].max(write_group.durable_end);
     }
 
     // A later segment proves that earlier ones were durable, but not across a startup, whose first segment supersedes
@@ -242,10 +244,10 @@ pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -
 mod tests {
     use super::*;
 
-    fn commit(segment: usize, lsns: std::ops::Range<u64>, durable_end: u64) -> Found {
+    fn write_group(segment: usize, lsns: std::ops::Range<u64>, durable_end: u64) -> Found {
         Found {
             segment,
-            commit: ScannedCommit {
+            write_group: ScannedWriteGroup {
                 position: 8192 + lsns.start * 4096,
                 number: 0,
                 end_position: 8192 + lsns.end * 4096,
@@ -265,23 +267,27 @@ mod tests {
     }
 
     fn damaged(mut found: Found) -> Found {
-        found.commit.damaged = 1;
+        found.write_group.damaged = 1;
         found
     }
 
     fn accepted(decision: &RecoveryDecision) -> Vec<(u64, u64)> {
-        decision.accepted.iter().map(|commit| (commit.first_lsn.0, commit.end_lsn.0)).collect()
+        decision
+            .accepted
+            .iter()
+            .map(|write_group| (write_group.first_lsn.0, write_group.end_lsn.0))
+            .collect()
     }
 
     const PLAIN: HeaderBounds = HeaderBounds { supersedes: None, durable_end: Lsn(0) };
 
     #[test]
-    fn torn_commit_before_valid_ones_is_truncated_with_all_after_it() {
+    fn torn_write_group_before_valid_ones_is_truncated_with_all_after_it() {
         let found = [
-            commit(0, 0..2, 0),
-            commit(0, 2..3, 2),
-            damaged(commit(0, 3..5, 2)),
-            commit(0, 5..6, 3),
+            write_group(0, 0..2, 0),
+            write_group(0, 2..3, 2),
+            damaged(write_group(0, 3..5, 2)),
+            write_group(0, 5..6, 3),
         ];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);
@@ -291,7 +297,8 @@ mod tests {
 
     #[test]
     fn damage_below_a_later_durable_lsn_is_corruption_and_stays() {
-        let found = [commit(0, 0..2, 0), damaged(commit(0, 2..4, 2)), commit(0, 4..5, 4)];
+        let found =
+            [write_group(0, 0..2, 0), damaged(write_group(0, 2..4, 2)), write_group(0, 4..5, 4)];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 4), (4, 5)]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(5), 1));
@@ -299,14 +306,14 @@ mod tests {
     }
 
     #[test]
-    fn missing_commit_is_a_gap_below_the_durable_end_and_ends_the_log_above_it() {
-        let hole = [commit(0, 0..2, 0), commit(0, 4..5, 4)];
+    fn missing_write_group_is_a_gap_below_the_durable_end_and_ends_the_log_above_it() {
+        let hole = [write_group(0, 0..2, 0), write_group(0, 4..5, 4)];
         let decision = decide(&[PLAIN], &hole);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(5), 2));
-        let torn = [commit(0, 0..2, 0), commit(0, 4..5, 2)];
+        let torn = [write_group(0, 0..2, 0), write_group(0, 4..5, 2)];
         let decision = decide(&[PLAIN], &torn);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(2), 0));
-        let both = [commit(0, 0..2, 0), commit(0, 5..6, 3)];
+        let both = [write_group(0, 0..2, 0), write_group(0, 5..6, 3)];
         let decision = decide(&[PLAIN], &both);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 1));
         assert_eq!(accepted(&decision), [(0, 2)]);
@@ -315,14 +322,14 @@ mod tests {
     #[test]
     fn lost_durable_tail_is_a_gap_and_its_lsns_are_not_reused() {
         let later = HeaderBounds { supersedes: Some(Lsn(9)), durable_end: Lsn(9) };
-        let decision = decide(&[PLAIN, later], &[commit(0, 0..4, 0)]);
+        let decision = decide(&[PLAIN, later], &[write_group(0, 0..4, 0)]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 5));
     }
 
     #[test]
     fn superseded_entries_stay_void() {
         let later = HeaderBounds { supersedes: Some(Lsn(3)), durable_end: Lsn(3) };
-        let found = [commit(0, 0..3, 0), commit(0, 3..6, 3), commit(1, 3..4, 3)];
+        let found = [write_group(0, 0..3, 0), write_group(0, 3..6, 3), write_group(1, 3..4, 3)];
         let decision = decide(&[PLAIN, later], &found);
         assert_eq!(accepted(&decision), [(0, 3), (3, 4)]);
         assert_eq!(decision.accepted[1].segment, 1);
@@ -331,37 +338,37 @@ mod tests {
 
     /// A write group with only local entries.
     fn local(segment: usize, lsn: u64, durable_end: u64, number: u64) -> Found {
-        let mut found = commit(segment, lsn..lsn, durable_end);
-        found.commit.number = number;
+        let mut found = write_group(segment, lsn..lsn, durable_end);
+        found.write_group.number = number;
         found
     }
 
     fn with_checkpoint(mut found: Found) -> Found {
-        found.commit.has_checkpoint = true;
+        found.write_group.has_checkpoint = true;
         found
     }
 
     #[test]
-    fn damaged_commit_of_local_entries_does_not_end_the_log() {
+    fn damaged_write_group_of_local_entries_does_not_end_the_log() {
         let padding = damaged(local(0, 2, 2, 1));
         // The damaged write group may be torn. Its successor may have been acknowledged, and has the next LSN.
-        let found = [commit(0, 0..2, 0), padding, commit(0, 2..3, 2)];
+        let found = [write_group(0, 0..2, 0), padding, write_group(0, 2..3, 2)];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(3), 0));
-        let found = [&found[..], &[commit(0, 3..4, 3)]].concat();
+        let found = [&found[..], &[write_group(0, 3..4, 3)]].concat();
         let decision = decide(&[PLAIN], &found);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 1));
     }
 
     #[test]
-    fn missing_commit_of_local_entries_is_detected_by_commit_numbers() {
+    fn missing_write_group_of_local_entries_is_detected_by_write_group_numbers() {
         let numbered = |lsns: std::ops::Range<u64>, durable_end, number| {
-            let mut found = commit(0, lsns, durable_end);
-            found.commit.number = number;
+            let mut found = write_group(0, lsns, durable_end);
+            found.write_group.number = number;
             found
         };
-        let whole = [commit(0, 0..2, 0), local(0, 2, 2, 1), numbered(2..3, 2, 2)];
+        let whole = [write_group(0, 0..2, 0), local(0, 2, 2, 1), numbered(2..3, 2, 2)];
         let later = numbered(3..4, 3, 3);
         let decision = decide(&[PLAIN], &[&whole[..], &[later]].concat());
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(4), 0));
@@ -374,9 +381,9 @@ mod tests {
 
     #[test]
     fn checkpoint_lost_in_a_crash_is_no_corruption_at_the_second_restart() {
-        let mut survivor = commit(1, 2..3, 2);
-        survivor.commit.number = 1;
-        let first = commit(0, 0..2, 0);
+        let mut survivor = write_group(1, 2..3, 2);
+        survivor.write_group.number = 1;
+        let first = write_group(0, 0..2, 0);
         let torn = damaged(local(1, 2, 2, 0));
         let roll = HeaderBounds { supersedes: None, durable_end: Lsn(3) };
         let restart = HeaderBounds { supersedes: Some(Lsn(3)), ..roll };
@@ -391,12 +398,17 @@ mod tests {
     #[test]
     fn checkpoint_at_the_void_limit_is_kept_and_entries_behind_it_are_void() {
         let later = HeaderBounds { supersedes: Some(Lsn(3)), durable_end: Lsn(3) };
-        let shared = with_checkpoint(commit(1, 3..5, 3));
-        let decision = decide(&[PLAIN, PLAIN, later], &[commit(0, 0..3, 0), shared]);
+        let shared = with_checkpoint(write_group(1, 3..5, 3));
+        let decision = decide(&[PLAIN, PLAIN, later], &[write_group(0, 0..3, 0), shared]);
         assert_eq!(accepted(&decision), [(0, 3), (3, 3)]);
         assert_eq!((decision.next_lsn, decision.checkpoint), (Lsn(3), Some(1)));
         // A damaged checkpoint is ignored. It was superseded, so this is not corruption.
-        let found = [commit(0, 0..3, 0), damaged(shared), commit(2, 3..9, 3), commit(2, 9..10, 9)];
+        let found = [
+            write_group(0, 0..3, 0),
+            damaged(shared),
+            write_group(2, 3..9, 3),
+            write_group(2, 9..10, 9),
+        ];
         let decision = decide(&[PLAIN, PLAIN, later], &found);
         assert_eq!(accepted(&decision), [(0, 3), (3, 9), (9, 10)]);
         assert_eq!((decision.checkpoint, decision.entries_corrupt), (Some(0), 0));
@@ -405,9 +417,9 @@ mod tests {
     #[test]
     fn log_without_its_first_checkpoint_is_reported_as_corrupt() {
         let first = HeaderBounds { supersedes: Some(Lsn(7)), durable_end: Lsn(7) };
-        let decision = decide(&[first], &[with_checkpoint(commit(0, 7..9, 7))]);
+        let decision = decide(&[first], &[with_checkpoint(write_group(0, 7..9, 7))]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 0));
-        let decision = decide(&[first], &[commit(0, 7..9, 7)]);
+        let decision = decide(&[first], &[write_group(0, 7..9, 7)]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 1));
     }
 

@@ -11,8 +11,8 @@ use corelog_protocol::ids::Lsn;
 use super::decide::{
     Accepted, Found, HeaderBounds, MissingEntries, RecoveryDecision, durable_end, flushed_ends,
 };
-use super::scan::ScannedCommit;
-use crate::format::COMMITS_START;
+use super::scan::ScannedWriteGroup;
+use crate::format::WRITE_GROUPS_START;
 
 /// The end of the unreadable entries is unknown.
 pub const UNBOUNDED: Lsn = Lsn(u64::MAX);
@@ -27,8 +27,8 @@ pub fn decide_replica(
     has_unreadable_tail: bool,
 ) -> RecoveryDecision {
     let mut scan = Scan::new(headers, limits, found);
-    for Found { segment, commit } in found {
-        scan.on_commit(*segment, commit);
+    for Found { segment, write_group } in found {
+        scan.on_write_group(*segment, write_group);
     }
     scan.finish(found, has_unreadable_tail)
 }
@@ -61,7 +61,9 @@ impl<'a> Scan<'a> {
             limits,
             flushed_ends: flushed_ends(headers, limits, found),
             decision: RecoveryDecision { durable_end, ..RecoveryDecision::default() },
-            next: first.or(found.first().map(|found| found.commit.first_lsn)).unwrap_or_default(),
+            next: first
+                .or(found.first().map(|found| found.write_group.first_lsn))
+                .unwrap_or_default(),
             epoch: 0,
             end_of_unreadable: None,
             gap_segment: None,
@@ -71,21 +73,21 @@ impl<'a> Scan<'a> {
     }
 
     /// Skips, truncates or accepts the next write group.
-    fn on_commit(&mut self, segment: usize, commit: &ScannedCommit) {
+    fn on_write_group(&mut self, segment: usize, write_group: &ScannedWriteGroup) {
         let limit = self.limits[segment];
-        let is_at_limit = commit.first_lsn == limit;
+        let is_at_limit = write_group.first_lsn == limit;
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
         self.expected_segment = segment;
-        self.expected_number = number.max(commit.number) + 1;
+        self.expected_number = number.max(write_group.number) + 1;
         // Skip a truncated write group. One that starts exactly at the limit is kept if it has an intact checkpoint,
         // since that describes only entries below the limit.
-        if commit.first_lsn > limit || is_at_limit && !has_valid_checkpoint(commit) {
+        if write_group.first_lsn > limit || is_at_limit && !has_valid_checkpoint(write_group) {
             return;
         }
 
         // Nothing is accepted after the first missing range. A write group there only shows how far this replica may
         // have acknowledged.
-        let end_lsn = commit.end_lsn.min(limit);
+        let end_lsn = write_group.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
             self.decision.commits_truncated += 1;
@@ -93,51 +95,53 @@ impl<'a> Scan<'a> {
         }
 
         // A damaged write group of local entries leaves no gap in the LSNs, so the log continues after it.
-        let is_local = end_lsn == commit.first_lsn;
-        if is_local && !commit.is_whole() {
+        let is_local = end_lsn == write_group.first_lsn;
+        if is_local && !write_group.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
-                self.decision.entries_corrupt += commit.lost + commit.damaged;
+                self.decision.entries_corrupt += write_group.lost + write_group.damaged;
                 self.decision.damaged_segments.push(segment);
             }
             return;
         }
-        if commit.first_lsn < self.next {
+        if write_group.first_lsn < self.next {
             // A stale write group, whose LSNs have already been seen.
             return;
         }
-        if self.truncate_if_behind_gap(segment, commit, end_lsn) {
+        if self.truncate_if_behind_gap(segment, write_group, end_lsn) {
             return;
         }
 
         let mut kept_end = end_lsn;
-        if !commit.is_whole() {
-            kept_end = self.truncate_at_damage(segment, commit, end_lsn);
-        } else if commit.number > number && commit.first_lsn < self.flushed_ends[segment] {
+        if !write_group.is_whole() {
+            kept_end = self.truncate_at_damage(segment, write_group, end_lsn);
+        } else if write_group.number > number && write_group.first_lsn < self.flushed_ends[segment]
+        {
             // A write group with only local entries is missing.
             self.decision.entries_corrupt += 1;
             self.decision.damaged_segments.push(segment);
         }
         // None of the write group's entries survived the damage.
-        if kept_end == commit.first_lsn && !is_local {
+        if kept_end == write_group.first_lsn && !is_local {
             return;
         }
-        self.accept(segment, commit, kept_end);
+        self.accept(segment, write_group, kept_end);
     }
 
     /// If the write group does not continue the accepted entries, truncates it and returns true.
     fn truncate_if_behind_gap(
         &mut self,
         segment: usize,
-        commit: &ScannedCommit,
+        write_group: &ScannedWriteGroup,
         end_lsn: Lsn,
     ) -> bool {
         // A write group does not continue the log if LSNs are missing before it, or if its epoch decreases (0 means
         // that no entry was readable). Nor can the log start above LSN 0 without a checkpoint.
-        let epoch_decreases = commit.epoch_first != 0 && commit.epoch_first < self.epoch;
+        let epoch_decreases = write_group.epoch_first != 0 && write_group.epoch_first < self.epoch;
         let lacks_checkpoint = self.decision.accepted.is_empty()
-            && !has_valid_checkpoint(commit)
-            && commit.first_lsn > Lsn(0);
-        let is_behind_gap = commit.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
+            && !has_valid_checkpoint(write_group)
+            && write_group.first_lsn > Lsn(0);
+        let is_behind_gap =
+            write_group.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
         if !is_behind_gap {
             return false;
         }
@@ -147,7 +151,7 @@ impl<'a> Scan<'a> {
         } else if !epoch_decreases {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
             // The entries are missing in the middle of a segment, or at the end of the one before.
-            let is_first = commit.position == COMMITS_START;
+            let is_first = write_group.position == WRITE_GROUPS_START;
             self.gap_segment = before.filter(|before| *before == segment || is_first);
         }
         self.end_of_unreadable = Some(end_lsn);
@@ -156,11 +160,16 @@ impl<'a> Scan<'a> {
     }
 
     /// Truncates a damaged write group. Returns the end of the entries that are kept.
-    fn truncate_at_damage(&mut self, segment: usize, commit: &ScannedCommit, end_lsn: Lsn) -> Lsn {
+    fn truncate_at_damage(
+        &mut self,
+        segment: usize,
+        write_group: &ScannedWriteGroup,
+        end_lsn: Lsn,
+    ) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
         // The write group is torn unless a header proves that it was durable. If it is torn, even its intact entries do
         // not count.
-        let whole_end = if was_durable { commit.whole_end } else { commit.first_lsn };
+        let whole_end = if was_durable { write_group.whole_end } else { write_group.first_lsn };
         let kept_end = whole_end.min(self.limits[segment]);
         if kept_end < end_lsn {
             self.end_of_unreadable = Some(end_lsn);
@@ -171,20 +180,23 @@ impl<'a> Scan<'a> {
     }
 
     /// Accepts the write group's entries below `kept_end`.
-    fn accept(&mut self, segment: usize, commit: &ScannedCommit, kept_end: Lsn) {
-        if has_valid_checkpoint(commit) {
+    fn accept(&mut self, segment: usize, write_group: &ScannedWriteGroup, kept_end: Lsn) {
+        if has_valid_checkpoint(write_group) {
             self.decision.checkpoint = Some(segment);
         }
         self.decision.accepted.push(Accepted {
             segment,
-            position: commit.position,
-            end_position: commit.end_position,
-            first_lsn: commit.first_lsn,
+            position: write_group.position,
+            end_position: write_group.end_position,
+            first_lsn: write_group.first_lsn,
             end_lsn: kept_end,
         });
         // If the write group is cut short, its last epoch may have been truncated away.
-        let epoch_kept =
-            if kept_end < commit.end_lsn { commit.epoch_first } else { commit.epoch_last };
+        let epoch_kept = if kept_end < write_group.end_lsn {
+            write_group.epoch_first
+        } else {
+            write_group.epoch_last
+        };
         self.epoch = epoch_kept.max(self.epoch);
         self.next = kept_end;
     }
@@ -221,8 +233,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-fn has_valid_checkpoint(commit: &ScannedCommit) -> bool {
-    commit.has_checkpoint && commit.is_whole()
+fn has_valid_checkpoint(write_group: &ScannedWriteGroup) -> bool {
+    write_group.has_checkpoint && write_group.is_whole()
 }
 
 /// The durable entries that belong in this segment.
@@ -232,15 +244,17 @@ fn missing_in(
     limits: &[Lsn],
     found: &[Found],
 ) -> Option<MissingEntries> {
-    let first = found.iter().find(|found| found.segment == segment)?.commit;
-    if first.position != COMMITS_START {
+    let first = found.iter().find(|found| found.segment == segment)?.write_group;
+    if first.position != WRITE_GROUPS_START {
         return None;
     }
     // The next segment's first write group says where this segment ends. If that write group is lost, only entries with
     // a successor in this segment count.
     let end = match found.iter().find(|found| found.segment > segment) {
-        Some(after) if after.commit.position == COMMITS_START => after.commit.first_lsn,
-        Some(_) => found.iter().rfind(|found| found.segment == segment)?.commit.end_lsn,
+        Some(after) if after.write_group.position == WRITE_GROUPS_START => {
+            after.write_group.first_lsn
+        }
+        Some(_) => found.iter().rfind(|found| found.segment == segment)?.write_group.end_lsn,
         None => durable_end,
     };
     let end = end.min(durable_end).min(limits[segment]);

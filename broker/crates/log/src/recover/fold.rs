@@ -174,7 +174,7 @@ impl LogReplay {
     }
 
     /// Whether any of the segment's write groups survive.
-    pub fn has_commits(&self) -> bool {
+    pub fn has_write_groups(&self) -> bool {
         !self.segment.accepted.is_empty()
     }
 
@@ -233,16 +233,16 @@ impl LogReplay {
                 let cut = self
                     .segment
                     .current
-                    .map(|commit| commit.end_lsn)
+                    .map(|write_group| write_group.end_lsn)
                     .filter(|end| header.lsn < *end && *end < header.next_lsn());
                 let header = &cut.map_or(*header, |end| {
                     EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
                 });
 
                 // A local entry has the LSN of the entry after it.
-                let counts = |commit: Accepted| {
-                    let is_within = header.next_lsn() <= commit.end_lsn;
-                    header.lsn >= commit.first_lsn && is_within
+                let counts = |write_group: Accepted| {
+                    let is_within = header.next_lsn() <= write_group.end_lsn;
+                    header.lsn >= write_group.first_lsn && is_within
                 };
                 if self.segment.current.is_some_and(counts) {
                     self.on_entry(partitions, header, *position, *body);

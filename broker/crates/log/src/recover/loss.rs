@@ -11,7 +11,7 @@ use corelog_protocol::ids::Lsn;
 use super::decide::{Found, RecoveryDecision};
 use super::decide_replica::UNBOUNDED;
 use super::{FoundSegment, Recovery, RecoveryContext, Step};
-use crate::format::COMMITS_START;
+use crate::format::WRITE_GROUPS_START;
 use crate::step::{LossKind, LostFile};
 
 impl Recovery {
@@ -115,13 +115,13 @@ impl Recovery {
         let sequence = self.manifest.oldest_sequence()?;
         // The segment is not found if a snapshot or a truncation has invalidated it.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
-        let first = self.survey.commits.iter().find(|found| found.segment >= oldest);
+        let first = self.survey.write_groups.iter().find(|found| found.segment >= oldest);
 
         // The oldest segment is a stale copy if all three conditions hold: the log starts in a later segment, the
         // manifest proves that there are durable, untruncated entries from its first LSN on, and no damaged write group
         // in the oldest segment explains their absence.
         let begins_later = |found: &Found| {
-            found.segment > oldest && found.commit.first_lsn > self.manifest.first_lsn
+            found.segment > oldest && found.write_group.first_lsn > self.manifest.first_lsn
         };
         if first.is_some_and(begins_later)
             && self.manifest.durable_end.min(self.survey.void_from[oldest])
@@ -150,12 +150,12 @@ impl Recovery {
         let durable_end = self.decision.durable_end;
         let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;
-        for (segment, position, lsns) in self.valid_commits() {
+        for (segment, position, lsns) in self.valid_write_groups() {
             // This write group starts a segment, and durable LSNs are missing before it. They are above `lost_end`, up
             // to which an operator has accepted the loss, and no damaged write group explains them. So the previous
             // segment is a stale copy.
             if let Some((before, end)) = last
-                && position == COMMITS_START
+                && position == WRITE_GROUPS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)
                 && !self.segments[before..segment].iter().any(|found| found.has_unreadable_tail)
             {
@@ -172,17 +172,17 @@ impl Recovery {
     /// Whether no write group reaches `durable_end` and no unreadable one follows the last.
     fn is_short(&self, durable_end: Lsn) -> bool {
         let first = self.segments.first().and_then(|first| first.header_bounds().supersedes);
-        let ends = self.valid_commits().map(|(segment, _, lsns)| (lsns.end, segment));
+        let ends = self.valid_write_groups().map(|(segment, _, lsns)| (lsns.end, segment));
         let (end, at) = ends.max().unwrap_or((first.unwrap_or_default(), 0));
         end < durable_end && !self.segments[at..].iter().any(|found| found.has_unreadable_tail)
     }
 
     /// Segment, position and LSNs of the write groups that no later segment has superseded.
-    fn valid_commits(&self) -> impl Iterator<Item = (usize, u64, std::ops::Range<Lsn>)> {
-        self.survey.commits.iter().filter_map(|Found { segment, commit }| {
+    fn valid_write_groups(&self) -> impl Iterator<Item = (usize, u64, std::ops::Range<Lsn>)> {
+        self.survey.write_groups.iter().filter_map(|Found { segment, write_group }| {
             let limit = self.survey.void_from[*segment];
-            let lsns = commit.first_lsn..commit.end_lsn.min(limit);
-            (commit.first_lsn <= limit).then_some((*segment, commit.position, lsns))
+            let lsns = write_group.first_lsn..write_group.end_lsn.min(limit);
+            (write_group.first_lsn <= limit).then_some((*segment, write_group.position, lsns))
         })
     }
 }

@@ -44,7 +44,7 @@ use crate::format::footer::{SegmentIndex, Trailer};
 use crate::format::manifest::Manifest;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::upkeep::UpkeepImage;
-use crate::format::{COMMITS_START, blocks, name};
+use crate::format::{WRITE_GROUPS_START, blocks, name};
 use crate::state::epochs::Epochs;
 use crate::state::partitions::Partitions;
 use crate::state::producers::Producers;
@@ -133,7 +133,7 @@ pub struct RecoveryContext<'a, 'i> {
 #[derive(Default)]
 struct Survey {
     /// Ordered by segment and position.
-    commits: Vec<Found>,
+    write_groups: Vec<Found>,
     /// For each segment, the LSN from which its entries are truncated, by a later segment or by the requested start
     /// position.
     void_from: Vec<Lsn>,
@@ -279,7 +279,7 @@ impl Recovery {
                 None => return self.begin_scans(cx),
             },
             Step::Header(at) => {
-                let bytes = self.segments[at].file_bytes.min(COMMITS_START);
+                let bytes = self.segments[at].file_bytes.min(WRITE_GROUPS_START);
                 return self.order_read(cx, at, 0, bytes);
             }
             Step::Trailer(at) => {
@@ -365,7 +365,7 @@ impl Recovery {
                 // Reads need whole blocks. The incomplete last block of a truncated file is useless.
                 let bytes = bytes - bytes % BLOCK_BYTES as u64;
                 self.segments[at].file_bytes = bytes;
-                if bytes < COMMITS_START {
+                if bytes < WRITE_GROUPS_START {
                     self.on_unusable(cx, at, LossKind::Headless);
                 } else {
                     self.order_step(cx, Step::Header(at));
@@ -392,10 +392,10 @@ impl Recovery {
         let part = self.reader.part(cx.io.memory);
         let Some(scanner) = &mut self.scanner else { unreachable!("a segment is being walked") };
         if let Step::Scan(_) = self.step {
-            let commits = &mut self.survey.commits;
+            let write_groups = &mut self.survey.write_groups;
             scanner.feed(position, part, &mut |item| {
-                if let Item::End(commit) = item {
-                    commits.push(Found { segment: at, commit });
+                if let Item::End(write_group) = item {
+                    write_groups.push(Found { segment: at, write_group });
                 }
             });
         } else {

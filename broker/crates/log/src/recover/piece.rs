@@ -11,7 +11,7 @@
 use corelog_protocol::ids::Lsn;
 
 use super::{PIECE_BYTES, Recovery, RecoveryContext, Step};
-use crate::format::{COMMITS_START, name};
+use crate::format::{WRITE_GROUPS_START, name};
 use crate::step::{LogConfig, LogFailure, Purpose};
 use crate::store::part_reader::PartStep;
 
@@ -102,8 +102,8 @@ impl Recovery {
     /// Whether the block where this segment's next write group would start is unreadable. It may have contained a write
     /// group, with more after it.
     pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
-        let last = self.survey.commits.last().filter(|found| found.segment == at);
-        let next = last.map_or(COMMITS_START, |found| found.commit.end_position);
+        let last = self.survey.write_groups.last().filter(|found| found.segment == at);
+        let next = last.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
         self.bad_blocks.contains(&(at, next))
     }
 
@@ -112,18 +112,18 @@ impl Recovery {
         let is_doubtful = |(at, position): &(usize, u64)| {
             let (before, behind) = self
                 .survey
-                .commits
-                .split_at(self.survey.commits.partition_point(|found| found.segment <= *at));
-            let last = before.last().map(|found| found.commit);
+                .write_groups
+                .split_at(self.survey.write_groups.partition_point(|found| found.segment <= *at));
+            let last = before.last().map(|found| found.write_group);
             let here = before.last().filter(|found| found.segment == *at);
-            let next = here.map_or(COMMITS_START, |found| found.commit.end_position);
+            let next = here.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
             // The next segment continues where this one ends.
             let is_followed = behind
                 .first()
                 .zip(last)
-                .is_some_and(|(behind, last)| behind.commit.first_lsn <= last.end_lsn);
-            let is_among_commits = (COMMITS_START..next).contains(position);
-            is_among_commits || *position == next && !is_followed
+                .is_some_and(|(behind, last)| behind.write_group.first_lsn <= last.end_lsn);
+            let is_among_write_groups = (WRITE_GROUPS_START..next).contains(position);
+            is_among_write_groups || *position == next && !is_followed
         };
         // Only segments that no later startup has truncated count. `u64::MAX` means no truncation.
         let latest = self

@@ -5,7 +5,7 @@ use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::{Epoch, Position};
 
 use super::{Gap, Recovered, Recovery, RecoveryContext, Step};
-use crate::format::COMMITS_START;
+use crate::format::WRITE_GROUPS_START;
 use crate::format::footer::SegmentIndex;
 use crate::step::{LogEvent, Replayed};
 use crate::store::segment::IndexLocation;
@@ -26,7 +26,7 @@ impl Recovery {
                     let checkpoint = self.decision.checkpoint;
                     index.replay_end > 0 || checkpoint.is_none_or(|segment| segment <= at)
                 }
-                None => self.replay.has_commits(),
+                None => self.replay.has_write_groups(),
             };
             if needs_scan {
                 self.replay.begin_scan();
@@ -138,7 +138,8 @@ impl Recovery {
 
         // Invalid segments stay at the front of the list, so that the cleaner removes their files.
         let voided = self.voided.iter().map(|segment| {
-            let index = SegmentIndex { commits_end: COMMITS_START, ..SegmentIndex::default() };
+            let index =
+                SegmentIndex { write_groups_end: WRITE_GROUPS_START, ..SegmentIndex::default() };
             segment.seal(index, IndexLocation::MemoryForGood)
         });
 

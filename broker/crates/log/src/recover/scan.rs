@@ -6,7 +6,7 @@
 //! failure. Such a block may contain any bytes that a client has ever produced, so only the nonce, which no client
 //! knows, identifies a write group (I34).
 //!
-//! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_commit`), or
+//! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_write_group`), or
 //! inside its body (`in_body`). Each of these functions returns false if it needs the next piece.
 
 use corelog_base::limits::BLOCK_BYTES;
@@ -17,8 +17,8 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{LaneId, Lsn};
 use corelog_protocol::lost::LOST_MARK;
 
-use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
-use crate::format::{COMMITS_START, blocks, header_repair, is_possible};
+use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
+use crate::format::{WRITE_GROUPS_START, blocks, header_repair, is_possible};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -31,12 +31,12 @@ pub enum Item<'a> {
     /// it is only the start of the body, including the batch header.
     Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
     /// The write group has ended.
-    End(ScannedCommit),
+    End(ScannedWriteGroup),
 }
 
 /// The result of scanning a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ScannedCommit {
+pub struct ScannedWriteGroup {
     pub position: u64,
     /// Number within the segment. 0 without a header.
     pub number: u64,
@@ -59,10 +59,10 @@ pub struct ScannedCommit {
     pub has_checkpoint: bool,
     /// The header is intact, and its digest matches the entries.
     pub bound: bool,
-    pub header: Option<CommitHeader>,
+    pub header: Option<WriteGroupHeader>,
 }
 
-impl ScannedCommit {
+impl ScannedWriteGroup {
     pub fn is_whole(&self) -> bool {
         self.bound && self.lost == 0 && self.damaged == 0
     }
@@ -77,8 +77,8 @@ impl ScannedCommit {
 /// The write group being scanned.
 #[derive(Debug)]
 struct Current {
-    found: ScannedCommit,
-    header: Option<CommitHeader>,
+    found: ScannedWriteGroup,
+    header: Option<WriteGroupHeader>,
     /// File position at which the entries must end.
     limit: u64,
     digest: Crc,
@@ -133,7 +133,7 @@ impl SegmentScanner {
             lane,
             nonce,
             file_end: file_bytes - file_bytes % BLOCK,
-            position: COMMITS_START,
+            position: WRITE_GROUPS_START,
             expected,
             collect,
             current: None,
@@ -173,7 +173,7 @@ impl SegmentScanner {
             let moved = if self.body.is_some() {
                 self.in_body(bytes, sink)
             } else if self.current.is_some() {
-                self.in_commit(bytes, is_last, sink)
+                self.in_write_group(bytes, is_last, sink)
             } else {
                 self.seek(bytes, is_last, sink)
             };
@@ -192,52 +192,52 @@ impl SegmentScanner {
             self.finish_body(&body, false, false, sink);
         }
         if self.current.is_some() {
-            self.finish_commit(sink);
+            self.finish_write_group(sink);
         }
         self.position = self.file_end;
     }
 
     fn seek(&mut self, bytes: &[u8], is_last: bool, sink: &mut dyn FnMut(Item<'_>)) -> bool {
         assert!(self.position.is_multiple_of(BLOCK));
-        if bytes.len() < 2 * COMMIT_HEADER_BYTES && !is_last {
+        if bytes.len() < 2 * WRITE_GROUP_HEADER_BYTES && !is_last {
             return false;
         }
 
         // A reused file still has the write groups from its previous use. Only the nonce distinguishes them from this
         // segment's.
-        let header = CommitHeader::decode(bytes)
-            .or_else(|| header_repair::commit_header(bytes, self.nonce, self.position))
+        let header = WriteGroupHeader::decode(bytes)
+            .or_else(|| header_repair::write_group_header(bytes, self.nonce, self.position))
             .filter(|header| {
                 header.nonce == self.nonce
                     && header.position == self.position
                     && header.position + u64::from(header.length) <= self.file_end
             });
         if let Some(header) = header {
-            self.begin_commit(Some(header), header.first_lsn, sink);
+            self.begin_write_group(Some(header), header.first_lsn, sink);
             return true;
         }
 
         // If enough of the header is left to prove that a write group starts here, its entries are scanned without the
         // header.
-        let is_commit = header_repair::begins_damaged_commit(bytes, self.nonce, self.position)
-            || is_planted(Bug::ValueTakenForCommit);
-        let entries = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
+        let is_commit = header_repair::begins_damaged_write_group(bytes, self.nonce, self.position)
+            || is_planted(Bug::ValueTakenForWriteGroup);
+        let entries = bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default();
         match self.expected {
             Some(expected) if is_commit && self.entry(entries, expected).is_some() => {
-                self.begin_commit(None, expected, sink);
+                self.begin_write_group(None, expected, sink);
             }
             _ => {
                 self.has_unreadable_tail |=
-                    header_repair::is_damaged_commit_header(bytes, self.nonce, self.position);
+                    header_repair::is_damaged_write_group_header(bytes, self.nonce, self.position);
                 self.position += BLOCK;
             }
         }
         true
     }
 
-    fn begin_commit(
+    fn begin_write_group(
         &mut self,
-        header: Option<CommitHeader>,
+        header: Option<WriteGroupHeader>,
         first_lsn: Lsn,
         sink: &mut dyn FnMut(Item<'_>),
     ) {
@@ -245,7 +245,7 @@ impl SegmentScanner {
         sink(Item::Commit { position });
         self.has_unreadable_tail = header.is_none();
         self.current = Some(Current {
-            found: ScannedCommit {
+            found: ScannedWriteGroup {
                 position,
                 number: header.map_or(0, |header| header.number),
                 end_position: position,
@@ -267,7 +267,7 @@ impl SegmentScanner {
             entries: 0,
             next_lsn: first_lsn,
         });
-        self.position += COMMIT_HEADER_BYTES as u64;
+        self.position += WRITE_GROUP_HEADER_BYTES as u64;
     }
 
     /// Reads the header of the entry with this LSN. A single wrong bit is corrected.
@@ -276,7 +276,12 @@ impl SegmentScanner {
         header.filter(|header| header.lane == self.lane && header.lsn == lsn && is_possible(header))
     }
 
-    fn in_commit(&mut self, bytes: &[u8], is_last: bool, sink: &mut dyn FnMut(Item<'_>)) -> bool {
+    fn in_write_group(
+        &mut self,
+        bytes: &[u8],
+        is_last: bool,
+        sink: &mut dyn FnMut(Item<'_>),
+    ) -> bool {
         let Some(current) = &self.current else { return false };
         let entry = self.entry(bytes, current.next_lsn);
         let Some(current) = &mut self.current else { return false };
@@ -287,7 +292,7 @@ impl SegmentScanner {
             None => self.position.is_multiple_of(BLOCK),
         };
         if is_over {
-            self.finish_commit(sink);
+            self.finish_write_group(sink);
             return true;
         }
         if bytes.len() < ENTRY_HEADER_BYTES && !is_last {
@@ -300,7 +305,7 @@ impl SegmentScanner {
                 && header.epoch.0 >= current.found.epoch_last
         };
         let Some(header) = entry.filter(fits) else {
-            self.finish_commit(sink);
+            self.finish_write_group(sink);
             return true;
         };
 
@@ -399,7 +404,7 @@ impl SegmentScanner {
         sink(Item::Entry { header: body.header, position: body.position, body: bytes });
     }
 
-    fn finish_commit(&mut self, sink: &mut dyn FnMut(Item<'_>)) {
+    fn finish_write_group(&mut self, sink: &mut dyn FnMut(Item<'_>)) {
         let Some(current) = self.current.take() else { return };
         let mut found = current.found;
         match current.header {

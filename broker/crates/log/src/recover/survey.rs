@@ -5,9 +5,9 @@ use corelog_protocol::ids::Lsn;
 
 use super::decide::{Found, HeaderBounds, RecoveryDecision, decide, void_from};
 use super::decide_replica::decide_replica;
-use super::scan::ScannedCommit;
+use super::scan::ScannedWriteGroup;
 use super::{FoundSegment, Recovery, RecoveryContext, Step, Survey};
-use crate::format::COMMITS_START;
+use crate::format::WRITE_GROUPS_START;
 use crate::format::footer::SegmentIndex;
 use crate::step::LogFailure;
 
@@ -66,7 +66,7 @@ impl Recovery {
                 self.segments[at].index = None;
                 continue;
             }
-            let expected = self.survey.commits.last().map(|found| found.commit.end_lsn);
+            let expected = self.survey.write_groups.last().map(|found| found.write_group.end_lsn);
             let void_from = self.survey.void_from[at];
             let segment = &mut self.segments[at];
             // The LSN at which a segment truncates the older ones is its own first LSN.
@@ -74,7 +74,7 @@ impl Recovery {
             // A footer is ignored if a later segment truncates some of its entries.
             segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
             if let Some(index) = &segment.index {
-                self.survey.commits.push(Found { segment: at, commit: whole(index) });
+                self.survey.write_groups.push(Found { segment: at, write_group: whole(index) });
                 self.survey.has_unreadable_tail = false;
                 continue;
             }
@@ -96,8 +96,8 @@ impl Recovery {
 
         // A segment that was never used says nothing about the end of the log.
         let survey = &mut self.survey;
-        let has_commits = survey.commits.last().is_some_and(|found| found.segment == at);
-        if has_commits || has_unreadable_tail {
+        let has_write_groups = survey.write_groups.last().is_some_and(|found| found.segment == at);
+        if has_write_groups || has_unreadable_tail {
             // A damaged end matters only if no later segment says where this one ends.
             // `superseded_from` is `u64::MAX` in that case.
             survey.has_unreadable_tail =
@@ -116,12 +116,12 @@ impl Recovery {
         self.decision = if is_replicated {
             self.decide_replica(&bounds)
         } else {
-            decide(&bounds, &self.survey.commits)
+            decide(&bounds, &self.survey.write_groups)
         };
         self.decide_loss(is_replicated);
 
         // Truncated write groups count too, because a single-replica lane must not reuse their epoch.
-        let epochs = self.survey.commits.iter().map(|found| found.commit.epoch_last);
+        let epochs = self.survey.write_groups.iter().map(|found| found.write_group.epoch_last);
         self.epoch_seen = self.epoch_seen.max(epochs.max().unwrap_or(0));
 
         let RecoveryDecision { commits_truncated, entries_corrupt, next_lsn, .. } = self.decision;
@@ -131,19 +131,19 @@ impl Recovery {
         self.report.commits_truncated = commits_truncated;
         self.report.entries_corrupt = entries_corrupt;
         self.report.next_lsn = next_lsn;
-        self.survey.commits = Vec::new();
+        self.survey.write_groups = Vec::new();
         self.replay_next(cx, 0);
     }
 
     /// Decides where a replica's log ends. If the log is not readable up to the requested resume position, it will not
     /// resume there, and must report all unreadable entries.
     fn decide_replica(&self, bounds: &[HeaderBounds]) -> RecoveryDecision {
-        let Survey { commits, void_from, superseded_from, has_unreadable_tail } = &self.survey;
-        let mut decision = decide_replica(bounds, void_from, commits, *has_unreadable_tail);
+        let Survey { write_groups, void_from, superseded_from, has_unreadable_tail } = &self.survey;
+        let mut decision = decide_replica(bounds, void_from, write_groups, *has_unreadable_tail);
         if self.resume.is_some_and(|resume| decision.next_lsn < resume.at) {
             // Decide again without the requested truncation, only to learn how far the unreadable
             // entries reach.
-            let all = decide_replica(bounds, superseded_from, commits, *has_unreadable_tail);
+            let all = decide_replica(bounds, superseded_from, write_groups, *has_unreadable_tail);
             decision.unreadable_end = all.unreadable_end;
         }
         decision
@@ -151,11 +151,11 @@ impl Recovery {
 }
 
 /// Describes a segment with a footer as a single intact write group.
-fn whole(index: &SegmentIndex) -> ScannedCommit {
-    ScannedCommit {
-        position: COMMITS_START,
+fn whole(index: &SegmentIndex) -> ScannedWriteGroup {
+    ScannedWriteGroup {
+        position: WRITE_GROUPS_START,
         number: 0,
-        end_position: index.commits_end,
+        end_position: index.write_groups_end,
         first_lsn: Lsn(index.first_lsn),
         end_lsn: Lsn(index.end_lsn),
         whole_end: Lsn(index.end_lsn),

@@ -353,8 +353,8 @@ impl Damage {
 
 /// A sealed segment that should hold the entries from `first` up to `end`.
 fn target_of(sealed: &SealedSegment, first: Lsn, end: Lsn) -> Target {
-    let SealedSegment { sequence, file, nonce, commits_end, .. } = *sealed;
-    let end_position = commits_end;
+    let SealedSegment { sequence, file, nonce, write_groups_end, .. } = *sealed;
+    let end_position = write_groups_end;
     let epochs = None;
     let corrupt = Vec::new();
     Target {

@@ -4,8 +4,8 @@
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use super::rebuild::{DamagedRange, Rebuild};
-use crate::format::COMMITS_START;
-use crate::recover::scan::ScannedCommit;
+use crate::format::WRITE_GROUPS_START;
+use crate::recover::scan::ScannedWriteGroup;
 
 /// Follows the scan up to the first damaged range.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl DamageFinder {
             next: first,
             end,
             end_position,
-            position: COMMITS_START,
+            position: WRITE_GROUPS_START,
             number: 0,
             epoch_before: 0,
             epoch_after: None,
@@ -48,22 +48,24 @@ impl DamageFinder {
     }
 
     /// Handles the next write group from the scan.
-    pub fn on_commit(&mut self, commit: &ScannedCommit) {
+    pub fn on_write_group(&mut self, write_group: &ScannedWriteGroup) {
         if self.is_done() {
             return;
         }
 
-        let is_next = commit.first_lsn == self.next;
+        let is_next = write_group.first_lsn == self.next;
         // There is a gap in the LSNs, so the missing entries were between the last intact write group and this one.
-        if commit.first_lsn > self.next && (commit.is_whole() || commit.header.is_some()) {
+        if write_group.first_lsn > self.next
+            && (write_group.is_whole() || write_group.header.is_some())
+        {
             // The write group may start with a local entry, such as padding, which takes no LSN. That also reveals the
             // epoch, because a local entry has the epoch of the entry before it.
-            self.epoch_after = (commit.epoch_first > 0).then_some(commit.epoch_first);
-            return self.miss(commit.first_lsn, commit.position, Some(commit));
+            self.epoch_after = (write_group.epoch_first > 0).then_some(write_group.epoch_first);
+            return self.miss(write_group.first_lsn, write_group.position, Some(write_group));
         }
         // A truncation leaves its entries in the file, so a write group can extend beyond `end`. Only the entries below
         // `end` must be intact. `whole_end` is where the write group's intact prefix ends.
-        if is_next && commit.end_lsn > self.end && commit.whole_end >= self.end {
+        if is_next && write_group.end_lsn > self.end && write_group.whole_end >= self.end {
             self.next = self.end;
             return;
         }
@@ -72,28 +74,28 @@ impl DamageFinder {
             return;
         }
 
-        let is_local = commit.end_lsn == commit.first_lsn;
+        let is_local = write_group.end_lsn == write_group.first_lsn;
         // Skip an intact write group. Also skip a damaged one without LSNs if its header says where it ends, because it
         // has only local entries, which no other replica could supply.
-        if commit.is_whole() || is_local && commit.header.is_some() {
-            self.next = commit.end_lsn;
-            self.position = commit.end_position;
-            self.number = commit.number + 1;
-            self.epoch_before = commit.epoch_last.max(self.epoch_before);
-        } else if let Some(header) = commit.header {
+        if write_group.is_whole() || is_local && write_group.header.is_some() {
+            self.next = write_group.end_lsn;
+            self.position = write_group.end_position;
+            self.number = write_group.number + 1;
+            self.epoch_before = write_group.epoch_last.max(self.epoch_before);
+        } else if let Some(header) = write_group.header {
             // A write group with an intact header is repaired individually.
             self.found = Some(DamagedRange {
                 lane: self.lane,
                 nonce: self.nonce,
-                position: commit.position,
-                room: commit.end_position - commit.position,
-                first: commit.first_lsn,
-                end: commit.end_lsn,
+                position: write_group.position,
+                room: write_group.end_position - write_group.position,
+                first: write_group.first_lsn,
+                end: write_group.end_lsn,
                 void_from: self.end,
                 is_closed: true,
                 header: Some(header),
-                number: commit.number,
-                is_one_commit: true,
+                number: write_group.number,
+                is_one_write_group: true,
             });
         }
     }
@@ -108,7 +110,7 @@ impl DamageFinder {
     }
 
     /// Records a range without intact write groups. `behind` is the write group that starts where the range ends.
-    fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&ScannedCommit>) {
+    fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&ScannedWriteGroup>) {
         self.found = Some(DamagedRange {
             lane: self.lane,
             nonce: self.nonce,
@@ -120,7 +122,8 @@ impl DamageFinder {
             is_closed: behind.is_some() && end <= self.end,
             header: None,
             number: self.number,
-            is_one_commit: behind.is_some_and(|commit| commit.number == self.number + 1),
+            is_one_write_group: behind
+                .is_some_and(|write_group| write_group.number == self.number + 1),
         });
     }
 

@@ -14,7 +14,7 @@ use corelog_protocol::ids::{Epoch, Lsn};
 
 use super::rebuild::{Next, Rebuild};
 use super::{Outcome, Repair, RepairContext, Stage};
-use crate::format::{COMMITS_START, blocks};
+use crate::format::{WRITE_GROUPS_START, blocks};
 use crate::recover::scan::Item;
 use crate::state::epochs::Epochs;
 use crate::step::{LogEvent, LogFailure, Purpose};
@@ -78,15 +78,15 @@ impl Repair {
             PartStep::Complete => {}
         }
         if self.stage == Stage::Reading {
-            return self.rebuild_commit(cx);
+            return self.rebuild_write_group(cx);
         }
 
         // The finder detects a write group that is damaged or does not continue the previous one.
         let finder = &mut self.finder;
         let part = self.reader.part(cx.io.memory);
         self.scanner.feed(self.reader.position(), part, &mut |item| {
-            if let Item::End(commit) = item {
-                finder.on_commit(&commit);
+            if let Item::End(write_group) = item {
+                finder.on_write_group(&write_group);
             }
         });
         self.scan_on(cx);
@@ -116,8 +116,8 @@ impl Repair {
         // header proves that. Without it, LSN and epoch identify an entry, as in Raft. That is not enough for a
         // segment's first write group, which has this replica's own checkpoint, nor for a segment that the cleaner has
         // rewritten.
-        let is_provable =
-            has_header || epochs.is_some() && position > COMMITS_START && !self.target.is_rewritten;
+        let is_provable = has_header
+            || epochs.is_some() && position > WRITE_GROUPS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
         self.first_missing = None;
         if !is_provable || bytes == 0 || bytes > RANGE_BYTES_MAX {
@@ -142,7 +142,7 @@ impl Repair {
     }
 
     /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the write group.
-    fn rebuild_commit(&mut self, cx: &mut RepairContext<'_, '_>) {
+    fn rebuild_write_group(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.missing_entry = None;
         let new = self.room_to_write(cx.io.memory, self.reader.bytes());
         let (Some(old), Some(rebuild)) = (self.reader.slot(), &mut self.rebuild) else { return };
@@ -198,7 +198,7 @@ impl Repair {
         let is_filled = rebuild.fill_missing(known.as_ref(), &source[entry.range()], target);
         if is_filled {
             self.counts.filled += 1;
-            self.rebuild_commit(cx);
+            self.rebuild_write_group(cx);
         }
         is_filled
     }
@@ -208,7 +208,7 @@ impl Repair {
     pub fn offer_header(&mut self, cx: &mut RepairContext<'_, '_>, header: &EntryHeader) {
         let old = self.reader.part(cx.io.memory);
         if self.rebuild.as_mut().is_some_and(|rebuild| rebuild.locate(old, header)) {
-            self.rebuild_commit(cx);
+            self.rebuild_write_group(cx);
         }
     }
 
@@ -223,7 +223,7 @@ impl Repair {
         let is_marked = header.is_some_and(|header| self.write_mark(cx.io.memory, &header));
         if is_marked {
             self.counts.marked_lost += 1;
-            self.rebuild_commit(cx);
+            self.rebuild_write_group(cx);
         } else {
             self.give_up();
         }

@@ -18,7 +18,7 @@ use corelog_protocol::entry::{
 };
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
-use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::format::{blocks, header_repair, is_possible};
 use crate::state::epochs::Epochs;
 
@@ -39,11 +39,11 @@ pub struct DamagedRange {
     /// Whether the range contains nothing else, so that its unused remainder is zeroed.
     pub is_closed: bool,
     /// Header of the only write group in the range, if it is readable.
-    pub header: Option<CommitHeader>,
+    pub header: Option<WriteGroupHeader>,
     /// Number of the write group in the segment, for a new header.
     pub number: u64,
     /// The range is known to have had only one write group, so its entries keep their positions.
-    pub is_one_commit: bool,
+    pub is_one_write_group: bool,
 }
 
 /// Next step of the rebuild.
@@ -103,8 +103,8 @@ impl Rebuild {
         Self {
             range,
             epochs,
-            source: COMMIT_HEADER_BYTES,
-            target: COMMIT_HEADER_BYTES,
+            source: WRITE_GROUP_HEADER_BYTES,
+            target: WRITE_GROUP_HEADER_BYTES,
             boundary,
             next,
             epoch,
@@ -198,7 +198,7 @@ impl Rebuild {
                 let start = self.source - previous.entry_bytes();
                 self.header_at(old, start, previous.lsn) == Some(previous)
             }
-            Boundary::Unknown => self.count == 0 && self.begins_damaged_commit(old, 0),
+            Boundary::Unknown => self.count == 0 && self.begins_damaged_write_group(old, 0),
         };
         self.boundary = if is_certain { Boundary::Certain } else { Boundary::Unknown };
     }
@@ -216,9 +216,9 @@ impl Rebuild {
         is_found
     }
 
-    fn begins_damaged_commit(&self, old: &[u8], block: usize) -> bool {
+    fn begins_damaged_write_group(&self, old: &[u8], block: usize) -> bool {
         let bytes = old.get(block..).unwrap_or_default();
-        header_repair::begins_damaged_commit(
+        header_repair::begins_damaged_write_group(
             bytes,
             self.range.nonce,
             self.range.position + block as u64,
@@ -241,12 +241,12 @@ impl Rebuild {
     fn find(&self, old: &[u8]) -> Option<(EntryHeader, usize)> {
         let is_here = self.boundary == Boundary::Certain && self.continues_at(self.source);
         let block = self.source.next_multiple_of(BLOCK_BYTES);
-        let is_in_next_commit =
-            self.range.header.is_none() && self.begins_damaged_commit(old, block);
+        let is_in_next_write_group =
+            self.range.header.is_none() && self.begins_damaged_write_group(old, block);
 
         let places = [
             is_here.then_some(self.source),
-            is_in_next_commit.then_some(block + COMMIT_HEADER_BYTES),
+            is_in_next_write_group.then_some(block + WRITE_GROUP_HEADER_BYTES),
         ];
         places.into_iter().flatten().find_map(|at| {
             let header = self.header_at(old, at, self.next)?;
@@ -278,7 +278,7 @@ impl Rebuild {
     ) -> Option<Salvaged<'a>> {
         let is_put = lsn < self.next && self.range.first <= lsn;
         let (bytes, mut at) = match is_put {
-            true => (new.get(..self.target)?, COMMIT_HEADER_BYTES),
+            true => (new.get(..self.target)?, WRITE_GROUP_HEADER_BYTES),
             false if self.boundary == Boundary::Certain => (old, self.source),
             false => return None,
         };
@@ -382,8 +382,8 @@ impl Rebuild {
 
     /// True if a record in the rebuilt entries contains what looks like an entry header.
     fn has_hidden_header(&self, new: &[u8]) -> bool {
-        let mut next_entry = COMMIT_HEADER_BYTES;
-        for at in (COMMIT_HEADER_BYTES..self.target).step_by(ENTRY_ALIGNMENT) {
+        let mut next_entry = WRITE_GROUP_HEADER_BYTES;
+        for at in (WRITE_GROUP_HEADER_BYTES..self.target).step_by(ENTRY_ALIGNMENT) {
             if at == next_entry {
                 let Ok(header) = EntryHeader::decode(&new[at..]) else { return true };
                 next_entry += header.entry_bytes();
@@ -399,7 +399,7 @@ impl Rebuild {
     fn finish(&mut self, new: &mut [u8]) -> Next {
         // If the entries have moved, the segment's index points into the middle of them. A reader would accept any
         // valid header there. So if a record resembles one, the whole segment is replaced instead.
-        let is_in_place = self.range.is_one_commit
+        let is_in_place = self.range.is_one_write_group
             || self.boundary == Boundary::Certain && self.source == self.target;
         if !is_in_place && self.has_hidden_header(new) {
             return Next::Wrong;
@@ -416,7 +416,7 @@ impl Rebuild {
                 }
                 header
             }
-            None => CommitHeader {
+            None => WriteGroupHeader {
                 nonce: self.range.nonce,
                 number: self.range.number,
                 position: self.range.position,
@@ -436,7 +436,7 @@ impl Rebuild {
         // Rewrites the whole range, including blocks that the device could not read.
         let bytes = if self.range.is_closed { bytes.max(self.range.room) } else { bytes };
         let Some(new) = new.get_mut(..bytes as usize) else { return Next::Wrong };
-        new[..COMMIT_HEADER_BYTES].copy_from_slice(&header.encode());
+        new[..WRITE_GROUP_HEADER_BYTES].copy_from_slice(&header.encode());
         new[self.target..].fill(0);
         Next::Whole { bytes }
     }

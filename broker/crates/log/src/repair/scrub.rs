@@ -246,13 +246,13 @@ fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
     let Some(sealed) = segments.sealed_with(entries.start) else { return 0 };
     let count = entries.end.min(sealed.end_lsn).0 - entries.start.0;
     let total = sealed.end_lsn.0 - sealed.first_lsn.0;
-    (u128::from(sealed.commits_end) * u128::from(count) / u128::from(total)) as u64
+    (u128::from(sealed.write_groups_end) * u128::from(count) / u128::from(total)) as u64
 }
 
 /// The read's share of the scrub interval, or more if the disk's rate limit requires it.
 fn pause_after(read: CompletedRead, common: &Common, segments: &Segments) -> Nanos {
     let config = &common.config;
-    let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.commits_end).sum();
+    let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.write_groups_end).sum();
     let log_bytes = log_bytes.max(read.disk_bytes).max(read.checked_bytes).max(1);
     let share = |pass: u128, bytes: u64| pass * u128::from(bytes) / u128::from(log_bytes);
 

@@ -17,7 +17,7 @@ pub struct CachedEntry {
     pub base: Offset,
     pub next: Offset,
     /// Number of the write group.
-    pub commit: u64,
+    pub write_group: u64,
     /// Where the entry starts in the write group's slot.
     pub start: u32,
     pub len: u32,

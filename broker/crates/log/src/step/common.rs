@@ -18,9 +18,9 @@ use super::nonces::SegmentNonces;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     /// Number of the write group.
-    CommitWrite(u64),
+    WriteGroupWrite(u64),
     /// Number of the fsync, from [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
-    CommitFlush(u64),
+    WriteGroupFlush(u64),
     ZeroFill,
     Prepare,
     Footer,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{
-    BLOCK_BYTES, COMMIT_LINGER_BYTES, COMMIT_LINGER_NS, COMMITS_IN_FLIGHT_MAX, FRAME_BYTES_HARD,
-    GATHER_BYTES_DEFAULT, LANE_TRANSACTION_ITEMS_MAX, PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX,
-    RETENTION_EVERY_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, UNCOMMITTED_MAX,
+    BLOCK_BYTES, FRAME_BYTES_HARD, GATHER_BYTES_DEFAULT, LANE_TRANSACTION_ITEMS_MAX,
+    PRODUCER_IDLE_MS_MAX, PRODUCERS_MAX, RETENTION_EVERY_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    UNCOMMITTED_MAX, WRITE_GROUP_LINGER_BYTES, WRITE_GROUP_LINGER_NS, WRITE_GROUPS_IN_FLIGHT_MAX,
 };
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 use corelog_remote_log::Bucket;
@@ -138,8 +138,8 @@ pub struct LogConfig {
     pub body_bytes_max: u32,
     /// Largest `record_count` that `append` accepts.
     pub records_per_entry_max: u32,
-    /// Maximum number of write groups being written or fsynced: 1 to `COMMITS_IN_FLIGHT_MAX`.
-    pub commits_in_flight_max: usize,
+    /// Maximum number of write groups being written or fsynced: 1 to `WRITE_GROUPS_IN_FLIGHT_MAX`.
+    pub write_groups_in_flight_max: usize,
     /// While n write groups are in flight, the open write group is written only once it has accumulated n times this
     /// many bytes.
     pub gather_bytes: usize,
@@ -183,7 +183,7 @@ pub struct LogConfig {
     /// The active segment is zero-filled only while the average write group is smaller than this. With larger write
     /// groups, the zeros would double the bytes that each fsync writes to the medium, which costs more than converting
     /// a reserved extent.
-    pub fill_commit_bytes_max: usize,
+    pub fill_write_group_bytes_max: usize,
 }
 
 impl LogConfig {
@@ -212,10 +212,10 @@ impl LogConfig {
             segment_bytes_first: 4 << 20,
             body_bytes_max: 1 << 20,
             records_per_entry_max: 1 << 20,
-            commits_in_flight_max: settings.commits_in_flight as usize,
+            write_groups_in_flight_max: settings.commits_in_flight as usize,
             gather_bytes: GATHER_BYTES_DEFAULT,
-            linger_bytes: COMMIT_LINGER_BYTES,
-            linger: Nanos(COMMIT_LINGER_NS),
+            linger_bytes: WRITE_GROUP_LINGER_BYTES,
+            linger: Nanos(WRITE_GROUP_LINGER_NS),
             producers_max: PRODUCERS_MAX,
             producer_idle_ms_max: PRODUCER_IDLE_MS_MAX,
             uncommitted_max: UNCOMMITTED_MAX,
@@ -231,13 +231,13 @@ impl LogConfig {
             disk_bytes: None,
             retention_every: Nanos::from_millis(RETENTION_EVERY_MS),
             key_table_bytes: 16 << 20,
-            fill_commit_bytes_max: 16 << 10,
+            fill_write_group_bytes_max: 16 << 10,
         }
     }
 
     /// Copies the limits that are shares of a shard's memory and disk.
     pub(crate) fn take_shares_of(&mut self, other: &Self) {
-        self.commits_in_flight_max = other.commits_in_flight_max;
+        self.write_groups_in_flight_max = other.write_groups_in_flight_max;
         self.producers_max = other.producers_max;
         self.uncommitted_max = other.uncommitted_max;
         self.transaction_items_max = other.transaction_items_max;
@@ -255,7 +255,7 @@ impl LogConfig {
         assert!(self.segment_bytes.is_multiple_of(BLOCK_BYTES as u64));
         assert!(self.segment_bytes_first.is_multiple_of(BLOCK_BYTES as u64));
         assert!(self.body_bytes_max as usize <= FRAME_BYTES_HARD);
-        assert!((1..=COMMITS_IN_FLIGHT_MAX).contains(&self.commits_in_flight_max));
+        assert!((1..=WRITE_GROUPS_IN_FLIGHT_MAX).contains(&self.write_groups_in_flight_max));
         assert!(self.reserve_least_bytes <= self.reserve_bytes);
     }
 

@@ -4,8 +4,8 @@
 //! [`LogConfig`](crate::LogConfig) from it.
 
 use corelog_base::limits::{
-    COMMITS_IN_FLIGHT_MAX, LANES_PER_SHARD_GROWN_DEFAULT, SCRUB_BYTES_DEFAULT,
-    SCRUB_INTERVAL_MS_DEFAULT, SEGMENT_BYTES_DEFAULT,
+    LANES_PER_SHARD_GROWN_DEFAULT, SCRUB_BYTES_DEFAULT, SCRUB_INTERVAL_MS_DEFAULT,
+    SEGMENT_BYTES_DEFAULT, WRITE_GROUPS_IN_FLIGHT_MAX,
 };
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ impl Default for LogSettings {
             scrub_interval_ms: SCRUB_INTERVAL_MS_DEFAULT,
             lanes_per_shard: 0,
             lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
-            commits_in_flight: COMMITS_IN_FLIGHT_MAX as u32,
+            commits_in_flight: WRITE_GROUPS_IN_FLIGHT_MAX as u32,
             flush: FlushMethod::Fdatasync,
         }
     }

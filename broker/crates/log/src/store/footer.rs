@@ -164,7 +164,7 @@ pub fn footer_blocks(
 
     // The footer is aligned to the end of the file, so that startup finds the trailer without a search.
     let image_position = sealed.file_bytes.checked_sub(disk_bytes)?;
-    if image_position < sealed.commits_end || disk_bytes > footer::FOOTER_BYTES_MAX {
+    if image_position < sealed.write_groups_end || disk_bytes > footer::FOOTER_BYTES_MAX {
         return None;
     }
     let trailer = Trailer {

@@ -20,7 +20,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use super::reserve::ReserveAccess;
 use crate::format::segment_header::SegmentHeader;
-use crate::format::{COMMITS_START, blocks, name};
+use crate::format::{WRITE_GROUPS_START, blocks, name};
 use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose, SegmentNonces};
 
 /// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so with only
@@ -378,10 +378,10 @@ impl Preparer {
                     replaces_through: None,
                     rewrites: 0,
                 };
-                let slot = memory.allocate(COMMITS_START as usize);
+                let slot = memory.allocate(WRITE_GROUPS_START as usize);
                 header.write_blocks(memory.bytes_mut(slot));
-                cx.counters.bytes_header += COMMITS_START;
-                DiskOrder::Write { file, position: 0, slot, len: COMMITS_START as u32 }
+                cx.counters.bytes_header += WRITE_GROUPS_START;
+                DiskOrder::Write { file, position: 0, slot, len: WRITE_GROUPS_START as u32 }
             }
             Stage::Flush => DiskOrder::Flush { file },
             Stage::Name => {
@@ -416,7 +416,7 @@ impl Preparer {
             return;
         }
         self.next.file_bytes = least;
-        self.next.written_bytes = COMMITS_START;
+        self.next.written_bytes = WRITE_GROUPS_START;
         self.stage = Stage::RemoveLeftover;
     }
 

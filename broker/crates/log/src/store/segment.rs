@@ -16,7 +16,7 @@ use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::active_index::ActiveIndex;
 use crate::format::footer::{IndexEntry, IndexPartition, SegmentIndex, Trailer};
-use crate::format::{COMMITS_START, footer, pages};
+use crate::format::{WRITE_GROUPS_START, footer, pages};
 use crate::state::epochs::Epochs;
 use crate::state::partitions::{ActivePart, Part, Partition, Partitions};
 
@@ -47,7 +47,7 @@ pub struct ActiveSegment {
     pub position: u64,
     /// File position just after the last durable write group.
     pub durable_position: u64,
-    pub commits: u64,
+    pub write_groups: u64,
     pub first_lsn: Lsn,
     /// Append time of the last entry.
     time_last: i64,
@@ -97,9 +97,9 @@ impl ActiveSegment {
             file,
             file_bytes,
             nonce,
-            position: COMMITS_START,
-            durable_position: COMMITS_START,
-            commits: 0,
+            position: WRITE_GROUPS_START,
+            durable_position: WRITE_GROUPS_START,
+            write_groups: 0,
             first_lsn,
             time_last: 0,
             epoch_last: 0,
@@ -236,7 +236,7 @@ impl ActiveSegment {
             end_lsn: end_lsn.0,
             epoch_last: self.epoch_last,
             time_last: self.time_last,
-            commits_end: self.position,
+            write_groups_end: self.position,
             replay_end: self.replay_end,
             partitions: Vec::with_capacity(self.touched.len()),
             index_entries: Vec::with_capacity(self.index_entries.index_entry_count()),
@@ -325,7 +325,7 @@ pub struct SealedSegment {
     pub nonce: u64,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
-    pub commits_end: u64,
+    pub write_groups_end: u64,
     pub replay_end: u64,
     /// Partitions with data in this segment, sorted by id.
     pub parts: Vec<Part>,
@@ -366,7 +366,7 @@ impl SealedSegment {
             time_max: entry.time_max,
             timestamp_max: entry.timestamp_max,
         };
-        let is_empty = index.commits_end == COMMITS_START;
+        let is_empty = index.write_groups_end == WRITE_GROUPS_START;
         Self {
             sequence,
             file,
@@ -374,7 +374,7 @@ impl SealedSegment {
             nonce,
             first_lsn: Lsn(index.first_lsn),
             end_lsn: Lsn(index.end_lsn),
-            commits_end: index.commits_end,
+            write_groups_end: index.write_groups_end,
             replay_end: index.replay_end,
             parts: index.partitions.iter().map(part).collect(),
             index_location,
@@ -391,7 +391,7 @@ impl SealedSegment {
 
     /// Whether the segment has no write groups.
     pub fn is_empty(&self) -> bool {
-        self.commits_end == COMMITS_START
+        self.write_groups_end == WRITE_GROUPS_START
     }
 
     pub fn last_sequence(&self) -> u64 {
@@ -411,9 +411,9 @@ impl SealedSegment {
     pub fn written_bytes(&self) -> u64 {
         match &self.index_location {
             IndexLocation::Footer(trailer) => {
-                self.commits_end + self.file_bytes.saturating_sub(trailer.image_position)
+                self.write_groups_end + self.file_bytes.saturating_sub(trailer.image_position)
             }
-            _ => self.commits_end,
+            _ => self.write_groups_end,
         }
     }
 

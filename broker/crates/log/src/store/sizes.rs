@@ -7,8 +7,8 @@ use corelog_base::limits::SEGMENT_BYTES_FIRST;
 use corelog_protocol::entry::entry_bytes;
 
 use super::reserve::ReserveAccess;
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
-use crate::format::{COMMITS_START, blocks, checkpoint, footer};
+use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
+use crate::format::{WRITE_GROUPS_START, blocks, checkpoint, footer};
 use crate::state::partitions::Partitions;
 use crate::state::producers::Producers;
 use crate::state::tail::Tail;
@@ -72,12 +72,12 @@ impl<'a> SegmentSizes<'a> {
         // The checkpoint may share its write group or fill one, and an epoch start follows it. The segment holds its
         // header, that first write group, the entry's write group, four write groups with a log start for every
         // partition, and a footer.
-        let first = COMMIT_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
-        let log_start = COMMIT_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
+        let first = WRITE_GROUP_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
+        let log_start = WRITE_GROUP_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
         let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
-        COMMITS_START
+        WRITE_GROUPS_START
             + blocks(first as u64)
-            + blocks((COMMIT_HEADER_BYTES + bytes) as u64)
+            + blocks((WRITE_GROUP_HEADER_BYTES + bytes) as u64)
             + 4 * blocks(log_start as u64)
             + blocks(footer)
     }

@@ -92,7 +92,7 @@ fn run(seed: u64) {
     let mut random = Random::new(seed);
     let mut config = config();
     config.gather_bytes = 1 << random.below(17);
-    config.commits_in_flight_max = 1 + random.below(4) as usize;
+    config.write_groups_in_flight_max = 1 + random.below(4) as usize;
     config.tail_cache_bytes = 1 << random.below(21);
     let retention = Retention { age_ms: None, bytes: random.chance(1, 2).then_some(80_000) };
     let mut expected = Expected::default();

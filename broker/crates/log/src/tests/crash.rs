@@ -7,16 +7,16 @@ use corelog_protocol::ids::{Lsn, Offset};
 
 use super::replica::report;
 use super::rig::{Disk, P, Q, Rig, body, config};
-use crate::format::commit_header::CommitHeader;
+use crate::format::write_group_header::WriteGroupHeader;
 use crate::{Body, LogConfig, LogEvent, LogFailure, Lookup, NO_PARTITION, NewEntry, Read};
 
 /// Headers of all write groups in a segment.
-pub fn commits(disk: &Disk, name: &str) -> Vec<CommitHeader> {
+pub fn commits(disk: &Disk, name: &str) -> Vec<WriteGroupHeader> {
     let bytes = &disk.files[name].live;
     let mut found = Vec::new();
     let mut at = 8192;
     while at < bytes.len() {
-        match CommitHeader::decode(&bytes[at..]) {
+        match WriteGroupHeader::decode(&bytes[at..]) {
             Some(header) if header.position == at as u64 => {
                 found.push(header);
                 at += (header.length as usize).next_multiple_of(4096);
@@ -69,7 +69,7 @@ fn restart_finds_everything_that_was_acknowledged() {
 }
 
 #[test]
-fn commits_in_flight_survive_a_power_cut_up_to_the_first_missing_one() {
+fn write_groups_in_flight_survive_a_power_cut_up_to_the_first_missing_one() {
     for kept in 0..8u32 {
         let (rig, positions) = in_flight();
         let disk = rig.disk.after_power_cut(|_, position| {
@@ -96,7 +96,7 @@ fn commits_in_flight_survive_a_power_cut_up_to_the_first_missing_one() {
 }
 
 #[test]
-fn torn_commit_is_dropped_as_a_whole() {
+fn torn_write_group_is_dropped_as_a_whole() {
     let (mut rig, positions) = in_flight();
     let name = rig.disk.segments()[0].to_owned();
     let at = positions[1] as usize;

@@ -7,8 +7,8 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset};
 use super::replica::report;
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::LogConfig;
-use crate::format::commit_header::CommitHeader;
 use crate::format::segment_header::SegmentHeader;
+use crate::format::write_group_header::WriteGroupHeader;
 
 #[test]
 fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
@@ -64,11 +64,11 @@ fn offsets_known_only_to_a_lost_checkpoint_are_never_reused() {
     let rig = Rig::started(config(), disk.clone());
     assert_eq!(rig.log.partition(Q).unwrap().next_offset, Offset(3));
     assert_eq!(report(&rig).entries_corrupt, 0);
-    for whole_commit in [false, true] {
+    for whole_write_group in [false, true] {
         let mut disk = disk.clone();
         // Damages the body of the checkpoint, or the whole first write group.
         disk.flip(&left[0], 8192 + 64 + 64 + 9);
-        if whole_commit {
+        if whole_write_group {
             let file = disk.files.get_mut(&left[0]).unwrap();
             file.live[8192..12_288].fill(0xaa);
             file.durable.clone_from(&file.live);
@@ -96,7 +96,7 @@ fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
             let file = disk.files.get_mut(&name).unwrap();
             // Forges the segment header or the second write group, which has one entry.
             let mut segment = SegmentHeader::decode_blocks(&file.live).unwrap();
-            let mut commit = CommitHeader::decode(&file.live[12_288..]).unwrap();
+            let mut commit = WriteGroupHeader::decode(&file.live[12_288..]).unwrap();
             let mut entry = EntryHeader::decode(&file.live[12_352..]).unwrap();
             assert_eq!(commit.entry_count, 1);
             match forged {
@@ -129,7 +129,7 @@ fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
 }
 
 #[test]
-fn misdirected_commit_does_not_hide_the_next_commit_from_recovery() {
+fn misdirected_write_group_does_not_hide_the_next_write_group_from_recovery() {
     let mut rig = Rig::fresh();
     rig.commit_each(P, 0..3, 6_000);
     let mut disk = rig.disk.after_power_cut(|_, _| false);

@@ -42,7 +42,7 @@ fn append_is_durable_only_after_write_and_flush() {
 }
 
 #[test]
-fn appends_gather_in_one_commit_while_another_is_in_flight() {
+fn appends_gather_in_one_write_group_while_another_is_in_flight() {
     let mut rig = Rig::fresh();
     rig.events.clear();
     rig.append(P, &body(1, 100)).unwrap();
@@ -61,14 +61,14 @@ fn appends_gather_in_one_commit_while_another_is_in_flight() {
 }
 
 #[test]
-fn held_commit_takes_awaited_entries_and_is_written_at_its_deadline() {
+fn held_write_group_takes_awaited_entries_and_is_written_at_its_deadline() {
     let mut rig = Rig::fresh();
     let first = rig.log.next_lsn();
     rig.append(P, &body(1, 100)).unwrap();
-    assert!(rig.log.is_small_commit_due());
+    assert!(rig.log.is_small_write_group_due());
 
     let due = Monotonic(rig.now.monotonic.0 + 1_000);
-    rig.log.hold_commit(Some(due));
+    rig.log.hold_write_group(Some(due));
     rig.append(Q, &body(2, 100)).unwrap();
     assert!(!rig.log.wants_turn());
     assert!(!rig.log.is_lingering(first), "followers must flush these entries at once");
@@ -137,7 +137,7 @@ fn writes_that_complete_out_of_order_are_acknowledged_in_order() {
 fn full_pipeline_refuses_appends_and_reports_room_later() {
     let mut config = config();
     config.gather_bytes = 1;
-    config.commits_in_flight_max = 2;
+    config.write_groups_in_flight_max = 2;
     config.segment_bytes = 4 << 20;
     config.segment_bytes_first = 4 << 20;
     config.body_bytes_max = 600 << 10;
@@ -156,7 +156,7 @@ fn full_pipeline_refuses_appends_and_reports_room_later() {
 }
 
 #[test]
-fn idle_lane_writes_exactly_one_padding_commit() {
+fn idle_lane_writes_exactly_one_padding_write_group() {
     let mut rig = Rig::fresh();
     rig.pass(60);
     let rested = rig.log.counters().commits_idle_padding;
@@ -173,19 +173,19 @@ fn idle_lane_writes_exactly_one_padding_commit() {
     let last = (2..16)
         .rev()
         .map(|block| &commit[block * 4096..])
-        .find_map(crate::format::commit_header::CommitHeader::decode);
+        .find_map(crate::format::write_group_header::WriteGroupHeader::decode);
     assert_eq!(last.unwrap().durable_end, Lsn(last.unwrap().first_lsn.0));
 }
 
 #[test]
-fn padding_of_a_commit_is_zero_even_in_a_reused_slot() {
+fn padding_of_a_write_group_is_zero_even_in_a_reused_slot() {
     let mut rig = Rig::fresh();
     rig.commit(P, &body(1, 101));
     let name = rig.disk.segments()[0].to_owned();
     let bytes = &rig.disk.files[&name].durable;
     for block in 2..16 {
         let commit = &bytes[block * 4096..(block + 1) * 4096];
-        if let Some(header) = crate::format::commit_header::CommitHeader::decode(commit) {
+        if let Some(header) = crate::format::write_group_header::WriteGroupHeader::decode(commit) {
             assert!(commit[header.length as usize..].iter().all(|byte| *byte == 0));
         }
     }

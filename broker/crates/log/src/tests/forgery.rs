@@ -10,14 +10,14 @@ use corelog_protocol::secret::Secret;
 use super::repair::repair_from;
 use super::replica::{dormant, follow, follower_of, leader, leader_of, replica, report};
 use super::rig::{Disk, P, Q, Rig, body, config};
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
 use crate::format::segment_header::SegmentHeader;
+use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use crate::{LaneRead, Log, LogConfig, LogEvent};
 
 /// The highest epoch that release 0.5.0 accepts in an entry.
 const HUGE_EPOCH: u64 = (1 << 62) - 1;
 /// Position of the first entry's body within a write group.
-const BODY_START: usize = COMMIT_HEADER_BYTES + ENTRY_HEADER_BYTES;
+const BODY_START: usize = WRITE_GROUP_HEADER_BYTES + ENTRY_HEADER_BYTES;
 const FORGED_TAG: u32 = 666;
 
 /// Encodes a forged batch for partition `Q`, to be hidden in a record's value.
@@ -66,12 +66,12 @@ fn with_old_value(mut rig: Rig) -> Disk {
     let next = forged(rig.log.next_lsn().0, HUGE_EPOCH, 0);
     let mut disk = rig.shut_down();
     let (name, _) = disk.locate(&body(2, 100));
-    overwrite(&mut disk, &name, 12 * BLOCK_BYTES + COMMIT_HEADER_BYTES, &next);
+    overwrite(&mut disk, &name, 12 * BLOCK_BYTES + WRITE_GROUP_HEADER_BYTES, &next);
     disk
 }
 
 #[test]
-fn old_value_in_a_reused_file_is_not_taken_for_a_commit() {
+fn old_value_in_a_reused_file_is_not_taken_for_a_write_group() {
     let rig = Rig::started(config(), with_old_value(Rig::fresh()));
     assert_eq!((report(&rig).epoch, report(&rig).commits_truncated), (Epoch(2), 0));
 }
@@ -85,7 +85,7 @@ fn old_value_in_a_reused_file_does_not_make_the_end_of_a_replica_unknown() {
 }
 
 #[test]
-fn old_value_in_a_torn_commit_does_not_change_the_epoch() {
+fn old_value_in_a_torn_write_group_does_not_change_the_epoch() {
     let mut rig = Rig::fresh();
     let first = body(1, BLOCK_BYTES - BODY_START);
     rig.append(P, &first).unwrap();
@@ -120,7 +120,7 @@ fn lane_whose_epoch_was_forged_under_an_earlier_release_keeps_its_records() {
 }
 
 #[test]
-fn commit_with_a_damaged_header_keeps_its_entries_while_its_nonce_is_recognizable() {
+fn write_group_with_a_damaged_header_keeps_its_entries_while_its_nonce_is_recognizable() {
     let mut rig = Rig::fresh();
     rig.commit_each(P, 0..3, 100);
     let mut disk = rig.shut_down();
@@ -133,12 +133,12 @@ fn commit_with_a_damaged_header_keeps_its_entries_while_its_nonce_is_recognizabl
 }
 
 #[test]
-fn value_behind_a_destroyed_commit_header_is_neither_recovered_nor_served() {
+fn value_behind_a_destroyed_write_group_header_is_neither_recovered_nor_served() {
     let mut rig = Rig::started(LogConfig { tail_cache_bytes: 1, ..config() }, Disk::new());
     rig.commit(Q, &body(0, 100));
     // The second block of the carrier's write group imitates a write group with the carrier's own LSN.
     let hidden = forged(rig.log.next_lsn().0, 1, 1);
-    let carrier = carrier(1, 6_000, BLOCK_BYTES + COMMIT_HEADER_BYTES - BODY_START, &hidden);
+    let carrier = carrier(1, 6_000, BLOCK_BYTES + WRITE_GROUP_HEADER_BYTES - BODY_START, &hidden);
     rig.commit(P, &carrier);
     rig.commit_each(Q, 1..4, 100);
     wipe_headers_of(&mut rig.disk, &carrier);
@@ -210,7 +210,7 @@ fn entry_behind_a_destroyed_header_is_read_if_the_page_of_its_partition_locates_
 }
 
 #[test]
-fn durable_commit_whose_digest_exposes_an_old_value_counts_as_missing() {
+fn durable_write_group_whose_digest_exposes_an_old_value_counts_as_missing() {
     let mut rig = Rig::fresh();
     let first = body(1, BLOCK_BYTES - BODY_START);
     rig.append(P, &first).unwrap();
@@ -227,7 +227,7 @@ fn durable_commit_whose_digest_exposes_an_old_value_counts_as_missing() {
 }
 
 /// A follower that has each of these bodies in a separate write group, and has lost the first two write group headers.
-fn with_two_commits_wiped(bodies: [&[u8]; 3]) -> (Rig, Rig) {
+fn with_two_write_groups_wiped(bodies: [&[u8]; 3]) -> (Rig, Rig) {
     let mut leader = leader(1);
     leader.commit(P, &body(0, 100));
     bodies.iter().for_each(|body| _ = leader.commit(P, body));
@@ -241,13 +241,13 @@ fn with_two_commits_wiped(bodies: [&[u8]; 3]) -> (Rig, Rig) {
 }
 
 #[test]
-fn repair_takes_no_entry_from_a_value_where_a_destroyed_commit_header_has_shifted_it() {
+fn repair_takes_no_entry_from_a_value_where_a_destroyed_write_group_header_has_shifted_it() {
     // The repair puts the second entry directly after the first one, but it originally began a block later. So what
     // appears to be the next entry is really inside the second entry's value.
     let (first, len) = (body(1, 1_024), 6_000);
-    let shift = BLOCK_BYTES - (BODY_START + first.len()) + COMMIT_HEADER_BYTES;
+    let shift = BLOCK_BYTES - (BODY_START + first.len()) + WRITE_GROUP_HEADER_BYTES;
     let second = carrier(2, len, len - shift, &forged(4, 1, 0));
-    let (mut leader, mut rig) = with_two_commits_wiped([&first, &second, &body(3, 100)]);
+    let (mut leader, mut rig) = with_two_write_groups_wiped([&first, &second, &body(3, 100)]);
     wipe_headers_of(&mut rig.disk, &body(3, 100));
 
     assert!(rig.copies(Lsn(2), 1).is_err());
@@ -259,13 +259,13 @@ fn repair_takes_no_entry_from_a_value_where_a_destroyed_commit_header_has_shifte
 #[test]
 fn repair_does_not_move_a_value_with_a_hidden_entry_to_where_the_index_points() {
     let first = body(1, 1_024);
-    let shift = BLOCK_BYTES - (BODY_START + first.len()) + COMMIT_HEADER_BYTES;
+    let shift = BLOCK_BYTES - (BODY_START + first.len()) + WRITE_GROUP_HEADER_BYTES;
     let hidden = forged(3, 1, 0);
     let harmless = body(2, 6_000);
     for (second, is_repaired) in
         [(harmless, true), (carrier(2, 6_000, shift - ENTRY_HEADER_BYTES, &hidden), false)]
     {
-        let (mut leader, mut rig) = with_two_commits_wiped([&first, &second, &body(3, 100)]);
+        let (mut leader, mut rig) = with_two_write_groups_wiped([&first, &second, &body(3, 100)]);
         assert!(rig.copies(Lsn(2), 1).is_err());
         assert_eq!(repair_from(&mut rig, &mut leader), [2, 3]);
 
@@ -276,7 +276,7 @@ fn repair_does_not_move_a_value_with_a_hidden_entry_to_where_the_index_points() 
 }
 
 #[test]
-fn hidden_header_does_not_prevent_the_repair_of_a_single_commit() {
+fn hidden_header_does_not_prevent_the_repair_of_a_single_write_group() {
     let mut leader = leader(1);
     let carrier = carrier(1, 1_000, 200, &forged(2, 1, 0));
     for body in [&body(0, 100), &carrier, &body(2, 100), &body(3, 100)] {

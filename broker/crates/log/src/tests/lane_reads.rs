@@ -50,7 +50,7 @@ fn follower_far_behind_is_served_from_disk_without_repeated_reads() {
 }
 
 #[test]
-fn commit_is_sent_to_followers_before_it_is_durable() {
+fn write_group_is_sent_to_followers_before_it_is_durable() {
     let mut leader = leader(1);
     assert_eq!(leader.copies(Lsn(1), 1_000), Err(LaneRead::AtEnd));
     leader.append(P, &body(1, 100)).unwrap();

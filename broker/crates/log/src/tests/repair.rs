@@ -313,7 +313,7 @@ fn entries_behind_a_damaged_header_are_found_again_without_a_copy_of_them() {
 
 /// The last entries in the write group were truncated, and no other replica has them. They may be corrupt as well.
 #[test]
-fn commit_cut_by_a_truncation_is_repaired_up_to_the_cut() {
+fn write_group_cut_by_a_truncation_is_repaired_up_to_the_cut() {
     let (mut leader, mut rig) = followed(500);
     rig.pass(100);
     rig.stop();

@@ -4,7 +4,7 @@ use corelog_base::lane_log::Resume;
 use corelog_protocol::ids::{Epoch, Lsn, Offset, Position};
 
 use super::rig::{Disk, P, Rig, body, config};
-use crate::format::commit_header::CommitHeader;
+use crate::format::write_group_header::WriteGroupHeader;
 use crate::{AppendError, CopyError, LogConfig, LogEvent, RecoveryReport, Retention};
 
 pub fn replica() -> LogConfig {
@@ -216,7 +216,7 @@ fn six() -> Disk {
 fn at(disk: &Disk, lsn: u64) -> usize {
     let bytes = &disk.files[disk.segments()[0]].live;
     let is_it = |at: &usize| {
-        CommitHeader::decode(&bytes[*at..])
+        WriteGroupHeader::decode(&bytes[*at..])
             .is_some_and(|header| header.first_lsn == Lsn(lsn) && header.end_lsn() == Lsn(lsn + 1))
     };
     (8192..bytes.len()).step_by(4096).find(is_it).expect("it has a commit")

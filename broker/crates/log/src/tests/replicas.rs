@@ -63,7 +63,7 @@ impl World {
         let mut random = Random::new(seed);
         let mut config = replica();
         config.gather_bytes = 1 << random.below(17);
-        config.commits_in_flight_max = 1 + random.below(4) as usize;
+        config.write_groups_in_flight_max = 1 + random.below(4) as usize;
         config.tail_cache_bytes = 1 << random.below(21);
         let rigs = (0..COUNT).map(|_| Rig::started(config.clone(), Disk::new())).collect();
         let (committed, seen) = (Stored::new(), Seen::default());

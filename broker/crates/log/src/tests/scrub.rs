@@ -155,7 +155,7 @@ fn scrubbed_daily() -> Rig {
 }
 
 fn sealed_bytes(rig: &Rig) -> u64 {
-    rig.log.segments.sealed().iter().map(|sealed| sealed.commits_end).sum()
+    rig.log.segments.sealed().iter().map(|sealed| sealed.write_groups_end).sum()
 }
 
 fn pass_hours(rig: &mut Rig, hours: u32) {

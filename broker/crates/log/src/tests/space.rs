@@ -16,7 +16,7 @@ use crate::{AppendError, CopyError, LogConfig, LogEvent, Read, Retention};
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 
 #[test]
-fn segment_name_is_durable_before_its_first_commit_is_written() {
+fn segment_name_is_durable_before_its_first_write_group_is_written() {
     let mut rig = Rig::new(config(), Disk::new());
     let mut order_of = Vec::new();
     for _ in 0..40 {
@@ -46,7 +46,7 @@ fn segment_name_is_durable_before_its_first_commit_is_written() {
 }
 
 #[test]
-fn roll_orders_only_commits_and_flushes() {
+fn roll_orders_only_write_groups_and_flushes() {
     let mut rig = Rig::fresh();
     while rig.log.counters().rolls == 0 {
         let rolls = rig.log.counters().rolls;
@@ -369,7 +369,7 @@ fn stop_at_any_moment_of_a_start_on_a_full_disk_ends_the_log() {
 }
 
 #[test]
-fn active_segment_is_zeroed_ahead_only_for_small_commits() {
+fn active_segment_is_zeroed_ahead_only_for_small_write_groups() {
     for (len, count, fills) in [(100, 700, true), (200 << 10, 60, false)] {
         let mut config = config();
         config.segment_bytes = 16 << 20;
@@ -404,7 +404,7 @@ fn rooms(rig: &Rig) -> usize {
 
 #[test]
 fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
-    let config = LogConfig { gather_bytes: 1, commits_in_flight_max: 4, ..config() };
+    let config = LogConfig { gather_bytes: 1, write_groups_in_flight_max: 4, ..config() };
     let mut is_met = false;
     for durable in 1..60 {
         let mut disk = Disk::new();
@@ -479,7 +479,7 @@ fn run_except_zeros(rig: &mut Rig) {
 }
 
 #[test]
-fn commit_that_reaches_zeros_in_flight_waits_for_them() {
+fn write_group_that_reaches_zeros_in_flight_waits_for_them() {
     let mut rig = rig_with_hung_zeros();
     let commits = rig.log.counters().commits;
     rig.append(P, &body(1, 400 << 10)).unwrap();

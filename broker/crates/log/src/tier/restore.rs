@@ -357,7 +357,8 @@ impl LaneRestore {
         let index = footer::SegmentIndex { states, ..output.finish(memory, end) };
 
         let (image, pages) = footer::lay_out(&index, nonce);
-        let file_bytes = index.commits_end + footer::disk_bytes((image.len() + pages.len()) as u64);
+        let file_bytes =
+            index.write_groups_end + footer::disk_bytes((image.len() + pages.len()) as u64);
         let sealed = SealedSegment::new(
             sequence,
             FileId(0),

@@ -94,7 +94,7 @@ impl Log {
     /// followers.
     pub fn on_turn(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
-            self.appender().write_commit(io);
+            self.appender().write_write_group(io);
         } else {
             self.writer.extend_offer();
         }
@@ -110,13 +110,13 @@ impl Log {
 
     /// Whether `on_turn` would write a small write group that would be the only one in flight.
     #[inline]
-    pub fn is_small_commit_due(&self) -> bool {
-        self.common.failure.is_none() && self.writer.is_small_commit_due(&self.common.config)
+    pub fn is_small_write_group_due(&self) -> bool {
+        self.common.failure.is_none() && self.writer.is_small_write_group_due(&self.common.config)
     }
 
     /// Keeps the current write group open until this time, or until it is large. `None` releases the hold.
-    pub fn hold_commit(&mut self, until: Option<Monotonic>) {
-        self.writer.hold_commit(until);
+    pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
+        self.writer.hold_write_group(until);
     }
 
     /// Called when a client starts waiting for an entry in the open write group, so that the group stops lingering.

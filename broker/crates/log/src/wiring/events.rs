@@ -26,15 +26,16 @@ impl Log {
 
         let has_failed = matches!(done, DiskDone::Failed(_));
         match purpose {
-            Purpose::CommitWrite(_) if has_failed => common.fail(LogFailure::Write),
-            Purpose::CommitFlush(_) if has_failed => common.fail(LogFailure::Flush),
+            Purpose::WriteGroupWrite(_) if has_failed => common.fail(LogFailure::Write),
+            Purpose::WriteGroupFlush(_) if has_failed => common.fail(LogFailure::Flush),
             // After a failure nothing is acknowledged, not even write groups that were in flight.
-            Purpose::CommitWrite(_) | Purpose::CommitFlush(_) if common.failure.is_some() => {}
-            Purpose::CommitWrite(number) => {
+            Purpose::WriteGroupWrite(_) | Purpose::WriteGroupFlush(_)
+                if common.failure.is_some() => {}
+            Purpose::WriteGroupWrite(number) => {
                 self.writer.on_write_done(number, io.now.monotonic);
                 self.advance_durable(io);
             }
-            Purpose::CommitFlush(flush) => {
+            Purpose::WriteGroupFlush(flush) => {
                 self.writer.on_flush_done(flush);
                 self.advance_durable(io);
             }

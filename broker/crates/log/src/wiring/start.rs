@@ -14,7 +14,7 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::Resume;
 
 use crate::Log;
-use crate::format::COMMITS_START;
+use crate::format::WRITE_GROUPS_START;
 use crate::recover::{Recovered, Recovery, RecoveryContext};
 use crate::state::snapshot::LaneSnapshot;
 use crate::state::tail::Tail;
@@ -192,7 +192,8 @@ impl Log {
             // A replica's first write group holds only its own checkpoint, which has no LSN. So it is the durable file
             // position, not the durable LSN, that shows that the write group is fsynced.
             let active = self.segments.active();
-            let is_begun = active.is_some_and(|active| active.durable_position > COMMITS_START);
+            let is_begun =
+                active.is_some_and(|active| active.durable_position > WRITE_GROUPS_START);
             if self.lifecycle.phase() == Phase::Resuming && is_begun {
                 self.lifecycle.announce_resumed(&mut self.common);
             }

@@ -35,8 +35,8 @@ impl Log {
     }
 
     /// LSN of the first entry in the open write group. Returns `None` if the group is empty.
-    pub fn open_commit_first_lsn(&self) -> Option<Lsn> {
-        self.writer.begun().map(|commit| commit.first_lsn)
+    pub fn open_write_group_first_lsn(&self) -> Option<Lsn> {
+        self.writer.begun().map(|write_group| write_group.first_lsn)
     }
 
     /// Every entry below this LSN is durable on this broker's disk.

@@ -29,7 +29,7 @@ pub struct PartitionEnd {
 
 /// A write group in the cache. Holds a reference to its slot.
 #[derive(Debug)]
-pub struct CachedCommit {
+pub struct CachedWriteGroup {
     pub slot: Slot,
     pub capacity: usize,
     /// Bytes of the header and all entries.
@@ -46,7 +46,7 @@ pub struct CachedCommit {
     pub durable: bool,
 }
 
-impl CachedCommit {
+impl CachedWriteGroup {
     /// Whether a consumer may want one of its batches.
     pub fn has_records(&self) -> bool {
         self.partition_ends.iter().any(|end| !end.is_state)
@@ -55,7 +55,7 @@ impl CachedCommit {
 
 #[derive(Debug, Default)]
 pub struct TailCache {
-    commits: VecDeque<CachedCommit>,
+    write_groups: VecDeque<CachedWriteGroup>,
     /// Number of the oldest write group.
     first: u64,
     bytes: usize,
@@ -76,59 +76,60 @@ impl TailCache {
 
     /// When the oldest write group was written, if it is surplus under this limit.
     pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
-        let oldest = self.commits.front()?;
+        let oldest = self.write_groups.front()?;
         (oldest.durable && self.bytes > bytes_max).then_some(oldest.written_at)
     }
 
     /// Number of the next write group.
     pub fn next_number(&self) -> u64 {
-        self.first + self.commits.len() as u64
+        self.first + self.write_groups.len() as u64
     }
 
-    pub fn push(&mut self, commit: CachedCommit) {
+    pub fn push(&mut self, write_group: CachedWriteGroup) {
         invariant!(
-            self.commits.back().is_none_or(|last| last.end_lsn == commit.first_lsn),
+            self.write_groups.back().is_none_or(|last| last.end_lsn == write_group.first_lsn),
             "the cache has no gaps"
         );
 
-        self.bytes += commit.capacity;
-        self.batches += commit.partition_ends.len();
-        self.commits.push_back(commit);
+        self.bytes += write_group.capacity;
+        self.batches += write_group.partition_ends.len();
+        self.write_groups.push_back(write_group);
     }
 
-    pub fn get(&self, number: u64) -> Option<&CachedCommit> {
-        self.commits.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
+    pub fn get(&self, number: u64) -> Option<&CachedWriteGroup> {
+        self.write_groups.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// All write groups, starting with the one that holds this entry. Returns `None` if that write group is not in the
     /// cache.
-    pub fn commits_from(&self, lsn: Lsn) -> Option<impl Iterator<Item = &CachedCommit>> {
-        let at = self.commits.partition_point(|commit| commit.end_lsn <= lsn);
-        let has_it = self.commits.get(at).is_some_and(|commit| commit.first_lsn <= lsn);
-        has_it.then(|| self.commits.range(at..))
+    pub fn write_groups_from(&self, lsn: Lsn) -> Option<impl Iterator<Item = &CachedWriteGroup>> {
+        let at = self.write_groups.partition_point(|write_group| write_group.end_lsn <= lsn);
+        let has_it =
+            self.write_groups.get(at).is_some_and(|write_group| write_group.first_lsn <= lsn);
+        has_it.then(|| self.write_groups.range(at..))
     }
 
-    pub fn get_mut(&mut self, number: u64) -> Option<&mut CachedCommit> {
-        self.commits.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut CachedWriteGroup> {
+        self.write_groups.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// Removes the oldest write group if it is durable and `is_due` returns true. `is_due` is also passed the cache's
     /// size in bytes.
     pub fn evict_if(
         &mut self,
-        is_due: impl Fn(usize, &CachedCommit) -> bool,
-    ) -> Option<CachedCommit> {
-        let oldest = self.commits.front()?;
+        is_due: impl Fn(usize, &CachedWriteGroup) -> bool,
+    ) -> Option<CachedWriteGroup> {
+        let oldest = self.write_groups.front()?;
         let may_go = oldest.durable && is_due(self.bytes, oldest);
         if !may_go {
             return None;
         }
-        let commit = self.commits.pop_front()?;
+        let write_group = self.write_groups.pop_front()?;
         self.first += 1;
-        self.bytes -= commit.capacity;
-        self.batches -= commit.partition_ends.len();
-        invariant!(!self.commits.is_empty() || self.bytes == 0);
-        Some(commit)
+        self.bytes -= write_group.capacity;
+        self.batches -= write_group.partition_ends.len();
+        invariant!(!self.write_groups.is_empty() || self.bytes == 0);
+        Some(write_group)
     }
 
     pub fn spare_list(&mut self) -> Vec<PartitionEnd> {
@@ -144,9 +145,9 @@ impl TailCache {
 
     /// Releases all slots.
     pub fn clear(&mut self, memory: &mut dyn Memory) {
-        for commit in self.commits.drain(..) {
+        for write_group in self.write_groups.drain(..) {
             self.first += 1;
-            memory.release(commit.slot);
+            memory.release(write_group.slot);
         }
         self.bytes = 0;
         self.batches = 0;

@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 
 use corelog_base::io::disk::FileId;
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::COMMITS_IN_FLIGHT_MAX;
+use corelog_base::limits::WRITE_GROUPS_IN_FLIGHT_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
 /// Maximum number of concurrent fsyncs. Each covers the writes that completed since the previous one was issued. With a
 /// limit of two, large write groups waited for fsyncs that could not cover them.
-const FLUSHES_IN_FLIGHT_MAX: usize = COMMITS_IN_FLIGHT_MAX;
+const FLUSHES_IN_FLIGHT_MAX: usize = WRITE_GROUPS_IN_FLIGHT_MAX;
 
 /// Progress of a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ pub struct Pipeline {
 impl Pipeline {
     pub fn new() -> Self {
         Self {
-            flights: VecDeque::with_capacity(COMMITS_IN_FLIGHT_MAX + 1),
+            flights: VecDeque::with_capacity(WRITE_GROUPS_IN_FLIGHT_MAX + 1),
             flushes: Vec::with_capacity(FLUSHES_IN_FLIGHT_MAX),
             flushes_ordered: 0,
         }
@@ -76,7 +76,7 @@ impl Pipeline {
 
     /// Called when a write group's write has been submitted.
     pub fn on_write_ordered(&mut self, number: u64, file: FileId, end_lsn: Lsn, at: Monotonic) {
-        assert!(self.flights.len() < COMMITS_IN_FLIGHT_MAX);
+        assert!(self.flights.len() < WRITE_GROUPS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
             // Equal if the write group has only local entries.
@@ -161,9 +161,9 @@ mod tests {
     const B: FileId = FileId(2);
     const T: Monotonic = Monotonic(0);
 
-    fn pipeline(commits: &[(u64, FileId)]) -> Pipeline {
+    fn pipeline(write_groups: &[(u64, FileId)]) -> Pipeline {
         let mut pipeline = Pipeline::new();
-        for (number, file) in commits {
+        for (number, file) in write_groups {
             pipeline.on_write_ordered(*number, *file, Lsn(10 * number), T);
         }
         pipeline

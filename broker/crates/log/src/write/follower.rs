@@ -59,10 +59,10 @@ impl Appender<'_> {
         let (access, bytes_expected) =
             self.access_of_copy(&header, is_state, may_use_reserve, piece.len as usize);
         self.make_room(io, bytes, bytes_expected, access).map_err(CopyError::Refused)?;
-        let Some(commit) = self.writer.open_mut() else {
+        let Some(write_group) = self.writer.open_mut() else {
             return Err(CopyError::Refused(AppendError::Busy));
         };
-        if commit.make_room(io.memory, bytes) {
+        if write_group.make_room(io.memory, bytes) {
             self.common.counters.commits_regrown += 1;
         }
 
@@ -71,7 +71,7 @@ impl Appender<'_> {
         let start = piece.start as usize + ENTRY_HEADER_BYTES;
         let len = header.body_len as usize;
         let body = Body::Piece(Piece::new(piece.slot, start, len));
-        let body_crc = commit.copy_body(io.memory, body, false);
+        let body_crc = write_group.copy_body(io.memory, body, false);
         // When no replica can read an entry, a repair replaces its body with a placeholder. That body matches its own
         // CRC, but not the original CRC in the header.
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
@@ -83,8 +83,8 @@ impl Appender<'_> {
             return Err(CopyError::Entry(EntryError::BodyCrc { stored, computed }));
         }
 
-        let start = commit.push(io.memory, &header);
-        let body = commit.body(io.memory, &header, start);
+        let start = write_group.push(io.memory, &header);
+        let body = write_group.body(io.memory, &header, start);
         self.tail.next_lsn = header.next_lsn();
         self.tail.epoch = header.epoch;
         self.tail.epochs.note(header.epoch, header.lsn);

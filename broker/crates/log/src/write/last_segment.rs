@@ -45,7 +45,7 @@ impl LastSegment {
             }
             Self::Roll => {
                 if appender.roll(io, 0, 0, ReserveAccess::None) {
-                    appender.write_commit(io);
+                    appender.write_write_group(io);
                     return Self::WriteFooters;
                 }
             }

@@ -12,13 +12,13 @@
 
 pub mod append;
 pub mod cache;
-pub mod commit;
 pub mod flush;
 mod follower;
 pub mod last_segment;
 pub mod refused;
 mod roll;
 mod room;
+pub mod write_group;
 pub mod writer;
 pub mod zero_fill;
 

@@ -31,7 +31,7 @@ impl Appender<'_> {
             let appended = self.append_epoch_start(io, before);
             appended.expect("a prepared segment has room for an epoch start");
         }
-        self.write_commit(io);
+        self.write_write_group(io);
     }
 
     /// Rolls to the prepared segment if it is ready and has space for an entry of `bytes`. The other arguments are the
@@ -95,7 +95,7 @@ impl Appender<'_> {
             return;
         }
         if self.writer.begun().is_some() {
-            self.write_commit(io);
+            self.write_write_group(io);
         }
         self.roll(io, 0, 0, ReserveAccess::None);
     }

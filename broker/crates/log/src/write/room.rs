@@ -4,7 +4,7 @@
 use corelog_protocol::entry::entry_bytes;
 
 use super::Appender;
-use crate::format::commit_header::COMMIT_HEADER_BYTES;
+use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use crate::format::{blocks, log_start};
 use crate::step::{AppendError, Io};
 use crate::store::reserve::{ReserveAccess, is_reserve_spent};
@@ -35,17 +35,17 @@ impl Appender<'_> {
             }
 
             let begun = self.writer.begun();
-            if begun.is_some_and(|commit| !commit.has_room_for(bytes)) {
+            if begun.is_some_and(|write_group| !write_group.has_room_for(bytes)) {
                 if !self.writer.has_room(&self.common.config) {
                     break;
                 }
-                self.write_commit(io);
+                self.write_write_group(io);
                 continue;
             }
 
             // The segment must keep space for its footer. While no next segment is ready, it also keeps space for the
             // log start entries that free up a full disk.
-            let len = begun.map_or(COMMIT_HEADER_BYTES, |commit| commit.len) + bytes;
+            let len = begun.map_or(WRITE_GROUP_HEADER_BYTES, |write_group| write_group.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
             let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
@@ -62,7 +62,7 @@ impl Appender<'_> {
                 if !self.writer.has_room(&self.common.config) {
                     break;
                 }
-                self.write_commit(io);
+                self.write_write_group(io);
             } else if !self.roll(io, bytes, bytes_expected, access) {
                 break;
             }
@@ -76,12 +76,12 @@ impl Appender<'_> {
     /// a full disk can be freed only by retention, which has to append one.
     fn log_start_reserve_bytes(&self) -> u64 {
         let parts = self.segments.sealed().front().map_or(0, |oldest| oldest.parts.len());
-        let entry = entry_bytes(log_start::body_bytes(parts)) + COMMIT_HEADER_BYTES;
+        let entry = entry_bytes(log_start::body_bytes(parts)) + WRITE_GROUP_HEADER_BYTES;
         2 * blocks(entry as u64)
     }
 
     /// Writes the open write group. The writer must have capacity for it.
-    pub fn write_commit(&mut self, io: &mut Io<'_>) {
+    pub fn write_write_group(&mut self, io: &mut Io<'_>) {
         self.writer.write(self.common, io, self.tail, self.segments);
     }
 

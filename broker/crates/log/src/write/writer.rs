@@ -13,9 +13,9 @@ use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::Lsn;
 
-use super::cache::{CachedCommit, TailCache};
-use super::commit::{OpenCommit, SizeForecast};
+use super::cache::{CachedWriteGroup, TailCache};
 use super::flush::Pipeline;
+use super::write_group::{OpenWriteGroup, SizeForecast};
 use super::zero_fill::ZeroFill;
 use crate::state::partitions::Partitions;
 use crate::state::tail::Tail;
@@ -25,7 +25,7 @@ use crate::store::segments::Segments;
 
 pub struct Writer {
     /// The write group that is accepting entries, and is not written yet.
-    open: Option<OpenCommit>,
+    open: Option<OpenWriteGroup>,
     /// Write groups from the time they are written until they are durable.
     pipeline: Pipeline,
     cache: TailCache,
@@ -55,11 +55,11 @@ impl Writer {
     }
 
     /// The open write group, if it has entries.
-    pub fn begun(&self) -> Option<&OpenCommit> {
-        self.open.as_ref().filter(|commit| commit.entry_count > 0)
+    pub fn begun(&self) -> Option<&OpenWriteGroup> {
+        self.open.as_ref().filter(|write_group| write_group.entry_count > 0)
     }
 
-    pub fn open_mut(&mut self) -> Option<&mut OpenCommit> {
+    pub fn open_mut(&mut self) -> Option<&mut OpenWriteGroup> {
         self.open.as_mut()
     }
 
@@ -68,7 +68,7 @@ impl Writer {
         self.open.is_none() && self.pipeline.is_empty()
     }
 
-    pub fn has_commits_in_flight(&self) -> bool {
+    pub fn has_write_groups_in_flight(&self) -> bool {
         !self.pipeline.is_empty()
     }
 
@@ -93,20 +93,23 @@ impl Writer {
     pub fn deadline(&self) -> Monotonic {
         let or_never = |time: Option<Monotonic>| time.unwrap_or(Monotonic::NEVER);
         let padding = or_never(self.padding_due);
-        let Some(commit) = &self.open else { return padding };
-        padding.min(or_never(commit.linger_until)).min(or_never(commit.held_until))
+        let Some(write_group) = &self.open else { return padding };
+        padding.min(or_never(write_group.linger_until)).min(or_never(write_group.held_until))
     }
 
     /// End of the entries that may be sent to followers.
     pub fn sendable_end(&self, tail: &Tail) -> Lsn {
-        self.begun().map_or(tail.next_lsn, OpenCommit::offered_end)
+        self.begun().map_or(tail.next_lsn, OpenWriteGroup::offered_end)
     }
 
     /// Whether another write group may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
         // A write group must not overlap zeros in flight, which the disk might write after it.
-        let end = self.begun().map_or(0, |commit| commit.position + commit.disk_bytes() as u64);
-        self.pipeline.len() < config.commits_in_flight_max && self.zero_fill.allows_write_until(end)
+        let end = self
+            .begun()
+            .map_or(0, |write_group| write_group.position + write_group.disk_bytes() as u64);
+        self.pipeline.len() < config.write_groups_in_flight_max
+            && self.zero_fill.allows_write_until(end)
     }
 
     /// False while an append may have to wait for write groups or zeros in flight.
@@ -118,14 +121,14 @@ impl Writer {
     /// unless its entries may linger. Otherwise it accumulates entries until it is large enough to join those in
     /// flight.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
-        self.begun().is_some_and(|commit| {
+        self.begun().is_some_and(|write_group| {
             // The shard holds back a small write group while the disk has a queue.
-            if commit.held_until.is_some() && commit.len < config.gather_bytes {
+            if write_group.held_until.is_some() && write_group.len < config.gather_bytes {
                 return false;
             }
-            let lingers = commit.linger_until.is_some();
+            let lingers = write_group.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
-            let gathers = commit.len < self.gather_bytes(config).max(linger_bytes);
+            let gathers = write_group.len < self.gather_bytes(config).max(linger_bytes);
             // A write group that is large enough is due. A smaller one is due only if it is not lingering, and no other
             // write group is in flight.
             (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
@@ -141,41 +144,41 @@ impl Writer {
 
     /// Whether a small write group is due and would be the only one in flight.
     #[inline]
-    pub fn is_small_commit_due(&self, config: &LogConfig) -> bool {
+    pub fn is_small_write_group_due(&self, config: &LogConfig) -> bool {
         self.pipeline.is_empty()
-            && self.begun().is_some_and(|commit| commit.len < config.gather_bytes)
+            && self.begun().is_some_and(|write_group| write_group.len < config.gather_bytes)
             && self.is_write_due(config)
     }
 
     #[inline]
     pub fn is_offer_due(&self) -> bool {
-        self.open.as_ref().is_some_and(OpenCommit::is_offer_due)
+        self.open.as_ref().is_some_and(OpenWriteGroup::is_offer_due)
     }
 
     pub fn extend_offer(&mut self) {
-        if let Some(commit) = &mut self.open {
-            commit.extend_offer();
+        if let Some(write_group) = &mut self.open {
+            write_group.extend_offer();
         }
     }
 
-    pub fn hold_commit(&mut self, until: Option<Monotonic>) {
-        if let Some(commit) = &mut self.open {
-            commit.held_until = until;
+    pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
+        if let Some(write_group) = &mut self.open {
+            write_group.held_until = until;
         }
     }
 
     /// Stops the open write group from lingering.
     pub fn flush_now(&mut self) {
-        if let Some(commit) = &mut self.open {
-            commit.linger_until = None;
+        if let Some(write_group) = &mut self.open {
+            write_group.linger_until = None;
         }
     }
 
     /// Clears the open write group's linger and hold deadlines once they have passed.
     pub fn advance_linger(&mut self, now: Monotonic) {
-        if let Some(commit) = &mut self.open {
-            commit.linger_until.take_if(|until| *until <= now);
-            commit.held_until.take_if(|until| *until <= now);
+        if let Some(write_group) = &mut self.open {
+            write_group.linger_until.take_if(|until| *until <= now);
+            write_group.held_until.take_if(|until| *until <= now);
         }
     }
 
@@ -185,8 +188,9 @@ impl Writer {
             let number = self.cache.next_number();
             let ends = self.cache.spare_list();
             let expected = self.forecast.slot_bytes();
-            let commit = OpenCommit::open(io.memory, number, position, first_lsn, expected, ends);
-            self.open = Some(commit);
+            let write_group =
+                OpenWriteGroup::open(io.memory, number, position, first_lsn, expected, ends);
+            self.open = Some(write_group);
         }
     }
 
@@ -199,37 +203,40 @@ impl Writer {
         segments: &mut Segments,
     ) {
         assert!(self.has_room(&common.config));
-        let Some(commit) = self.open.take() else { return };
+        let Some(write_group) = self.open.take() else { return };
         let Some(active) = segments.active_mut() else { unreachable!("a commit is in a segment") };
-        assert_eq!(commit.position, active.position);
-        invariant!(commit.number == self.cache.next_number());
-        invariant!(tail.durable_end <= commit.first_lsn, "no entry is durable before its write");
-        invariant!(commit.end_lsn() == tail.next_lsn, "the open commit ends the log");
+        assert_eq!(write_group.position, active.position);
+        invariant!(write_group.number == self.cache.next_number());
+        invariant!(
+            tail.durable_end <= write_group.first_lsn,
+            "no entry is durable before its write"
+        );
+        invariant!(write_group.end_lsn() == tail.next_lsn, "the open commit ends the log");
 
         // The header records the durable end, which lets recovery distinguish corruption from a torn tail.
-        commit.finish(io.memory, active.nonce, active.commits, tail.durable_end);
+        write_group.finish(io.memory, active.nonce, active.write_groups, tail.durable_end);
 
-        let disk_bytes = commit.disk_bytes();
+        let disk_bytes = write_group.disk_bytes();
         let file = active.file;
-        let position = commit.position;
-        let slot = commit.slot;
+        let position = write_group.position;
+        let slot = write_group.slot;
         active.position += disk_bytes as u64;
         invariant!(active.position <= active.file_bytes, "a commit stays inside its segment");
-        active.commits += 1;
+        active.write_groups += 1;
         common.counters.commits += 1;
-        common.counters.bytes_data += commit.len as u64;
-        common.counters.bytes_padding += (disk_bytes - commit.len) as u64;
-        self.forecast.observe(commit.len);
+        common.counters.bytes_data += write_group.len as u64;
+        common.counters.bytes_padding += (disk_bytes - write_group.len) as u64;
+        self.forecast.observe(write_group.len);
 
         let now = io.now.monotonic;
-        self.pipeline.on_write_ordered(commit.number, file, tail.next_lsn, now);
-        self.cache.push(CachedCommit {
+        self.pipeline.on_write_ordered(write_group.number, file, tail.next_lsn, now);
+        self.cache.push(CachedWriteGroup {
             slot,
-            capacity: commit.capacity,
-            len: commit.len as u32,
-            first_lsn: commit.first_lsn,
+            capacity: write_group.capacity,
+            len: write_group.len as u32,
+            first_lsn: write_group.first_lsn,
             end_lsn: tail.next_lsn,
-            partition_ends: commit.partition_ends,
+            partition_ends: write_group.partition_ends,
             end_position: active.position,
             sequence: active.sequence,
             written_at: now,
@@ -239,7 +246,7 @@ impl Writer {
         // The disk request takes one reference to the slot, and the cache keeps the other.
         io.memory.retain(slot);
         let order = DiskOrder::Write { file, position, slot, len: disk_bytes as u32 };
-        common.order(io, Purpose::CommitWrite(commit.number), order);
+        common.order(io, Purpose::WriteGroupWrite(write_group.number), order);
     }
 
     /// Writes zeros ahead of small write groups, in the time between two of them.
@@ -247,9 +254,9 @@ impl Writer {
         if let Some(active) = segments.active()
             && self.pipeline.is_empty()
             && !segments.needs_roll()
-            && self.forecast.average() <= common.config.fill_commit_bytes_max
+            && self.forecast.average() <= common.config.fill_write_group_bytes_max
         {
-            let open_bytes = self.begun().map_or(0, |commit| commit.len);
+            let open_bytes = self.begun().map_or(0, |write_group| write_group.len);
             self.zero_fill.advance(common, io, active, open_bytes);
         }
     }
@@ -263,8 +270,8 @@ impl Writer {
         self.zero_fill.on_activated(written_bytes);
     }
 
-    pub fn on_write_done(&mut self, commit: u64, now: Monotonic) {
-        self.pipeline.on_write_done(commit, now);
+    pub fn on_write_done(&mut self, write_group: u64, now: Monotonic) {
+        self.pipeline.on_write_done(write_group, now);
     }
 
     pub fn on_flush_done(&mut self, flush: u64) {
@@ -275,7 +282,7 @@ impl Writer {
     pub fn order_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
         while let Some((flush, file)) = self.pipeline.next_flush() {
             common.counters.flushes += 1;
-            common.order(io, Purpose::CommitFlush(flush), DiskOrder::Flush { file });
+            common.order(io, Purpose::WriteGroupFlush(flush), DiskOrder::Flush { file });
         }
     }
 
@@ -297,21 +304,21 @@ impl Writer {
             let reaches_further = durable.end_lsn > tail.durable_end;
             tail.durable_end = tail.durable_end.max(durable.end_lsn);
 
-            let Some(commit) = self.cache.get_mut(durable.number) else {
+            let Some(write_group) = self.cache.get_mut(durable.number) else {
                 unreachable!("a commit stays cached until it is durable");
             };
-            invariant!(!commit.durable);
-            commit.durable = true;
+            invariant!(!write_group.durable);
+            write_group.durable = true;
             if let Some(active) = segments.active_mut()
-                && active.sequence == commit.sequence
+                && active.sequence == write_group.sequence
             {
-                invariant!(commit.end_position <= active.position);
-                active.durable_position = active.durable_position.max(commit.end_position);
+                invariant!(write_group.end_position <= active.position);
+                active.durable_position = active.durable_position.max(write_group.end_position);
             }
 
             // With a single replica, this disk is the whole quorum.
             if !common.config.replicated {
-                for end in &commit.partition_ends {
+                for end in &write_group.partition_ends {
                     let partition = &mut partitions.list[end.at as usize];
                     partition.committed_end = partition.committed_end.max(end.next);
                 }
@@ -343,10 +350,10 @@ impl Writer {
         &mut self,
         memory: &mut dyn Memory,
         partitions: &mut Partitions,
-        is_due: impl Fn(usize, &CachedCommit) -> bool,
+        is_due: impl Fn(usize, &CachedWriteGroup) -> bool,
     ) {
-        while let Some(commit) = self.cache.evict_if(&is_due) {
-            for end in &commit.partition_ends {
+        while let Some(write_group) = self.cache.evict_if(&is_due) {
+            for end in &write_group.partition_ends {
                 let cached = &mut partitions.list[end.at as usize].cached;
                 cached.pop_front();
                 // Otherwise each partition would keep the memory of its largest burst.
@@ -354,8 +361,8 @@ impl Writer {
                     cached.shrink_to(2 * cached.len());
                 }
             }
-            memory.release(commit.slot);
-            self.cache.take_back(commit.partition_ends);
+            memory.release(write_group.slot);
+            self.cache.take_back(write_group.partition_ends);
         }
     }
 
@@ -404,23 +411,23 @@ impl Writer {
 
     /// Drops the open write group if it is empty, because it belongs to a segment that is being sealed.
     pub fn drop_open(&mut self, memory: &mut dyn Memory) {
-        if let Some(commit) = self.open.take() {
-            assert_eq!(commit.entry_count, 0);
-            memory.release(commit.slot);
-            self.cache.take_back(commit.partition_ends);
+        if let Some(write_group) = self.open.take() {
+            assert_eq!(write_group.entry_count, 0);
+            memory.release(write_group.slot);
+            self.cache.take_back(write_group.partition_ends);
         }
     }
 
     /// Releases all memory.
     pub fn clear(&mut self, memory: &mut dyn Memory) {
-        if let Some(commit) = self.open.take() {
-            memory.release(commit.slot);
+        if let Some(write_group) = self.open.take() {
+            memory.release(write_group.slot);
         }
         self.cache.clear(memory);
     }
 
     /// Bytes of pool slots held by the open write group and the tail cache.
     pub fn memory_bytes(&self) -> usize {
-        self.cache.bytes() + self.open.as_ref().map_or(0, |commit| commit.capacity)
+        self.cache.bytes() + self.open.as_ref().map_or(0, |write_group| write_group.capacity)
     }
 }

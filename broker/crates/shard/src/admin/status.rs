@@ -70,7 +70,7 @@ impl Counters<'_> {
         visit("queue_cached_bytes", usage.cached_bytes as u64);
         self.coordinators.each_counter(cx, &mut visit);
         visit("aborted_ranges", sum(|lane| lane.log().transactions().aborted_count()));
-        self.lanes.each_commit_time(now, &mut visit);
+        self.lanes.each_write_group_time(now, &mut visit);
         cx.counters.each(&mut visit);
         let mut log = LogCounters::default();
         self.lanes.iter().for_each(|lane| log.add(lane.log().counters()));

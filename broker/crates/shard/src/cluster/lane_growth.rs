@@ -1,6 +1,6 @@
 //! Adds lanes for pools, and as partitions are created. `corelog_controller::add_lanes` decides which lanes to add.
 
-use corelog_base::limits::COMMIT_BYTES_TARGET;
+use corelog_base::limits::WRITE_GROUP_BYTES_TARGET;
 use corelog_controller::topic::is_internal_name;
 use corelog_controller::{Change, Command, Outcome, add_lanes, pools};
 
@@ -105,7 +105,7 @@ fn limits(config: &ShardConfig) -> add_lanes::LaneLimits {
     add_lanes::LaneLimits {
         led_per_shard: config.log.lanes_per_shard_max as usize,
         // Each log may have one write group in flight, and together they may use a quarter of the memory.
-        replicas_per_shard: config.memory_bytes / 4 / COMMIT_BYTES_TARGET,
+        replicas_per_shard: config.memory_bytes / 4 / WRITE_GROUP_BYTES_TARGET,
         // The segments that I16 allows a lane in addition to its records.
         bytes_per_replica: 4 * config.log.segment_bytes,
     }

@@ -88,7 +88,7 @@ impl ProduceHandler<'_> {
         let admitted = self.admit_to_window(cx, lane, new.caller, &new.produce, new.batch, is_bulk);
 
         match admitted.and_then(|()| self.append_batch(cx, lane, new)) {
-            Ok(()) if !is_bulk => self.pause_for_commit(cx, lane, payer.account(), new),
+            Ok(()) if !is_bulk => self.pause_for_write_group(cx, lane, payer.account(), new),
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, new.caller, refusal),
             Err(NotAppended::Wait) => return Attempt::WaitsForLane,

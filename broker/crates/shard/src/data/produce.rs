@@ -43,7 +43,7 @@ use crate::observe::recorder::Recorder;
 use crate::route::unknown_partition;
 use crate::step::admission::Line;
 use crate::step::loan::QUIET_BYTES;
-use crate::step::pause::QuietCommit;
+use crate::step::pause::QuietWriteGroup;
 use crate::step::work::cost;
 use crate::wire::{Connections, Flow, Wait, loans, rights};
 use crate::{Cx, LaneIndex};
@@ -166,7 +166,7 @@ impl ProduceHandler<'_> {
             && !is_bulk
             && let Some(conn) = caller.conn()
         {
-            self.pause_for_commit(
+            self.pause_for_write_group(
                 cx,
                 lane,
                 &self.connections.sessions().paying_account(conn),
@@ -341,7 +341,7 @@ impl ProduceHandler<'_> {
 
     /// Keeps other accounts' time slices from delaying the write group of a batch that was just appended.
     #[inline(never)]
-    pub(super) fn pause_for_commit(
+    pub(super) fn pause_for_write_group(
         &self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
@@ -351,7 +351,7 @@ impl ProduceHandler<'_> {
         if new.produce.durability.is_durable() {
             let end = self.lanes[lane].log().next_lsn();
             let producer = Some(cx.work.payer(account));
-            cx.work.pause_for(cx.now.monotonic, QuietCommit { lane, end, producer });
+            cx.work.pause_for(cx.now.monotonic, QuietWriteGroup { lane, end, producer });
         }
     }
 

@@ -345,7 +345,7 @@ impl Lane {
     /// Adds a batch that is in the log and waiting to be committed.
     #[inline(always)]
     pub fn push_pending(&mut self, pending: PendingAck) {
-        self.pending.push(pending, self.log.open_commit_first_lsn());
+        self.pending.push(pending, self.log.open_write_group_first_lsn());
     }
 
     /// Adds a batch that the broker itself appended. No producer is waiting, but its commit must wake the partition's

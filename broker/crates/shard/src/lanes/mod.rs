@@ -7,7 +7,6 @@
 pub mod batch;
 mod bulk;
 mod cache_loan;
-mod commit_window;
 pub mod disk_move;
 pub mod inspection;
 pub mod lane;
@@ -23,6 +22,7 @@ mod read_ahead_loan;
 pub mod replication;
 pub mod stage_clock;
 pub mod waiting;
+mod write_group_window;
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -34,9 +34,9 @@ use corelog_log::ColdSource;
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
-use self::commit_window::CommitWindow;
 pub(crate) use self::lane_set::LaneCursor;
 use self::lane_set::LaneSet;
+use self::write_group_window::WriteGroupWindow;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
@@ -55,11 +55,11 @@ pub(crate) struct Lanes {
     /// Nothing is written to these data directories any more.
     failed_directories: Vec<DirectoryId>,
     /// Time from submitting a write group's write to its completion, and from there to the completion of its fsync.
-    commit_writes: RecentLatency,
-    commit_flushes: RecentLatency,
+    write_group_writes: RecentLatency,
+    write_group_flushes: RecentLatency,
     cache_loan: CacheLoan,
     read_ahead_loan: ReadAheadLoan,
-    windows: BTreeMap<DirectoryId, CommitWindow>,
+    windows: BTreeMap<DirectoryId, WriteGroupWindow>,
 }
 
 impl Lanes {
@@ -202,7 +202,7 @@ impl Lanes {
     }
 
     /// Lets the logs write the write groups that are due, or offer them to their followers.
-    pub fn close_commits(&mut self, cx: &mut Cx<'_>) {
+    pub fn close_write_groups(&mut self, cx: &mut Cx<'_>) {
         let mut cursor = LaneCursor::default();
         while let Some(lane) = self.next_active(&mut cursor) {
             self.enter_window(cx.now.monotonic, lane);
@@ -215,10 +215,10 @@ impl Lanes {
     /// on it.
     fn enter_window(&mut self, now: Monotonic, lane: LaneIndex) {
         if self[lane].id != LaneId::METADATA
-            && self[lane].log.is_small_commit_due()
+            && self[lane].log.is_small_write_group_due()
             && let Err(until) = self.window_of(lane).enter(now, lane)
         {
-            self[lane].log.hold_commit(Some(until));
+            self[lane].log.hold_write_group(Some(until));
         }
     }
 
@@ -227,27 +227,27 @@ impl Lanes {
     pub fn leave_window(&mut self, now: Monotonic, lane: LaneIndex) {
         self.window_of(lane).leave(now, lane);
         while let Some(waiting) = self.window_of(lane).next_waiting() {
-            self[waiting].log.hold_commit(None);
+            self[waiting].log.hold_write_group(None);
             self.enter_window(now, waiting);
         }
     }
 
-    fn window_of(&mut self, lane: LaneIndex) -> &mut CommitWindow {
+    fn window_of(&mut self, lane: LaneIndex) -> &mut WriteGroupWindow {
         self.windows.entry(self[lane].log.config().directory).or_default()
     }
 
     /// Records how long the write and the fsync of a now durable write group took.
-    pub fn record_commit(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
-        self.commit_writes.record(now, write);
-        self.commit_flushes.record(now, flush);
+    pub fn record_write_group(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
+        self.write_group_writes.record(now, write);
+        self.write_group_flushes.record(now, flush);
     }
 
     /// Visits the write group latencies over the last one to two minutes. They are 0 if there was no write group.
-    pub fn each_commit_time(&self, now: Monotonic, mut visit: impl FnMut(&str, u64)) {
-        visit("commit_write_p50_us", self.commit_writes.percentile_us(now, 500));
-        visit("commit_write_p99_us", self.commit_writes.percentile_us(now, 990));
-        visit("commit_flush_p50_us", self.commit_flushes.percentile_us(now, 500));
-        visit("commit_flush_p99_us", self.commit_flushes.percentile_us(now, 990));
+    pub fn each_write_group_time(&self, now: Monotonic, mut visit: impl FnMut(&str, u64)) {
+        visit("commit_write_p50_us", self.write_group_writes.percentile_us(now, 500));
+        visit("commit_write_p99_us", self.write_group_writes.percentile_us(now, 990));
+        visit("commit_flush_p50_us", self.write_group_flushes.percentile_us(now, 500));
+        visit("commit_flush_p99_us", self.write_group_flushes.percentile_us(now, 990));
     }
 
     /// Closes all vote files. Returns true once none is open.

@@ -78,16 +78,16 @@ impl PendingAcks {
         self.deadline_min
     }
 
-    /// `open_commit` is the first LSN of the log's open write group, if it has one.
+    /// `open_write_group` is the first LSN of the log's open write group, if it has one.
     #[inline(always)]
-    pub(super) fn push(&mut self, pending: PendingAck, open_commit: Option<Lsn>) {
+    pub(super) fn push(&mut self, pending: PendingAck, open_write_group: Option<Lsn>) {
         if let Some(last) = self.batches.back_mut() {
             assert!(pending.lsn >= last.lsn);
             // Entries without a caller only wake the partition's consumers, so one per write group is enough.
             if last.caller.is_none()
                 && pending.caller.is_none()
                 && last.partition == pending.partition
-                && open_commit.is_some_and(|first| last.lsn >= first)
+                && open_write_group.is_some_and(|first| last.lsn >= first)
             {
                 last.lsn = pending.lsn;
                 last.bytes = last.bytes.saturating_add(pending.bytes);

@@ -123,7 +123,7 @@ impl Parts {
         match event {
             LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at } => {
                 let now = cx.now.monotonic;
-                self.lanes.record_commit(
+                self.lanes.record_write_group(
                     now,
                     write_done_at - write_ordered_at,
                     flush_done_at - write_done_at,

@@ -19,7 +19,7 @@ use crate::lanes::replication::{
     AppendOutcome, EpochStart, LeaderState, ReceivedEntries, Reopen, StoredVote, VoteEvent,
     send_heartbeats, view_of,
 };
-use crate::step::pause::QuietCommit;
+use crate::step::pause::QuietWriteGroup;
 use crate::{Cx, LaneIndex};
 
 /// The batch's outcome is unknown: the next leader may or may not have it.
@@ -247,7 +247,7 @@ impl Parts {
         if matches!(outcome, AppendOutcome::All) && is_awaited && !target.copy_inflow().is_bulk(now)
         {
             let end = target.log().next_lsn();
-            cx.work.pause_for(now, QuietCommit { lane, end, producer: None });
+            cx.work.pause_for(now, QuietWriteGroup { lane, end, producer: None });
         }
 
         match outcome {

@@ -37,18 +37,18 @@ impl Parts {
         self.timers.on_turn();
         cx.work.begin_round();
 
-        if self.are_commits_due() && !self.turn_order.has_skipped_waiters {
+        if self.are_write_groups_due() && !self.turn_order.has_skipped_waiters {
             self.turn_order.has_skipped_waiters = self.turn_order.has_demand;
         } else {
             self.run_waiters(cx);
         }
 
-        self.lanes.close_commits(cx);
+        self.lanes.close_write_groups(cx);
     }
 
     /// Whether a log wants to write its open write group, or to offer it to the followers.
     #[inline]
-    fn are_commits_due(&self) -> bool {
+    fn are_write_groups_due(&self) -> bool {
         self.lanes.active().any(|lane| lane.log().wants_turn())
     }
 
@@ -110,7 +110,7 @@ impl Parts {
             earliest = earliest.min(pause_end);
         }
 
-        if demand != Demand::None || self.are_commits_due() {
+        if demand != Demand::None || self.are_write_groups_due() {
             self.timers.order_turn(cx);
         }
         self.timers.order_wake(cx, earliest);

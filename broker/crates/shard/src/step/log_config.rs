@@ -2,9 +2,9 @@
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::limits::{
-    BLOCK_BYTES, BODY_BYTES_HARD, COMMIT_BYTES_TARGET, LANES_PER_SHARD_DEFAULT,
-    METADATA_BODY_BYTES_MAX, METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES,
-    RESERVE_BYTES_MAX, SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES,
+    BLOCK_BYTES, BODY_BYTES_HARD, LANES_PER_SHARD_DEFAULT, METADATA_BODY_BYTES_MAX,
+    METADATA_SEGMENT_BYTES, PRODUCER_BYTES, PRODUCER_IMAGE_BYTES, RESERVE_BYTES_MAX,
+    SEGMENT_BYTES_FIRST, UNCOMMITTED_BYTES, WRITE_GROUP_BYTES_TARGET,
 };
 use corelog_controller::View;
 use corelog_log::LogConfig;
@@ -70,8 +70,9 @@ pub(crate) fn log_config(
     // Write groups must leave memory for everything else if the budget is small.
     let share = shard.memory_bytes / 4 / lanes as usize;
     // A write group is never larger than its segment.
-    let commit_bytes = COMMIT_BYTES_TARGET.min(config.segment_bytes as usize);
-    config.commits_in_flight_max = (share / commit_bytes).clamp(1, config.commits_in_flight_max);
+    let write_group_bytes = WRITE_GROUP_BYTES_TARGET.min(config.segment_bytes as usize);
+    config.write_groups_in_flight_max =
+        (share / write_group_bytes).clamp(1, config.write_groups_in_flight_max);
     config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;

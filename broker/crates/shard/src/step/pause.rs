@@ -18,7 +18,7 @@ const GAP_FACTOR: u64 = 2;
 
 /// The entries that a pause waits for.
 #[derive(Debug)]
-pub(crate) struct QuietCommit {
+pub(crate) struct QuietWriteGroup {
     pub lane: LaneIndex,
     pub end: Lsn,
     /// `None` on a follower, which does not know the producer.
@@ -28,7 +28,7 @@ pub(crate) struct QuietCommit {
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     /// `None` between two pauses.
-    awaited: Option<QuietCommit>,
+    awaited: Option<QuietWriteGroup>,
     began_at: Monotonic,
     gap_until: Monotonic,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Pause {
 impl Pause {
     /// Starts a pause unless it is too soon after the last one. A running pause switches to waiting for the newer write
     /// group, but keeps its deadline.
-    pub fn begin(&mut self, now: Monotonic, commit: QuietCommit) {
+    pub fn begin(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if now < self.gap_until {
             return;
         }
@@ -47,7 +47,7 @@ impl Pause {
     }
 
     #[inline]
-    pub fn awaited(&self) -> Option<&QuietCommit> {
+    pub fn awaited(&self) -> Option<&QuietWriteGroup> {
         self.awaited.as_ref()
     }
 
@@ -71,12 +71,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endless_small_commits_pause_a_third_of_the_time() {
+    fn endless_small_write_groups_pause_a_third_of_the_time() {
         let mut pause = Pause::default();
         let mut paused_count = 0;
         for tick in 0..300 {
             let now = Monotonic(tick * PAUSE_MAX.0 / 10);
-            pause.begin(now, QuietCommit { lane: LaneIndex(1), end: Lsn(tick), producer: None });
+            pause
+                .begin(now, QuietWriteGroup { lane: LaneIndex(1), end: Lsn(tick), producer: None });
             if pause.deadline().is_some_and(|deadline| deadline <= now) {
                 pause.end(now);
             }

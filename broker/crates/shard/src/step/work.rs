@@ -21,7 +21,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::SLICE_WORK;
 use corelog_base::planted::{Bug, is_planted};
 
-use super::pause::{Pause, QuietCommit};
+use super::pause::{Pause, QuietWriteGroup};
 
 /// Amount of prompt work after which a step defers the rest to a slice. It is enough for the fetches of a few
 /// consumers.
@@ -226,7 +226,7 @@ impl Work {
     }
 
     /// Pauses the slices for a write group, if its producer is quiet and another account is busy.
-    pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietCommit) {
+    pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
             // This is the only place where a follower learns that the busy account has competition.
             self.contested_until = now + RIVAL_FOR;
@@ -234,7 +234,7 @@ impl Work {
         }
     }
 
-    fn gains_from_pause(&self, now: Monotonic, commit: &QuietCommit) -> bool {
+    fn gains_from_pause(&self, now: Monotonic, commit: &QuietWriteGroup) -> bool {
         // The commit may depend on a message that is waiting on the link to another broker.
         let are_links_waiting =
             self.payers.get(&Account::Reserve).is_some_and(|payer| payer.has_backlog());
@@ -246,7 +246,7 @@ impl Work {
     pub(crate) fn review_pause(
         &mut self,
         now: Monotonic,
-        is_complete: impl FnOnce(&QuietCommit) -> bool,
+        is_complete: impl FnOnce(&QuietWriteGroup) -> bool,
     ) -> Option<Monotonic> {
         let commit = self.pause.awaited()?;
         let is_late = self.pause.deadline()? <= now;

@@ -19,7 +19,7 @@ use crate::check::record::{StoredRecord, record_ids};
 use crate::trace::{Checked, Violation};
 
 /// Size of the write group header that precedes the entries.
-const COMMIT_HEADER_BYTES: usize = 64;
+const WRITE_GROUP_HEADER_BYTES: usize = 64;
 /// The nonce in that header, which changes each time a file is reused.
 const NONCE: Range<usize> = 8..16;
 
@@ -116,8 +116,8 @@ pub fn end_of(ends: &BTreeMap<u32, u64>, lane: u32) -> u64 {
 /// Checks that a write group contains only entries with their own bodies, and zeros everywhere else. Process memory
 /// must never leak to disk.
 pub fn check_padding(bytes: &[u8]) -> Checked {
-    let mut end = COMMIT_HEADER_BYTES;
-    for (header, body) in entries(bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default()) {
+    let mut end = WRITE_GROUP_HEADER_BYTES;
+    for (header, body) in entries(bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default()) {
         if header.check_body(body).is_err() && !header.is_lost(body) {
             let text = format!("{header:?} was written with a body that is not its own");
             return Err(Violation::new("I10", text));
@@ -129,7 +129,7 @@ pub fn check_padding(bytes: &[u8]) -> Checked {
         }
     }
     let rest = bytes.get(end..).unwrap_or_default();
-    if end > COMMIT_HEADER_BYTES && rest.iter().any(|byte| *byte != 0) {
+    if end > WRITE_GROUP_HEADER_BYTES && rest.iter().any(|byte| *byte != 0) {
         return Err(Violation::new("format", "a commit is padded with garbage"));
     }
     Ok(())
@@ -143,7 +143,7 @@ fn is_written_again(before: &[u8], bytes: &[u8]) -> bool {
 
 /// The intact data lane entries that have an LSN, starting in this block.
 fn replicated(bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
-    let inside = bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default();
+    let inside = bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default();
     // A torn write group may be followed by stale values in its file.
     entries(inside).take_while(|(header, _)| !is_forged(header)).filter(|(header, body)| {
         header.lane.0 != 0 && !header.is_local() && header.check_body(body).is_ok()

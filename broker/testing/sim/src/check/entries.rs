@@ -1,7 +1,7 @@
 //! The parts of the entry format that the checkers rely on: batch locations, and parsing entries from bytes.
 
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
+use corelog_log::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -36,7 +36,7 @@ pub fn commit_positions(file: &[u8]) -> impl Iterator<Item = usize> {
         let field = |at: usize| file.get(block + at..block + at + 8);
         let is_in_place =
             field(8) == file.get(48..56) || field(24) == Some(&(*block as u64).to_le_bytes()[..]);
-        let first = file.get(block + COMMIT_HEADER_BYTES..).map(EntryHeader::decode);
+        let first = file.get(block + WRITE_GROUP_HEADER_BYTES..).map(EntryHeader::decode);
         is_in_place && !first.is_some_and(|first| first.is_ok_and(|header| is_forged(&header)))
     })
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, EntryHeader};
 
 use super::Checks;
@@ -17,7 +17,7 @@ fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
     let mut found: BTreeMap<(u32, u64), BTreeSet<Id>> = BTreeMap::new();
     for file in image.files.values() {
         for block in commit_positions(file) {
-            for (header, body) in entries_of_commit(&file[block..]) {
+            for (header, body) in entries_of_write_group(&file[block..]) {
                 if !header.is_local() && header.check_body(body).is_ok() {
                     let key = (header.lane.0, header.lsn.0);
                     found.entry(key).or_default().insert(disks.original_id(&header));
@@ -30,10 +30,10 @@ fn read(image: &Image, disks: &Disks) -> BTreeMap<(u32, u64), BTreeSet<Id>> {
 
 /// Returns the entries of the write group that begins here, including those after a corrupt header. Such a header may
 /// belong to an entry that only this replica has, and the segment's index skips past it.
-pub(super) fn entries_of_commit(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
-    let length = CommitHeader::decode(bytes).map_or(0, |commit| commit.length as usize);
+pub(super) fn entries_of_write_group(bytes: &[u8]) -> Vec<(EntryHeader, &[u8])> {
+    let length = WriteGroupHeader::decode(bytes).map_or(0, |commit| commit.length as usize);
     let mut found = Vec::new();
-    let mut at = COMMIT_HEADER_BYTES;
+    let mut at = WRITE_GROUP_HEADER_BYTES;
     while let Some(rest) = bytes.get(at..) {
         match entries(rest).next() {
             Some((header, body)) => {

@@ -20,8 +20,8 @@ use corelog_protocol::checksum::{Crc, crc32c};
 use super::entries::entries;
 use crate::disk::Image;
 
-const COMMIT_HEADER_BYTES: usize = 64;
-const FIRST_COMMIT: usize = 2 * BLOCK_BYTES;
+const WRITE_GROUP_HEADER_BYTES: usize = 64;
+const FIRST_WRITE_GROUP: usize = 2 * BLOCK_BYTES;
 
 #[derive(Debug)]
 struct Segment {
@@ -75,13 +75,14 @@ pub fn promises(image: &Image) -> Promises {
         let lane = lanes.entry(segment.lane).or_default();
         lane.durable_end = lane.durable_end.max(segment.durable_end);
         lane.whole.retain(|first, _| *first < segment.supersedes);
-        for block in (FIRST_COMMIT..bytes.len()).step_by(BLOCK_BYTES) {
-            let Some(commit) = commit(&bytes[block..], block as u64, segment.nonce) else {
+        for block in (FIRST_WRITE_GROUP..bytes.len()).step_by(BLOCK_BYTES) {
+            let Some(write_group) = write_group(&bytes[block..], block as u64, segment.nonce)
+            else {
                 continue;
             };
-            lane.durable_end = lane.durable_end.max(commit.durable_end);
-            if commit.is_whole && commit.end_lsn > commit.first_lsn {
-                lane.whole.insert(commit.first_lsn, commit.end_lsn);
+            lane.durable_end = lane.durable_end.max(write_group.durable_end);
+            if write_group.is_whole && write_group.end_lsn > write_group.first_lsn {
+                lane.whole.insert(write_group.first_lsn, write_group.end_lsn);
             }
         }
     }
@@ -139,8 +140,8 @@ fn segment(bytes: &[u8]) -> Option<Segment> {
 }
 
 /// Parses a write group whose header is intact and at the right position.
-fn commit(bytes: &[u8], position: u64, nonce: u64) -> Option<Commit> {
-    let header = bytes.get(..COMMIT_HEADER_BYTES)?;
+fn write_group(bytes: &[u8], position: u64, nonce: u64) -> Option<Commit> {
+    let header = bytes.get(..WRITE_GROUP_HEADER_BYTES)?;
     let mut crc = Crc::new();
     crc.update(&header[..4]);
     crc.update(&header[8..]);
@@ -153,7 +154,7 @@ fn commit(bytes: &[u8], position: u64, nonce: u64) -> Option<Commit> {
     }
     let (count, first_lsn) = (u64::from(u32_at(header, 36)), u64_at(header, 40));
     let length = u32_at(header, 32) as usize;
-    let inside = bytes.get(COMMIT_HEADER_BYTES..length).unwrap_or_default();
+    let inside = bytes.get(WRITE_GROUP_HEADER_BYTES..length).unwrap_or_default();
     let mut end_lsn = first_lsn;
     let sound = entries(inside).take_while(|(entry, body)| {
         let is_sound = entry.lsn.0 == end_lsn && entry.check_body(body).is_ok();
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promise_reaches_the_durable_end_and_the_whole_commits_behind_it() {
+    fn the_promise_reaches_the_durable_end_and_the_whole_write_groups_behind_it() {
         assert_eq!(lane(5, &[(0, 5), (5, 7), (7, 9), (10, 12)]).promised_end(), 9);
         assert_eq!(lane(5, &[(0, 3), (6, 8)]).promised_end(), 5, "a hole at 5");
         assert_eq!(lane(5, &[(0, 3), (4, 8)]).promised_end(), 8, "5 is inside a whole commit");

@@ -47,7 +47,7 @@ use std::collections::BTreeSet;
 
 use answers::{AnswerCheck, Request};
 use commits::Commits;
-use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
+use corelog_log::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use corelog_protocol::Durability;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Epoch, LaneId, Offset, ProducerId};
@@ -121,7 +121,7 @@ impl Checks {
 
     /// Records a write that has just been fsynced, given the bytes that were durable there before.
     pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
-        forgeries::check(bytes.get(COMMIT_HEADER_BYTES..).unwrap_or_default(), "written")?;
+        forgeries::check(bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default(), "written")?;
         disks::check_padding(bytes)?;
         for (header, id) in
             self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?

@@ -9,7 +9,7 @@ use corelog_controller::State;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
 
-use super::logs::entries_of_commit;
+use super::logs::entries_of_write_group;
 use crate::disk::Files;
 use crate::trace::{Checked, Violation};
 
@@ -78,7 +78,7 @@ fn check_erased(before: &State, lane: LaneId, broker: BrokerId, files: &Files) -
         let bytes = files.live(*inode);
         let entries = (0..bytes.len())
             .step_by(BLOCK_BYTES)
-            .flat_map(|block| entries_of_commit(&bytes[block..]));
+            .flat_map(|block| entries_of_write_group(&bytes[block..]));
         let mut batches =
             entries.map(|(header, _)| header).filter(|header| header.kind == EntryKind::Batch);
         if let Some(header) = batches.find(|header| before.is_deleted(header.partition)) {

@@ -2,11 +2,11 @@
 //! decoder accepts must survive a round trip, and no input may make it panic (I15).
 
 use corelog_log::format::checkpoint::{self, CheckpointImage, EpochImage, PartitionImage};
-use corelog_log::format::commit_header::CommitHeader;
 use corelog_log::format::footer::{self, IndexEntry, IndexPartition, SegmentIndex, Trailer};
 use corelog_log::format::producers::{ForgottenImage, KnownBatch, Pair, ProducersImage};
 use corelog_log::format::segment_header::SegmentHeader;
 use corelog_log::format::upkeep::{ClockStep, CompactionOffset, UpkeepImage};
+use corelog_log::format::write_group_header::WriteGroupHeader;
 use corelog_log::format::{log_start, pages};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
@@ -99,9 +99,9 @@ pub fn headers(bytes: &[u8]) -> bool {
     if let Ok(header) = segment {
         assert!(SegmentHeader::decode_blocks(&header.encode()) == Ok(header));
     }
-    let commit = CommitHeader::decode(bytes);
+    let commit = WriteGroupHeader::decode(bytes);
     if let Some(header) = commit {
-        assert!(CommitHeader::decode(&header.encode()) == Some(header));
+        assert!(WriteGroupHeader::decode(&header.encode()) == Some(header));
         assert!(header.end_lsn() >= header.first_lsn);
     }
     segment.is_ok() || commit.is_some()
@@ -136,7 +136,7 @@ pub fn samples() -> [Vec<u8>; 3] {
         end_lsn: 30,
         epoch_last: 2,
         time_last: 77,
-        commits_end: 20_480,
+        write_groups_end: 20_480,
         replay_end: 12,
         partitions: (0..2).map(partition).collect(),
         index_entries: (0..4).map(index_entry).collect(),

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use corelog::{Durability, Header, Record};
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
 use corelog_log::format::footer::{TRAILER_BYTES, Trailer};
+use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
@@ -86,7 +86,7 @@ impl Forger {
             cx.checks_mut().history.set_extra_bytes(id, carried_bytes);
         }
 
-        let position = Carrier::position_in_commit(id, field, carried_bytes);
+        let position = Carrier::position_in_write_group(id, field, carried_bytes);
         let mut carried = vec![0; carried_bytes];
         carried[BLOCK_BYTES - position..][..blocks.len()].copy_from_slice(blocks);
 
@@ -111,7 +111,7 @@ impl Carrier {
     }
 
     /// Returns the position of the carried bytes in a write group that starts with their record.
-    fn position_in_commit(id: RecordId, field: Field, carried_bytes: usize) -> usize {
+    fn position_in_write_group(id: RecordId, field: Field, carried_bytes: usize) -> usize {
         const PROBE: u8 = 0xa5;
         let Self { key, value, header } = Self::new(id, field, &vec![PROBE; carried_bytes]);
         let headers = [Header { name: "carried", value: Some(&header) }];
@@ -119,7 +119,7 @@ impl Carrier {
             NewRecord { timestamp: 0, key: Some(&key), value: Some(&value), headers: &headers };
         let batch = batch_of(&record);
         let start = batch.windows(64).position(|bytes| bytes == [PROBE; 64]);
-        COMMIT_HEADER_BYTES + ENTRY_HEADER_BYTES + start.expect("the batch has the probe")
+        WRITE_GROUP_HEADER_BYTES + ENTRY_HEADER_BYTES + start.expect("the batch has the probe")
     }
 }
 
@@ -190,11 +190,11 @@ fn forge_block(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
 
     let position = (2 + cx.below(14)) * BLOCK_BYTES as u64;
     let count = (lsn.0 - first_lsn.0) as u32;
-    let commit = CommitHeader {
+    let commit = WriteGroupHeader {
         nonce: cx.random().next_u64(),
         number: cx.below(14),
         position,
-        length: (COMMIT_HEADER_BYTES + entries.len()) as u32,
+        length: (WRITE_GROUP_HEADER_BYTES + entries.len()) as u32,
         entry_count: count,
         lsn_count: count,
         first_lsn,
@@ -215,7 +215,7 @@ fn forge_block(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
     let mut block = match cx.below(4) {
         0 => commit.encode().to_vec(),
         1 => Vec::new(),
-        _ => vec![0; COMMIT_HEADER_BYTES],
+        _ => vec![0; WRITE_GROUP_HEADER_BYTES],
     };
     block.extend(entries);
     block.resize(BLOCK_BYTES - TRAILER_BYTES, 0);

@@ -4,7 +4,7 @@
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_controller::raft::{PeerBody, PeerMessage, VoteKind};
-use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::entry::EntryHeader;
 use corelog_replica::{LaneMessage, LaneReport};
 
@@ -82,10 +82,10 @@ impl World {
 
 /// Whether a later block of `file` looks like a write group that starts with the entry following `commit`.
 fn is_continued_by_forgery(commit: &[u8], file: &[u8]) -> bool {
-    let Some(header) = CommitHeader::decode(commit) else { return false };
+    let Some(header) = WriteGroupHeader::decode(commit) else { return false };
     let later = file.get(header.position as usize + commit.len()..).unwrap_or_default();
     later
         .chunks_exact(BLOCK_BYTES)
-        .filter_map(|block| EntryHeader::decode(&block[COMMIT_HEADER_BYTES..]).ok())
+        .filter_map(|block| EntryHeader::decode(&block[WRITE_GROUP_HEADER_BYTES..]).ok())
         .any(|entry| is_forged(&entry) && entry.lsn == header.end_lsn())
 }

@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use corelog_base::io::disk::DiskPath;
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_log::format::COMMITS_START;
-use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use corelog_log::format::WRITE_GROUPS_START;
+use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::PartitionId;
 
@@ -33,7 +33,7 @@ const ATTESTED: usize = 32;
 
 impl World {
     /// Corrupts any part of a write group, including headers.
-    pub(super) fn corrupt_commits(&mut self, broker: usize, places: u32) {
+    pub(super) fn corrupt_write_groups(&mut self, broker: usize, places: u32) {
         for _ in 0..places {
             let found = self.blocks_with_entries(broker);
             if found.is_empty() {
@@ -152,7 +152,7 @@ impl World {
         for inode in self.data_files(broker) {
             let bytes = files.durable(inode);
             for at in commit_positions(bytes)
-                .flat_map(|commit| entry_positions(bytes, commit + COMMIT_HEADER_BYTES))
+                .flat_map(|commit| entry_positions(bytes, commit + WRITE_GROUP_HEADER_BYTES))
             {
                 if !bytes[at..].starts_with(&wanted) {
                     continue;
@@ -182,7 +182,7 @@ impl World {
         for inode in self.data_files(broker) {
             let bytes = files.durable(inode);
             for block in commit_positions(bytes).map(|position| position / BLOCK_BYTES) {
-                let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
+                let inside = &bytes[block * BLOCK_BYTES + WRITE_GROUP_HEADER_BYTES..];
                 let may_corrupt = |header| self.checks.corrupt.may_corrupt(broker, &header);
                 if entries(inside).next().is_some() && replicated(bytes, block).all(may_corrupt) {
                     found.push((inode, block));
@@ -211,7 +211,7 @@ pub(super) fn is_data(place: &DiskPath) -> bool {
 
 /// The headers of a write group's replicated entries.
 fn replicated(bytes: &[u8], block: usize) -> impl Iterator<Item = EntryHeader> + '_ {
-    let inside = &bytes[block * BLOCK_BYTES + COMMIT_HEADER_BYTES..];
+    let inside = &bytes[block * BLOCK_BYTES + WRITE_GROUP_HEADER_BYTES..];
     entries(inside).map(|(header, _)| header).filter(|header| !header.is_local())
 }
 
@@ -219,8 +219,8 @@ fn replicated(bytes: &[u8], block: usize) -> impl Iterator<Item = EntryHeader> +
 /// write group that attests it. A segment's first write group does not qualify, because it holds the replica's own
 /// checkpoint.
 fn can_be_rebuilt(file: &[u8], position: usize) -> bool {
-    let Some(commit) = CommitHeader::decode(&file[position..]) else { return false };
-    let mut others = commit_positions(file).filter_map(|at| CommitHeader::decode(&file[at..]));
-    position as u64 > COMMITS_START
+    let Some(commit) = WriteGroupHeader::decode(&file[position..]) else { return false };
+    let mut others = commit_positions(file).filter_map(|at| WriteGroupHeader::decode(&file[at..]));
+    position as u64 > WRITE_GROUPS_START
         && others.any(|other| other.nonce == commit.nonce && other.durable_end > commit.end_lsn())
 }

@@ -26,7 +26,7 @@ impl World {
                 self.plan_power_cut(broker, DueCut { left: after, style, down, again, damage });
             }
             FaultKind::AimedCut(aimed) => self.aimed.push(aimed),
-            FaultKind::Corrupt { broker, places } => self.corrupt_commits(broker, places),
+            FaultKind::Corrupt { broker, places } => self.corrupt_write_groups(broker, places),
             FaultKind::CopyFiles { broker } => self.copy_files(broker),
             FaultKind::LoseFiles { broker, loss, after_stop } => {
                 self.plan_file_loss(broker, loss, after_stop)

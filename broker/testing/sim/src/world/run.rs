@@ -35,7 +35,7 @@ pub fn run_seed(seed: u64, brokers: usize, bug: Bug, keep_lines: bool) -> Outcom
 fn theme_for(bug: Bug) -> Option<Theme> {
     match bug {
         Bug::BudgetIgnored | Bug::AccountsShareOneBound | Bug::RefusalDropped => Some(Theme::Flood),
-        Bug::ValueTakenForCommit => Some(Theme::Recycling),
+        Bug::ValueTakenForWriteGroup => Some(Theme::Recycling),
         Bug::CorruptionTruncated => Some(Theme::Medium),
         _ => None,
     }
@@ -64,7 +64,7 @@ pub fn seeds_until_caught(
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
         let plan = if bug == Bug::ExpiredRecordSent { plan.with_deadlines() } else { plan };
         let plan = if Bug::POOLS.contains(&bug) { plan.with_pools() } else { plan };
-        let plan = if bug == Bug::ValueTakenForCommit { plan.with_forger() } else { plan };
+        let plan = if bug == Bug::ValueTakenForWriteGroup { plan.with_forger() } else { plan };
         let is_transactional =
             Bug::TRANSACTIONS.contains(&bug) || bug == Bug::RetryForgetsLostAnswer;
         let plan = if is_transactional { plan.with_transactions() } else { plan };

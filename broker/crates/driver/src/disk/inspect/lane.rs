@@ -15,8 +15,8 @@ use corelog_log::format::name::{
     Name, {self},
 };
 use corelog_log::format::segment_header::SegmentHeader;
-use corelog_log::format::{COMMITS_START, checkpoint, log_start};
-use corelog_log::{Item, LossKind, ScannedCommit, SegmentScanner};
+use corelog_log::format::{WRITE_GROUPS_START, checkpoint, log_start};
+use corelog_log::{Item, LossKind, ScannedWriteGroup, SegmentScanner};
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, Position};
@@ -81,23 +81,23 @@ impl Segment {
         header: &SegmentHeader,
         durable_end: Lsn,
         mut visit: impl FnMut(&StoredEntry),
-    ) -> io::Result<Vec<ScannedCommit>> {
-        let mut commits = Vec::new();
+    ) -> io::Result<Vec<ScannedWriteGroup>> {
+        let mut write_groups = Vec::new();
         let mut entries = Vec::new();
         let mut unverified = Vec::new();
         let mut on_item = |item: Item<'_>| match item {
             Item::Entry { header, position, body: Some(body) } => {
                 entries.push(StoredEntry { header, position, body: body.to_vec() });
             }
-            Item::End(commit) => {
-                if commit.bound {
+            Item::End(write_group) => {
+                if write_group.bound {
                     entries.drain(..).for_each(|entry| visit(&entry));
-                } else if commit.has_foreign_entries() {
+                } else if write_group.has_foreign_entries() {
                     entries.clear();
                 } else {
-                    unverified.push((commit.end_lsn, std::mem::take(&mut entries)));
+                    unverified.push((write_group.end_lsn, std::mem::take(&mut entries)));
                 }
-                commits.push(commit);
+                write_groups.push(write_group);
             }
             Item::Commit { .. } | Item::Entry { body: None, .. } => {}
         };
@@ -112,13 +112,16 @@ impl Segment {
             scanner.feed(position, &piece, &mut on_item);
         }
 
-        let attested = commits.iter().map(|commit| commit.durable_end).fold(durable_end, Lsn::max);
+        let attested = write_groups
+            .iter()
+            .map(|write_group| write_group.durable_end)
+            .fold(durable_end, Lsn::max);
         for (end_lsn, entries) in unverified {
             if end_lsn <= attested {
                 entries.iter().for_each(&mut visit);
             }
         }
-        Ok(commits)
+        Ok(write_groups)
     }
 
     pub fn is_damaged(&self) -> bool {
@@ -218,7 +221,7 @@ impl Lane {
         metadata: &State,
     ) -> io::Result<Condition> {
         let mut batches = Vec::new();
-        let mut commits = segment.scan(header, self.durable_end, |entry| {
+        let mut write_groups = segment.scan(header, self.durable_end, |entry| {
             let StoredEntry { header, body, .. } = entry;
             if header.next_lsn() > self.superseded_from {
                 return;
@@ -235,7 +238,7 @@ impl Lane {
                 _ => self.on_state_entry(header, body),
             }
         })?;
-        commits.retain(|commit| commit.first_lsn < self.superseded_from);
+        write_groups.retain(|write_group| write_group.first_lsn < self.superseded_from);
 
         for (batch, records) in batches {
             let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
@@ -249,7 +252,7 @@ impl Lane {
                 segment.live_bytes += bytes;
             }
         }
-        Ok(self.check(header, &commits))
+        Ok(self.check(header, &write_groups))
     }
 
     fn on_state_entry(&mut self, header: &EntryHeader, body: &[u8]) {
@@ -273,13 +276,15 @@ impl Lane {
     }
 
     /// Checks that a segment's write groups are intact and contiguous, and that they reach the next segment.
-    fn check(&mut self, header: &SegmentHeader, commits: &[ScannedCommit]) -> Condition {
-        let attested =
-            commits.iter().map(|commit| commit.durable_end).fold(header.durable_end, Lsn::max);
+    fn check(&mut self, header: &SegmentHeader, write_groups: &[ScannedWriteGroup]) -> Condition {
+        let attested = write_groups
+            .iter()
+            .map(|write_group| write_group.durable_end)
+            .fold(header.durable_end, Lsn::max);
         self.durable_end = self.durable_end.max(attested).min(self.superseded_from);
-        let epochs = commits.iter().map(|commit| Epoch(commit.epoch_last));
+        let epochs = write_groups.iter().map(|write_group| Epoch(write_group.epoch_last));
         self.last_epoch = epochs.fold(self.last_epoch, Epoch::max);
-        let Some(first) = commits.first() else {
+        let Some(first) = write_groups.first() else {
             // The first segment written after a startup records where it begins. The loss of any other segment is
             // visible in the segment before it.
             let begin = header
@@ -291,14 +296,14 @@ impl Lane {
         let end = self.first_lsn.replace(first.first_lsn).unwrap_or(self.durable_end);
         let is_followed_by_loss =
             self.segments.last().is_some_and(|next| next.is_damaged() && next.live_bytes == 0);
-        let (mut position, mut lsn, mut is_whole) = (COMMITS_START, first.first_lsn, true);
-        for commit in commits {
-            is_whole = commit.position == position
-                && (commit.is_whole() || commit.whole_end >= self.superseded_from);
+        let (mut position, mut lsn, mut is_whole) = (WRITE_GROUPS_START, first.first_lsn, true);
+        for write_group in write_groups {
+            is_whole = write_group.position == position
+                && (write_group.is_whole() || write_group.whole_end >= self.superseded_from);
             if !is_whole {
                 break;
             }
-            (position, lsn) = (commit.end_position, commit.end_lsn);
+            (position, lsn) = (write_group.end_position, write_group.end_lsn);
         }
         if is_whole && (lsn >= end || is_followed_by_loss) {
             Condition::Intact
@@ -381,14 +386,14 @@ pub fn unused_files(of: &LaneFiles<'_>) -> impl Iterator<Item = Segment> + use<>
 }
 
 fn read_header(file: &File) -> Option<SegmentHeader> {
-    let mut blocks = [0; COMMITS_START as usize];
+    let mut blocks = [0; WRITE_GROUPS_START as usize];
     file.read_exact_at(&mut blocks, 0).ok()?;
     SegmentHeader::decode_blocks(&blocks).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use corelog_log::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+    use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
     use corelog_protocol::checksum::crc32c;
     use corelog_protocol::entry::GAP_BODY;
     use corelog_protocol::ids::{ClusterId, Incarnation};
@@ -396,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_value_in_a_torn_commit_is_not_reported_as_an_entry() {
+    fn old_value_in_a_torn_write_group_is_not_reported_as_an_entry() {
         let header = SegmentHeader {
             lane: LaneId(1),
             cluster: ClusterId(1),
@@ -408,7 +413,7 @@ mod tests {
             durable_end: Lsn(0),
             epoch: Epoch(1),
             unreplaced: None,
-            file_bytes: 2 * COMMITS_START,
+            file_bytes: 2 * WRITE_GROUPS_START,
             replaces_through: None,
             rewrites: 0,
         };
@@ -417,11 +422,11 @@ mod tests {
             [&header.encode()[..], &GAP_BODY, &[0; 4]].concat()
         };
         let (first, second) = (entry(0, 1), entry(1, 1));
-        let commit = CommitHeader {
+        let write_group = WriteGroupHeader {
             nonce: header.nonce,
             number: 0,
-            position: COMMITS_START,
-            length: (COMMIT_HEADER_BYTES + first.len() + second.len()) as u32,
+            position: WRITE_GROUPS_START,
+            length: (WRITE_GROUP_HEADER_BYTES + first.len() + second.len()) as u32,
             entry_count: 2,
             lsn_count: 2,
             first_lsn: Lsn(0),
@@ -431,9 +436,9 @@ mod tests {
 
         let epochs_with = |stored_second: &[u8], durable_end: u64| {
             let file = tempfile::NamedTempFile::new().unwrap();
-            let bytes = [&commit.encode()[..], &first, stored_second].concat();
+            let bytes = [&write_group.encode()[..], &first, stored_second].concat();
             file.as_file().set_len(header.file_bytes).unwrap();
-            file.as_file().write_all_at(&bytes, COMMITS_START).unwrap();
+            file.as_file().write_all_at(&bytes, WRITE_GROUPS_START).unwrap();
 
             let segment = Segment::new(file.path().into(), header.file_bytes, Condition::Intact);
             let mut epochs = Vec::new();

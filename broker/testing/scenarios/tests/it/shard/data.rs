@@ -2,7 +2,7 @@
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::{COMMIT_LINGER_NS, FETCH_WAIT_MS_MAX};
+use corelog_base::limits::{FETCH_WAIT_MS_MAX, WRITE_GROUP_LINGER_NS};
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
@@ -140,7 +140,7 @@ fn records_are_invisible_until_they_are_committed() {
     let found = records(&world.call(client, 2, &fetch_of(&[(partitions[0], 0)], 0, 1)));
     assert_eq!((found[0].0.committed_end, found[0].1.len()), (Offset(0), 0));
     world.release_disk();
-    world.pass(Nanos(COMMIT_LINGER_NS));
+    world.pass(Nanos(WRITE_GROUP_LINGER_NS));
     world.ask(client, 3, &fetch_of(&[(partitions[0], 0)], 0, 1));
     assert_eq!(records(&world.take_one(client))[0].1, [(0, "early".to_string())]);
 }
@@ -162,9 +162,9 @@ fn commit_lingers_unless_a_producer_or_consumer_waits() {
     assert_eq!(records(&world.take_one(reader))[0].1, [(1, "soon".to_string())]);
     let commits = world.commits(0);
     world.send(client, &in_memory(3));
-    world.pass(Nanos(COMMIT_LINGER_NS / 2));
+    world.pass(Nanos(WRITE_GROUP_LINGER_NS / 2));
     assert_eq!(world.commits(0), commits);
-    world.pass(Nanos(COMMIT_LINGER_NS / 2));
+    world.pass(Nanos(WRITE_GROUP_LINGER_NS / 2));
     assert_eq!(world.commits(0), commits + 1);
     world.send(client, &in_memory(4));
     let durable = produce(partitions[0], Durability::QuorumDurable, 5, &batch("now", 1));

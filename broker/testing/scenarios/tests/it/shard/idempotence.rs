@@ -1,7 +1,7 @@
 //! Invariant I6: a producer's retried batch is not appended again.
 
 use corelog_base::io::time::Nanos;
-use corelog_base::limits::COMMIT_LINGER_NS;
+use corelog_base::limits::WRITE_GROUP_LINGER_NS;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::FetchReply;
@@ -106,7 +106,7 @@ fn producer_state_survives_a_crash_and_the_deletion_of_its_segments() {
         // Batches without a producer id, only to fill segments.
         world.send(client, &produce(partition, DURABLE, 5, &super::world::batch(&large, 1)));
         assert_eq!(world.take_one(client).kind, FrameKind::ProduceAck);
-        world.pass(Nanos(COMMIT_LINGER_NS));
+        world.pass(Nanos(WRITE_GROUP_LINGER_NS));
     }
     assert_eq!(offset(&mut world, client, partition, (1, 0, 2), "b"), Ok(Offset(2)));
     world.crash_and_restart(1);

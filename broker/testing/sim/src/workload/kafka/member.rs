@@ -43,7 +43,7 @@ pub struct Member {
     request: Option<i32>,
     retry_at: u64,
     commit_at: u64,
-    committing: Option<OpenCommit>,
+    committing: Option<OpenWriteGroup>,
     /// The offsets that the member last committed or fetched for its partitions.
     stored: BTreeMap<PartitionRef, u64>,
     /// Whether the member should fetch all offsets next, for the checker.
@@ -65,7 +65,7 @@ enum Life {
 }
 
 #[derive(Debug)]
-struct OpenCommit {
+struct OpenWriteGroup {
     /// The offset and the serial number of each partition.
     parts: BTreeMap<PartitionRef, (u64, usize)>,
     /// Whether some member had already received an assignment of a later generation when this commit was sent.
@@ -270,7 +270,7 @@ impl Member {
         };
         let is_stale =
             identity.generation >= 0 && Some(identity.generation) < check.generations.latest();
-        self.committing = Some(OpenCommit { parts, is_stale });
+        self.committing = Some(OpenWriteGroup { parts, is_stale });
         client.send(cx, route, &request)
     }
 

@@ -3,7 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_log::format::checkpoint;
-use corelog_log::format::commit_header::COMMIT_HEADER_BYTES;
+use corelog_log::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use corelog_protocol::entry::{Entries, EntryKind};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{BucketAction, TopicSettings};
@@ -44,7 +44,7 @@ fn removable_tombstones(files: &Files, partition: PartitionId) -> Vec<u64> {
     let commits =
         files.values().flat_map(|file| (0..file.len()).step_by(BLOCK_BYTES).map(|at| &file[at..]));
     let all = commits
-        .flat_map(|commit| Entries::new(&commit[COMMIT_HEADER_BYTES..]).map_while(Result::ok));
+        .flat_map(|commit| Entries::new(&commit[WRITE_GROUP_HEADER_BYTES..]).map_while(Result::ok));
     let checkpoints = all.filter(|(header, _)| header.kind == EntryKind::LaneCheckpoint);
     let images = checkpoints.map(|(_, body)| checkpoint::decode(body).unwrap());
     images.filter_map(|image| Some(image.upkeep.compaction(partition)?.tombstone_end)).collect()

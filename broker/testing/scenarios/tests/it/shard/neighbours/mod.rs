@@ -2,7 +2,7 @@
 
 mod borrowed;
 mod disk_space;
-mod small_commits;
+mod small_write_groups;
 mod stored_state;
 mod transactions;
 mod work;

@@ -5,12 +5,12 @@ use corelog_protocol::ids::Lsn;
 
 use super::{POSITION_MAX, put, u32_at, u64_at};
 
-pub const COMMIT_HEADER_BYTES: usize = 64;
+pub const WRITE_GROUP_HEADER_BYTES: usize = 64;
 
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRLC");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CommitHeader {
+pub struct WriteGroupHeader {
     /// The segment's nonce. A write group left over from an earlier use of the file has a different one.
     pub nonce: u64,
     /// Number of the write group within its segment, consecutive from 0.
@@ -29,9 +29,9 @@ pub struct CommitHeader {
     pub entries_digest: u32,
 }
 
-impl CommitHeader {
-    pub fn encode(&self) -> [u8; COMMIT_HEADER_BYTES] {
-        let mut bytes = [0; COMMIT_HEADER_BYTES];
+impl WriteGroupHeader {
+    pub fn encode(&self) -> [u8; WRITE_GROUP_HEADER_BYTES] {
+        let mut bytes = [0; WRITE_GROUP_HEADER_BYTES];
         put(&mut bytes, 0, &MAGIC.to_le_bytes());
         put(&mut bytes, 8, &self.nonce.to_le_bytes());
         put(&mut bytes, 16, &self.number.to_le_bytes());
@@ -50,7 +50,7 @@ impl CommitHeader {
     /// Decodes the header at the start of `bytes`, regardless of which segment it belongs to. Returns `None` if it is
     /// damaged.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; COMMIT_HEADER_BYTES] = bytes.first_chunk()?;
+        let bytes: &[u8; WRITE_GROUP_HEADER_BYTES] = bytes.first_chunk()?;
         if u32_at(bytes, 0) != MAGIC || u32_at(bytes, 4) != crc(bytes) {
             return None;
         }
@@ -65,7 +65,7 @@ impl CommitHeader {
             entries_digest: u32_at(bytes, 56),
             lsn_count: u32_at(bytes, 60),
         };
-        let sane = header.length as usize > COMMIT_HEADER_BYTES
+        let sane = header.length as usize > WRITE_GROUP_HEADER_BYTES
             && header.entry_count > 0
             && header.first_lsn.0.saturating_add(u64::from(header.lsn_count)) <= POSITION_MAX
             && header.durable_end.0 <= POSITION_MAX;
@@ -78,7 +78,7 @@ impl CommitHeader {
     }
 }
 
-fn crc(bytes: &[u8; COMMIT_HEADER_BYTES]) -> u32 {
+fn crc(bytes: &[u8; WRITE_GROUP_HEADER_BYTES]) -> u32 {
     let mut crc = Crc::new();
     crc.update(&bytes[..4]);
     crc.update(&bytes[8..]);
@@ -90,8 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commit_header_with_any_flipped_bit_is_rejected() {
-        let header = CommitHeader {
+    fn write_group_header_with_any_flipped_bit_is_rejected() {
+        let header = WriteGroupHeader {
             nonce: 1 << 63 | 9,
             number: 3,
             position: 8192,
@@ -103,14 +103,14 @@ mod tests {
             entries_digest: 0xdead_beef,
         };
         let bytes = header.encode();
-        assert_eq!(CommitHeader::decode(&bytes), Some(header));
+        assert_eq!(WriteGroupHeader::decode(&bytes), Some(header));
         assert_eq!(header.end_lsn(), Lsn(43));
-        for bit in 0..COMMIT_HEADER_BYTES * 8 {
+        for bit in 0..WRITE_GROUP_HEADER_BYTES * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(CommitHeader::decode(&damaged), None, "bit {bit}");
+            assert_eq!(WriteGroupHeader::decode(&damaged), None, "bit {bit}");
         }
-        assert_eq!(CommitHeader::decode(&bytes[..63]), None);
-        assert_eq!(CommitHeader::decode(&[0; 64]), None);
+        assert_eq!(WriteGroupHeader::decode(&bytes[..63]), None);
+        assert_eq!(WriteGroupHeader::decode(&[0; 64]), None);
     }
 }

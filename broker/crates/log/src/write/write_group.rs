@@ -5,7 +5,7 @@
 use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::time::Monotonic;
-use corelog_base::limits::{BLOCK_BYTES, COMMIT_BYTES_TARGET};
+use corelog_base::limits::{BLOCK_BYTES, WRITE_GROUP_BYTES_TARGET};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::set_append_time;
 use corelog_protocol::checksum::{Crc, crc32c};
@@ -13,7 +13,7 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, GAP_LSNS_MAX};
 use corelog_protocol::ids::Lsn;
 
 use super::cache::PartitionEnd;
-use crate::format::commit_header::{COMMIT_HEADER_BYTES, CommitHeader};
+use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::step::Body;
 
 /// Number of new bytes at which the leader writes a write group instead of offering it to followers. An offer costs one
@@ -22,7 +22,7 @@ const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A write group that still accepts entries.
 #[derive(Debug)]
-pub struct OpenCommit {
+pub struct OpenWriteGroup {
     pub slot: Slot,
     pub capacity: usize,
     /// Bytes of the header and all entries so far.
@@ -62,7 +62,7 @@ struct OfferEnd {
     position: usize,
 }
 
-impl OpenCommit {
+impl OpenWriteGroup {
     pub fn open(
         memory: &mut dyn Memory,
         number: u64,
@@ -72,11 +72,11 @@ impl OpenCommit {
         partition_ends: Vec<PartitionEnd>,
     ) -> Self {
         let slot = memory.allocate(bytes_expected);
-        let start = OfferEnd { lsn: first_lsn, position: COMMIT_HEADER_BYTES };
+        let start = OfferEnd { lsn: first_lsn, position: WRITE_GROUP_HEADER_BYTES };
         Self {
             slot,
             capacity: memory.capacity(slot),
-            len: COMMIT_HEADER_BYTES,
+            len: WRITE_GROUP_HEADER_BYTES,
             number,
             position,
             first_lsn,
@@ -96,7 +96,7 @@ impl OpenCommit {
         // The write group header counts LSNs in 32 bits. The next entry may be a gap, which stands for up to
         // `GAP_LSNS_MAX` entries that the cleaner has removed.
         let has_lsns_left = u64::from(self.lsn_count) + GAP_LSNS_MAX <= u64::from(u32::MAX);
-        self.entry_count == 0 || self.len + entry_bytes <= COMMIT_BYTES_TARGET && has_lsns_left
+        self.entry_count == 0 || self.len + entry_bytes <= WRITE_GROUP_BYTES_TARGET && has_lsns_left
     }
 
     /// Makes room for an entry in the slot. Returns true if earlier entries had to be copied to a larger slot.
@@ -106,7 +106,7 @@ impl OpenCommit {
             return false;
         }
         // Quadruple the size, up to the target, so that a burst is copied only a few times.
-        let generous = slot_bytes(self.capacity * 4).min(COMMIT_BYTES_TARGET);
+        let generous = slot_bytes(self.capacity * 4).min(WRITE_GROUP_BYTES_TARGET);
         let larger = memory.allocate(need.max(generous));
         let (source, target) = memory.pair(self.slot, larger);
         target[..self.len].copy_from_slice(&source[..self.len]);
@@ -220,7 +220,7 @@ impl OpenCommit {
     /// Returns offered entries that include all those from this LSN on.
     pub fn offered_from(&self, from: Lsn) -> Piece {
         let OfferEnd { lsn, position } = self.offer.previous_end;
-        let start = if from >= lsn { position } else { COMMIT_HEADER_BYTES };
+        let start = if from >= lsn { position } else { WRITE_GROUP_HEADER_BYTES };
         Piece::new(self.slot, start, self.offer.end.position - start)
     }
 
@@ -237,7 +237,7 @@ impl OpenCommit {
     /// Writes the header and zeroes the padding.
     pub fn finish(&self, memory: &mut dyn Memory, nonce: u64, number: u64, durable_end: Lsn) {
         assert!(self.entry_count > 0, "an empty commit says nothing");
-        let header = CommitHeader {
+        let header = WriteGroupHeader {
             nonce,
             number,
             position: self.position,
@@ -250,7 +250,7 @@ impl OpenCommit {
         };
         let end = self.disk_bytes();
         let bytes = memory.bytes_mut(self.slot);
-        bytes[..COMMIT_HEADER_BYTES].copy_from_slice(&header.encode());
+        bytes[..WRITE_GROUP_HEADER_BYTES].copy_from_slice(&header.encode());
         if !is_planted(Bug::PaddingNotZeroed) {
             bytes[self.len..end].fill(0);
         }
@@ -271,16 +271,16 @@ impl SizeForecast {
         Self { bytes: 4 * BLOCK_BYTES, average: 0 }
     }
 
-    pub fn observe(&mut self, commit_bytes: usize) {
+    pub fn observe(&mut self, write_group_bytes: usize) {
         // A slot that is too large costs memory, one that is too small costs a copy.
         let lower = self.bytes - self.bytes / 8;
-        self.bytes = commit_bytes.max(lower);
-        self.average = (self.average * 15 + commit_bytes) / 16;
+        self.bytes = write_group_bytes.max(lower);
+        self.average = (self.average * 15 + write_group_bytes) / 16;
     }
 
     /// Bytes to allocate for the next write group.
     pub fn slot_bytes(&self) -> usize {
-        slot_bytes(self.bytes).min(COMMIT_BYTES_TARGET)
+        slot_bytes(self.bytes).min(WRITE_GROUP_BYTES_TARGET)
     }
 
     pub fn average(&self) -> usize {

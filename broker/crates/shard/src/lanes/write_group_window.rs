@@ -1,4 +1,4 @@
-//! [`CommitWindow`]: when a disk is saturated, lets small write groups grow instead of the disk's queue.
+//! [`WriteGroupWindow`]: when a disk is saturated, lets small write groups grow instead of the disk's queue.
 //!
 //! Consider 12 busy lanes on a disk that handles 3,000 operations per second. Each lane gets one write and one fsync
 //! every 8 ms. If all of them queue at the disk, a record waits 4 ms for its write group to close, and then 8 ms in
@@ -25,7 +25,7 @@ const AGE_MAX: Nanos = Nanos::from_millis(100);
 
 /// One shard's small write groups in one data directory. A lane has at most one of them in flight.
 #[derive(Debug)]
-pub struct CommitWindow {
+pub struct WriteGroupWindow {
     /// Limit on write groups in flight. `usize::MAX` until a write group has queued, and again after a stall.
     size: usize,
     /// Oldest first.
@@ -43,7 +43,7 @@ struct Flight {
     others_in_flight: usize,
 }
 
-impl Default for CommitWindow {
+impl Default for WriteGroupWindow {
     fn default() -> Self {
         Self {
             size: usize::MAX,
@@ -54,7 +54,7 @@ impl Default for CommitWindow {
     }
 }
 
-impl CommitWindow {
+impl WriteGroupWindow {
     /// Counts the lane's next write group as in flight. If the window is full, queues the lane and returns the time at
     /// which to retry.
     pub fn enter(&mut self, now: Monotonic, lane: LaneIndex) -> Result<(), Monotonic> {
@@ -114,12 +114,12 @@ mod tests {
 
     /// Keeps 12 lanes busy on a disk that starts a write group every `interval_us`, and completes it after
     /// `latency_us`. Returns the maximum number of write groups in flight once the window has settled.
-    fn settled_queue(window: &mut CommitWindow, interval_us: u64, latency_us: u64) -> usize {
+    fn settled_queue(window: &mut WriteGroupWindow, interval_us: u64, latency_us: u64) -> usize {
         let mut disk = VecDeque::new();
         let mut free_at = Monotonic(0);
         let mut now = Monotonic(0);
         let mut due: Vec<_> = (0..12).map(LaneIndex).collect();
-        let mut commits = [0; 12];
+        let mut write_groups = [0; 12];
         let mut queue_max = 0;
         for count in 0..1_200 {
             while let Some(lane) = window.next_waiting().or_else(|| due.pop()) {
@@ -135,26 +135,30 @@ mod tests {
             let (done_at, lane) = disk.pop_front().expect("the disk never idles");
             now = done_at;
             window.leave(now, lane);
-            commits[usize::from(lane.0)] += 1;
+            write_groups[usize::from(lane.0)] += 1;
             due.push(lane);
         }
-        assert_eq!(commits, [100; 12], "the lanes take turns");
+        assert_eq!(write_groups, [100; 12], "the lanes take turns");
         queue_max
     }
 
     /// A window that first measured a very fast disk, and has since shrunk.
-    fn smallest_window() -> CommitWindow {
-        CommitWindow { size: SIZE_MIN, lone_time: Some(Nanos(100_000)), ..CommitWindow::default() }
+    fn smallest_window() -> WriteGroupWindow {
+        WriteGroupWindow {
+            size: SIZE_MIN,
+            lone_time: Some(Nanos(100_000)),
+            ..WriteGroupWindow::default()
+        }
     }
 
     #[test]
     fn queue_stays_short_on_a_disk_with_3000_operations_a_second() {
-        assert!(settled_queue(&mut CommitWindow::default(), 667, 667) <= 7);
+        assert!(settled_queue(&mut WriteGroupWindow::default(), 667, 667) <= 7);
         assert!(settled_queue(&mut smallest_window(), 667, 667) <= 7);
     }
 
     #[test]
-    fn all_lanes_commit_at_once_on_a_slow_disk_that_works_in_parallel() {
+    fn all_lanes_write_group_at_once_on_a_slow_disk_that_works_in_parallel() {
         assert_eq!(settled_queue(&mut smallest_window(), 10, 5_000), 12);
     }
 
