@@ -87,7 +87,7 @@ pub use step::{
     AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, FlushMethod, Io,
     LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace,
     Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes,
-    ProducerInfo, Read, ReadId, RecoveryReport, RepairOrder, Replayed, Requester, Retention,
+    ProducerInfo, Read, ReadId, RecoveryReport, RepairRequest, Replayed, Requester, Retention,
     Thinning, Tiering,
 };
 use step::{Common, Lifecycle, Ticks};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{
-    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+    BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
     OBJECT_BYTES_MAX, READ_SECONDS_MAX,
 };
 use futures_util::{StreamExt, stream};
@@ -58,17 +58,19 @@ impl Store {
         Ok(Self { objects, location })
     }
 
-    pub async fn execute(&self, order: BucketOrder) -> BucketResult {
-        match order {
-            BucketOrder::Put { name, parts } => {
+    pub async fn execute(&self, request: BucketRequest) -> BucketResult {
+        match request {
+            BucketRequest::Put { name, parts } => {
                 self.put(&name, parts.into_iter().collect(), PutMode::Overwrite).await
             }
-            BucketOrder::Create { name, content } => {
+            BucketRequest::Create { name, content } => {
                 self.put(&name, content.into(), PutMode::Create).await
             }
-            BucketOrder::Get { name, range } => self.get(&name, range).await.map(BucketDone::Read),
-            BucketOrder::List { folder } => self.list(&folder).await.map(BucketDone::Listed),
-            BucketOrder::Delete { names } => self.delete(&names).await.map(|()| BucketDone::Done),
+            BucketRequest::Get { name, range } => {
+                self.get(&name, range).await.map(BucketDone::Read)
+            }
+            BucketRequest::List { folder } => self.list(&folder).await.map(BucketDone::Listed),
+            BucketRequest::Delete { names } => self.delete(&names).await.map(|()| BucketDone::Done),
         }
     }
 

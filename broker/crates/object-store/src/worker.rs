@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 
-use corelog_base::io::bucket::{BucketOrder, BucketResult, ORDER_SECONDS_MAX, READ_SECONDS_MAX};
+use corelog_base::io::bucket::{
+    BucketRequest, BucketResult, READ_SECONDS_MAX, REQUEST_SECONDS_MAX,
+};
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -31,7 +33,7 @@ pub struct Worker {
 
 struct Submitted {
     url: Arc<str>,
-    order: BucketOrder,
+    request: BucketRequest,
     on_done: Box<dyn FnOnce(BucketResult) + Send>,
 }
 
@@ -63,35 +65,35 @@ impl Worker {
     pub fn submit(
         &self,
         url: Arc<str>,
-        order: BucketOrder,
+        request: BucketRequest,
         on_done: impl FnOnce(BucketResult) + Send + 'static,
     ) {
         let queue = match self.queue() {
             Ok(queue) => queue,
             Err(error) => {
                 return on_done(Err(unavailable(
-                    order.name(),
+                    request.name(),
                     format!("cannot start a thread: {error}"),
                 )));
             }
         };
 
-        if let Err(refused) = queue.send(Submitted { url, order, on_done: Box::new(on_done) }) {
-            let Submitted { order, on_done, .. } = refused.0;
-            on_done(Err(unavailable(order.name(), "the bucket's thread has ended")));
+        if let Err(refused) = queue.send(Submitted { url, request, on_done: Box::new(on_done) }) {
+            let Submitted { request, on_done, .. } = refused.0;
+            on_done(Err(unavailable(request.name(), "the bucket's thread has ended")));
         }
     }
 
     /// Executes requests concurrently, blocks until all have completed, and returns the results in request order.
     pub fn execute_all(
         &self,
-        orders: impl IntoIterator<Item = (Arc<str>, BucketOrder)>,
+        requests: impl IntoIterator<Item = (Arc<str>, BucketRequest)>,
     ) -> Vec<BucketResult> {
         let mut awaited = Vec::new();
-        for (url, order) in orders {
+        for (url, request) in requests {
             let (sender, receiver) = mpsc::channel();
-            awaited.push((receiver, unavailable(order.name(), "the bucket's thread has failed")));
-            self.submit(url, order, move |result| _ = sender.send(result));
+            awaited.push((receiver, unavailable(request.name(), "the bucket's thread has failed")));
+            self.submit(url, request, move |result| _ = sender.send(result));
         }
         awaited.into_iter().map(|(receiver, lost)| receiver.recv().unwrap_or(Err(lost))).collect()
     }
@@ -141,29 +143,29 @@ impl Shared {
     const STORES_MAX: usize = 4;
 
     async fn serve(self: Arc<Self>, mut queue: UnboundedReceiver<Submitted>) {
-        while let Some(Submitted { url, order, on_done }) = queue.recv().await {
+        while let Some(Submitted { url, request, on_done }) = queue.recv().await {
             let shared = Arc::clone(&self);
-            tokio::spawn(async move { on_done(shared.execute(url, order).await) });
+            tokio::spawn(async move { on_done(shared.execute(url, request).await) });
         }
     }
 
     /// The timeout includes the time spent waiting for a free slot.
-    async fn execute(&self, url: Arc<str>, order: BucketOrder) -> BucketResult {
-        let (turns, seconds) = match order {
-            BucketOrder::Get { .. } => (&self.reads, READ_SECONDS_MAX),
-            BucketOrder::Put { .. } | BucketOrder::Create { .. } => {
-                (&self.writes, ORDER_SECONDS_MAX)
+    async fn execute(&self, url: Arc<str>, request: BucketRequest) -> BucketResult {
+        let (turns, seconds) = match request {
+            BucketRequest::Get { .. } => (&self.reads, READ_SECONDS_MAX),
+            BucketRequest::Put { .. } | BucketRequest::Create { .. } => {
+                (&self.writes, REQUEST_SECONDS_MAX)
             }
-            BucketOrder::List { .. } | BucketOrder::Delete { .. } => {
-                (&self.others, ORDER_SECONDS_MAX)
+            BucketRequest::List { .. } | BucketRequest::Delete { .. } => {
+                (&self.others, REQUEST_SECONDS_MAX)
             }
         };
-        let name = order.name().to_owned();
+        let name = request.name().to_owned();
 
         let work = async {
             let _turn = turns.acquire().await;
             let store = self.store(url).await.map_err(|cause| unavailable(&name, cause))?;
-            store.execute(order).await
+            store.execute(request).await
         };
         let result = tokio::time::timeout(Duration::from_secs(seconds), work).await;
         result.unwrap_or_else(|_| Err(unavailable(&name, format!("no answer within {seconds} s"))))

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{
-    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+    BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
 };
 use corelog_base::io::disk::OpId;
 
@@ -44,10 +44,10 @@ pub struct Bucket {
 
 /// A request for the driver. Pass its result to [`Bucket::on_done`].
 #[derive(Debug)]
-pub struct PendingOrder {
+pub struct PendingRequest {
     pub op: OpId,
     pub url: Arc<str>,
-    pub order: BucketOrder,
+    pub request: BucketRequest,
 }
 
 /// The requests issued so far, not counting the driver's retries.
@@ -68,7 +68,7 @@ struct Calls {
     /// The waiting range reads, and their objects in the order of each object's first read.
     waiting: BTreeMap<Object, Readers>,
     turns: VecDeque<Object>,
-    in_flight: BTreeMap<OpId, Request>,
+    in_flight: BTreeMap<OpId, Awaited>,
     issued: u64,
     counts: BucketCounts,
     wanted_bytes: u64,
@@ -83,13 +83,13 @@ type Answer = Rc<RefCell<Option<BucketResult>>>;
 #[derive(Debug)]
 struct Call {
     url: Arc<str>,
-    order: BucketOrder,
+    request: BucketRequest,
     answer: Answer,
 }
 
 /// A request in flight.
 #[derive(Debug)]
-enum Request {
+enum Awaited {
     Single(Answer),
     Ranges { name: Box<str>, whole: Range<u32>, readers: Vec<(Range<u32>, Answer)> },
 }
@@ -188,20 +188,20 @@ impl Bucket {
         self.uploads.take_change() | self.read_memory.take_change()
     }
 
-    async fn call(&self, order: BucketOrder) -> BucketResult {
+    async fn call(&self, request: BucketRequest) -> BucketResult {
         let answer = Answer::default();
-        let call = Call { url: Arc::clone(&self.url), order, answer: Rc::clone(&answer) };
+        let call = Call { url: Arc::clone(&self.url), request, answer: Rc::clone(&answer) };
         self.calls.borrow_mut().queued.push(call);
 
         poll_fn(|_| answer.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     pub(crate) async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), BucketError> {
-        self.call(BucketOrder::Put { name: name.into(), parts }).await.map(drop)
+        self.call(BucketRequest::Put { name: name.into(), parts }).await.map(drop)
     }
 
     pub(crate) async fn create(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
-        self.call(BucketOrder::Create { name: name.into(), content }).await.map(drop)
+        self.call(BucketRequest::Create { name: name.into(), content }).await.map(drop)
     }
 
     /// Creates an object. Returns false if another writer has taken the name.
@@ -227,7 +227,7 @@ impl Bucket {
     ) -> Result<Bytes, BucketError> {
         let range_bytes = range.as_ref().map_or(0, Range::len);
         self.calls.borrow_mut().wanted_bytes += range_bytes as u64;
-        match self.call(BucketOrder::Get { name: name.into(), range }).await? {
+        match self.call(BucketRequest::Get { name: name.into(), range }).await? {
             BucketDone::Read(bytes) => {
                 self.calls.borrow_mut().wanted_bytes +=
                     bytes.len().saturating_sub(range_bytes) as u64;
@@ -238,37 +238,37 @@ impl Bucket {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ListedObject>, BucketError> {
-        match self.call(BucketOrder::List { folder: folder.into() }).await? {
+        match self.call(BucketRequest::List { folder: folder.into() }).await? {
             BucketDone::Listed(objects) => Ok(objects),
             _ => Err(BucketError::damaged(folder)),
         }
     }
 
     pub(crate) async fn delete(&self, names: Vec<Box<str>>) -> Result<(), BucketError> {
-        self.call(BucketOrder::Delete { names }).await.map(drop)
+        self.call(BucketRequest::Delete { names }).await.map(drop)
     }
 
-    pub fn has_orders(&self) -> bool {
+    pub fn has_requests(&self) -> bool {
         let calls = self.calls.borrow();
         !calls.queued.is_empty() || !calls.turns.is_empty() && calls.has_room()
     }
 
     /// Returns the requests for the calls made since this was last called, except for reads that have to wait.
-    pub fn take_orders(&self) -> Vec<PendingOrder> {
+    pub fn take_requests(&self) -> Vec<PendingRequest> {
         let calls = &mut *self.calls.borrow_mut();
-        let mut orders = Vec::new();
+        let mut requests = Vec::new();
 
-        for Call { url, order, answer } in std::mem::take(&mut calls.queued) {
-            match order {
+        for Call { url, request, answer } in std::mem::take(&mut calls.queued) {
+            match request {
                 _ if Rc::strong_count(&answer) == 1 => {}
-                BucketOrder::Get { name, range: Some(range) } => {
+                BucketRequest::Get { name, range: Some(range) } => {
                     let object = (url, name);
                     if !calls.waiting.contains_key(&object) {
                         calls.turns.push_back(object.clone());
                     }
                     calls.waiting.entry(object).or_default().push((range, answer));
                 }
-                order => orders.push(calls.issue(url, order, Request::Single(answer))),
+                request => requests.push(calls.issue(url, request, Awaited::Single(answer))),
             }
         }
 
@@ -280,12 +280,12 @@ impl Bucket {
 
             let (url, name) = object;
             for (whole, readers) in merge(readers) {
-                let order = BucketOrder::Get { name: name.clone(), range: Some(whole.clone()) };
-                let request = Request::Ranges { name: name.clone(), whole, readers };
-                orders.push(calls.issue(Arc::clone(&url), order, request));
+                let request = BucketRequest::Get { name: name.clone(), range: Some(whole.clone()) };
+                let awaited = Awaited::Ranges { name: name.clone(), whole, readers };
+                requests.push(calls.issue(Arc::clone(&url), request, awaited));
             }
         }
-        orders
+        requests
     }
 
     /// Called with the result of a request. The jobs see it at their next poll.
@@ -299,8 +299,8 @@ impl Bucket {
         }
 
         match calls.in_flight.remove(&op) {
-            Some(Request::Single(answer)) => *answer.borrow_mut() = Some(result),
-            Some(Request::Ranges { name, whole, readers }) => {
+            Some(Awaited::Single(answer)) => *answer.borrow_mut() = Some(result),
+            Some(Awaited::Ranges { name, whole, readers }) => {
                 for (range, answer) in readers {
                     *answer.borrow_mut() = Some(part_of(&name, &result, &whole, &range));
                 }
@@ -316,7 +316,7 @@ impl Bucket {
     pub fn run<T>(
         &self,
         future: impl Future<Output = T>,
-        mut execute: impl FnMut(Vec<PendingOrder>) -> Vec<BucketResult>,
+        mut execute: impl FnMut(Vec<PendingRequest>) -> Vec<BucketResult>,
     ) -> T {
         let mut future = pin!(future);
         loop {
@@ -326,10 +326,10 @@ impl Bucket {
                 return result;
             }
 
-            let orders = self.take_orders();
-            assert!(!orders.is_empty(), "the future waits only for the bucket");
-            let ops: Vec<OpId> = orders.iter().map(|order| order.op).collect();
-            for (op, result) in ops.into_iter().zip(execute(orders)) {
+            let requests = self.take_requests();
+            assert!(!requests.is_empty(), "the future waits only for the bucket");
+            let ops: Vec<OpId> = requests.iter().map(|request| request.op).collect();
+            for (op, result) in ops.into_iter().zip(execute(requests)) {
                 self.on_done(op, result);
             }
         }
@@ -341,26 +341,26 @@ impl Calls {
         self.in_flight.len() < IN_FLIGHT_MAX
     }
 
-    fn issue(&mut self, url: Arc<str>, order: BucketOrder, request: Request) -> PendingOrder {
+    fn issue(&mut self, url: Arc<str>, request: BucketRequest, awaited: Awaited) -> PendingRequest {
         let counts = &mut self.counts;
-        match &order {
-            BucketOrder::Put { parts, .. } => {
+        match &request {
+            BucketRequest::Put { parts, .. } => {
                 counts.puts += 1;
                 counts.put_bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
             }
-            BucketOrder::Create { content, .. } => {
+            BucketRequest::Create { content, .. } => {
                 counts.puts += 1;
                 counts.put_bytes += content.len() as u64;
             }
-            BucketOrder::Get { .. } => counts.gets += 1,
-            BucketOrder::List { .. } => counts.lists += 1,
-            BucketOrder::Delete { names } => counts.deleted_objects += names.len() as u64,
+            BucketRequest::Get { .. } => counts.gets += 1,
+            BucketRequest::List { .. } => counts.lists += 1,
+            BucketRequest::Delete { names } => counts.deleted_objects += names.len() as u64,
         }
 
         self.issued += 1;
         let op = OpId(self.issued);
-        self.in_flight.insert(op, request);
-        PendingOrder { op, url, order }
+        self.in_flight.insert(op, awaited);
+        PendingRequest { op, url, request }
     }
 }
 
@@ -422,14 +422,14 @@ mod tests {
         let bucket = Bucket::new(0);
 
         let reads = ranges.iter().map(|range| bucket.get("pack", Some(range.clone())));
-        let serve = |pending: PendingOrder| match pending.order {
-            BucketOrder::Get { range: Some(range), .. } => {
+        let serve = |pending: PendingRequest| match pending.request {
+            BucketRequest::Get { range: Some(range), .. } => {
                 Ok(BucketDone::Read(object.slice(range.start as usize..range.end as usize)))
             }
-            order => panic!("{order:?}"),
+            request => panic!("{request:?}"),
         };
         let read =
-            bucket.run(try_join_all(reads), |orders| orders.into_iter().map(serve).collect());
+            bucket.run(try_join_all(reads), |requests| requests.into_iter().map(serve).collect());
 
         let expected = ranges.map(|range| object.slice(range.start as usize..range.end as usize));
         assert_eq!(read.unwrap(), expected);
@@ -440,25 +440,25 @@ mod tests {
     fn reads_that_come_one_by_one_are_merged_while_the_bucket_is_busy() {
         let bucket = Bucket::new(0);
         let mut jobs = Vec::new();
-        let mut orders = Vec::new();
+        let mut requests = Vec::new();
         for start in 0..100 {
             let own = bucket.clone();
             let mut job = Job::new(async move { own.get("pack", Some(start..start + 1)).await });
             assert!(job.poll().is_none());
             jobs.push(job);
-            orders.extend(bucket.take_orders());
+            requests.extend(bucket.take_requests());
         }
-        assert_eq!(orders.len(), IN_FLIGHT_MAX);
-        assert!(!bucket.has_orders());
+        assert_eq!(requests.len(), IN_FLIGHT_MAX);
+        assert!(!bucket.has_requests());
 
         // The last reader gives up.
         jobs.pop();
-        bucket.on_done(orders[0].op, Ok(BucketDone::Read(Bytes::from_static(b"a"))));
-        assert!(bucket.has_orders());
+        bucket.on_done(requests[0].op, Ok(BucketDone::Read(Bytes::from_static(b"a"))));
+        assert!(bucket.has_requests());
         let rest = IN_FLIGHT_MAX as u32..99;
         assert!(matches!(
-            &bucket.take_orders()[..],
-            [PendingOrder { order: BucketOrder::Get { range: Some(range), .. }, .. }] if *range == rest
+            &bucket.take_requests()[..],
+            [PendingRequest { request: BucketRequest::Get { range: Some(range), .. }, .. }] if *range == rest
         ));
     }
 

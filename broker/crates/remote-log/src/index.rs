@@ -44,7 +44,7 @@ type Key = (ObjectId, u32);
 struct Cache {
     items: BTreeMap<Key, Item>,
     /// Each item with its encoded size.
-    order: VecDeque<(Key, usize)>,
+    request: VecDeque<(Key, usize)>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -233,14 +233,14 @@ impl Index {
 impl Cache {
     fn insert(&mut self, key: Key, item: Item, bytes: usize) {
         while self.bytes + bytes > self.bytes_max
-            && let Some((oldest, freed)) = self.order.pop_front()
+            && let Some((oldest, freed)) = self.request.pop_front()
         {
             self.items.remove(&oldest);
             self.bytes -= freed;
         }
 
         self.items.insert(key, item);
-        self.order.push_back((key, bytes));
+        self.request.push_back((key, bytes));
         self.bytes += bytes;
     }
 }

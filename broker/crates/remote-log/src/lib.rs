@@ -37,7 +37,7 @@ mod semaphore;
 mod upload;
 pub mod usage;
 
-pub use bucket::{Bucket, BucketCounts, PendingOrder};
+pub use bucket::{Bucket, BucketCounts, PendingRequest};
 pub use catalog::{Catalog, CatalogRef, Page, Table};
 pub use damage::{IntactEntry, confirmed, intact_entries};
 pub use expiry::{AgeTest, Expiring, find_log_starts};

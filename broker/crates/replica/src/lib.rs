@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod action;
 mod append_pause;
 mod confirmation;
 mod disk_stall;
@@ -20,7 +21,6 @@ mod load;
 mod log_match;
 mod member;
 mod message;
-mod order;
 mod position;
 mod progress;
 mod report;
@@ -30,6 +30,7 @@ mod vote;
 #[cfg(test)]
 mod tests;
 
+pub use action::Action;
 pub use confirmation::ConfirmationTicket;
 pub use disk_stall::IdleTicks;
 pub use epoch_list::{common_end, epoch_at};
@@ -39,7 +40,6 @@ pub use leader::Leader;
 pub use load::{LaneLoad, Meter, Rates, Traffic};
 pub use member::{LaneView, Replica, Transfer};
 pub use message::{Append, LaneMessage};
-pub use order::Order;
 pub use position::FenceAnswer;
 pub use progress::{FollowerProgress, LaneProgress};
 pub use report::LaneReport;

@@ -14,7 +14,7 @@
 //!
 //! Invariant: once a replica decides to promise an epoch, it sends no message for a lower epoch.
 //!
-//! Read next: `leader.rs` and `follower.rs` for each role's state, and `order.rs` for the actions that the replica's
+//! Read next: `leader.rs` and `follower.rs` for each role's state, and `action.rs` for the actions that the replica's
 //! shard executes. The protocol and its rules are in `model/README.md`.
 
 mod confirming;
@@ -32,13 +32,13 @@ use corelog_base::lane_log::{LaneLog, Resume};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Position};
 
+use super::action::Action;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::log_match::{
     LeaderAnnounce, LogMatch, is_readable_through, match_log, waits_for_repair,
 };
 use super::message::LaneMessage;
-use super::order::Order;
 use super::position::FenceAnswer;
 use super::report::LaneReport;
 use super::vote::Vote;
@@ -88,7 +88,7 @@ enum NextRole {
     Follow(LeaderAnnounce),
 }
 
-/// This broker's replica of one lane. It makes the decisions, and the shard executes its [`Order`]s.
+/// This broker's replica of one lane. It makes the decisions, and the shard executes its [`Action`]s.
 #[derive(Debug)]
 pub struct Replica {
     lane: LaneId,
@@ -101,7 +101,7 @@ pub struct Replica {
     role: ReplicaRole,
     /// The log is recovered and not being reopened.
     is_log_open: bool,
-    orders: VecDeque<Order>,
+    actions: VecDeque<Action>,
     /// The last leader that announced itself, if this replica is not following it yet.
     announced: Option<LeaderAnnounce>,
     /// The last response to the promised epoch's fence, kept so that it is resent only on a tick or when it changes.
@@ -130,7 +130,7 @@ impl Replica {
             pending_vote: None,
             role: ReplicaRole::Fenced,
             is_log_open: false,
-            orders: VecDeque::new(),
+            actions: VecDeque::new(),
             announced: None,
             last_answer: None,
             declined_epoch: Epoch(0),
@@ -142,8 +142,8 @@ impl Replica {
     }
 
     /// Returns the next action to execute.
-    pub fn poll(&mut self) -> Option<Order> {
-        self.orders.pop_front()
+    pub fn poll(&mut self) -> Option<Action> {
+        self.actions.pop_front()
     }
 
     pub fn lane(&self) -> LaneId {
@@ -208,9 +208,9 @@ impl Replica {
     pub fn fail(&mut self) {
         self.drop_role();
         self.role = ReplicaRole::Failed;
-        self.orders.clear();
+        self.actions.clear();
         let reason = "the data directory failed, or the lane moved to other brokers";
-        self.orders.push_back(Order::StopServing { epoch: self.obeyed_epoch(), reason });
+        self.actions.push_back(Action::StopServing { epoch: self.obeyed_epoch(), reason });
     }
 
     // Inputs.
@@ -224,7 +224,7 @@ impl Replica {
         self.report_transfer_ready(log);
     }
 
-    /// Called when the vote from [`Order::StoreVote`] is durable.
+    /// Called when the vote from [`Action::StoreVote`] is durable.
     pub fn on_stored(&mut self, log: &impl LaneLog, now: Monotonic) {
         let Some(vote) = self.pending_vote.take() else { return };
         self.vote = vote;
@@ -398,7 +398,7 @@ impl Replica {
     fn drop_role(&mut self) {
         if let ReplicaRole::Leading(leader) = &self.role {
             let reason = "a higher epoch has begun";
-            self.orders.push_back(Order::StopServing { epoch: leader.epoch, reason });
+            self.actions.push_back(Action::StopServing { epoch: leader.epoch, reason });
         }
         self.role = ReplicaRole::Fenced;
         self.last_answer = None;
@@ -472,7 +472,7 @@ impl Replica {
         invariant!(vote.accepted >= self.vote.accepted);
 
         self.pending_vote = Some(vote);
-        self.orders.push_back(Order::StoreVote(vote));
+        self.actions.push_back(Action::StoreVote(vote));
     }
 
     /// Tells the controller how much of the log this replica has. The controller appoints a leader based on these
@@ -496,7 +496,7 @@ impl Replica {
         };
         if self.last_answer != Some(answer) {
             self.last_answer = Some(answer);
-            self.orders.push_back(Order::Report(LaneReport::FenceAnswered(answer)));
+            self.actions.push_back(Action::Report(LaneReport::FenceAnswered(answer)));
         }
     }
 
@@ -530,9 +530,9 @@ impl Replica {
         // its new segment's header, and any other log in the vote.
         let resume = Resume::new(log.readable_end().end, epoch, None);
         if log.unreadable_end().is_some() {
-            self.reopen(Order::TruncateLog(resume));
+            self.reopen(Action::TruncateLog(resume));
         } else if log.is_dormant() {
-            self.reopen(Order::ResumeLog(resume));
+            self.reopen(Action::ResumeLog(resume));
         } else {
             self.store(Vote { promised: epoch, accepted: epoch });
         }
@@ -543,7 +543,7 @@ impl Replica {
         if self.declined_epoch < epoch {
             self.declined_epoch = epoch;
             let report = LaneReport::SteppedDown { lane: self.lane, epoch };
-            self.orders.push_back(Order::Report(report));
+            self.actions.push_back(Action::Report(report));
         }
     }
 
@@ -580,8 +580,8 @@ impl Replica {
 
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         match matching {
-            LogMatch::ResumeLog(resume) => self.reopen(Order::ResumeLog(resume)),
-            LogMatch::TruncateLog(resume) => self.reopen(Order::TruncateLog(resume)),
+            LogMatch::ResumeLog(resume) => self.reopen(Action::ResumeLog(resume)),
+            LogMatch::TruncateLog(resume) => self.reopen(Action::TruncateLog(resume)),
             LogMatch::Equal if accepted < epoch => {
                 self.store(Vote { promised: epoch, accepted: epoch });
             }
@@ -590,9 +590,9 @@ impl Replica {
     }
 
     /// Asks the shard to reopen the log. Nothing else happens until `on_log_open`.
-    fn reopen(&mut self, order: Order) {
+    fn reopen(&mut self, action: Action) {
         self.is_log_open = false;
-        self.orders.push_back(order);
+        self.actions.push_back(action);
     }
 
     /// Completes the role transition once its record is durable.
@@ -604,7 +604,7 @@ impl Replica {
                 invariant!(epoch == self.vote.promised);
                 let leader = Leader::new(epoch, self.me, &self.view.members, now);
                 self.role = ReplicaRole::Leading(leader);
-                self.orders.push_back(Order::AppendEpochStart(epoch));
+                self.actions.push_back(Action::AppendEpochStart(epoch));
             }
             ReplicaRole::Transitioning(NextRole::Follow(leader)) => {
                 invariant!(leader.epoch == self.vote.promised);

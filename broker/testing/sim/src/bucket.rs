@@ -9,10 +9,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{
-    BucketDone, BucketError, BucketErrorKind, BucketOrder, BucketResult, ListedObject,
+    BucketDone, BucketError, BucketErrorKind, BucketRequest, BucketResult, ListedObject,
 };
 use corelog_base::io::time::Wall;
-use corelog_remote_log::{Bucket, PendingOrder};
+use corelog_remote_log::{Bucket, PendingRequest};
 
 /// The URL that tests attach. All URLs refer to the same objects.
 pub const BUCKET_URL: &str = "s3://simulated/corelog";
@@ -29,12 +29,12 @@ struct Object {
 impl SimBucket {
     /// # Panics
     /// If an object is overwritten with different bytes (I28).
-    pub fn execute(&self, order: &BucketOrder, now: Wall) -> BucketResult {
+    pub fn execute(&self, request: &BucketRequest, now: Wall) -> BucketResult {
         let objects = &mut *self.0.borrow_mut();
-        let error = |kind| BucketError::new(kind, order.name(), "");
+        let error = |kind| BucketError::new(kind, request.name(), "");
 
-        match order {
-            BucketOrder::Put { name, parts } => {
+        match request {
+            BucketRequest::Put { name, parts } => {
                 let content = Bytes::from(parts.concat());
                 let old = objects
                     .insert(name.clone(), Object { content: content.clone(), written_at: now });
@@ -44,13 +44,13 @@ impl SimBucket {
                     "{name} has changed"
                 );
             }
-            BucketOrder::Create { name, .. } if objects.contains_key(name) => {
+            BucketRequest::Create { name, .. } if objects.contains_key(name) => {
                 return Err(error(BucketErrorKind::Exists));
             }
-            BucketOrder::Create { name, content } => {
+            BucketRequest::Create { name, content } => {
                 objects.insert(name.clone(), Object { content: content.clone(), written_at: now });
             }
-            BucketOrder::Get { name, range } => {
+            BucketRequest::Get { name, range } => {
                 let content =
                     &objects.get(name).ok_or_else(|| error(BucketErrorKind::Missing))?.content;
                 let range = range
@@ -61,8 +61,8 @@ impl SimBucket {
                 }
                 return Ok(BucketDone::Read(content.slice(range)));
             }
-            BucketOrder::List { folder } => return Ok(BucketDone::Listed(list(objects, folder))),
-            BucketOrder::Delete { names } => objects.retain(|name, _| !names.contains(name)),
+            BucketRequest::List { folder } => return Ok(BucketDone::Listed(list(objects, folder))),
+            BucketRequest::Delete { names } => objects.retain(|name, _| !names.contains(name)),
         }
         Ok(BucketDone::Done)
     }
@@ -70,8 +70,8 @@ impl SimBucket {
     /// Runs `work` against the objects to completion.
     pub fn run<T>(&self, now: Wall, work: impl AsyncFnOnce(Bucket) -> T) -> T {
         let bucket = Bucket::new(usize::MAX / 2).at(BUCKET_URL);
-        let execute = |orders: Vec<PendingOrder>| {
-            orders.iter().map(|pending| self.execute(&pending.order, now)).collect()
+        let execute = |requests: Vec<PendingRequest>| {
+            requests.iter().map(|pending| self.execute(&pending.request, now)).collect()
         };
         bucket.run(work(bucket.clone()), execute)
     }
@@ -114,8 +114,8 @@ impl SimBucket {
 }
 
 /// The result of a request that did not reach the bucket, or whose response was lost.
-pub fn unavailable(order: &BucketOrder) -> BucketResult {
-    Err(BucketError::new(BucketErrorKind::Unavailable, order.name(), "simulated failure"))
+pub fn unavailable(request: &BucketRequest) -> BucketResult {
+    Err(BucketError::new(BucketErrorKind::Unavailable, request.name(), "simulated failure"))
 }
 
 fn list(objects: &BTreeMap<Box<str>, Object>, folder: &str) -> Vec<ListedObject> {
@@ -134,8 +134,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn simulated_bucket_obeys_all_orders() {
+    fn simulated_bucket_obeys_all_requests() {
         let bucket = SimBucket::default();
-        corelog_testkit::bucket::check_orders(|order| bucket.execute(&order, Wall(0)));
+        corelog_testkit::bucket::check_requests(|request| bucket.execute(&request, Wall(0)));
     }
 }

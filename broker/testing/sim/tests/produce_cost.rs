@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use corelog_base::io::connection::{CertificateNames, Conn, KeyHolder, RemoteAddr, Transport};
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Now, Wall};
@@ -180,16 +180,16 @@ impl Rig {
                     }
                     self.events.push_back(Event::Sent { conn });
                 }
-                Effect::Disk { op, order } => {
-                    let done = match order {
-                        DiskOrder::Write { slot, .. } => {
+                Effect::Disk { op, request } => {
+                    let done = match request {
+                        DiskRequest::Write { slot, .. } => {
                             self.writes += 1;
                             self.pool.release(slot);
                             DiskDone::Done
                         }
-                        DiskOrder::Open { .. } => DiskDone::Failed(DiskError::Missing),
-                        DiskOrder::List { .. } => DiskDone::Listed { files: Vec::new() },
-                        DiskOrder::Space { .. } => DiskDone::Space { free_bytes: 1 << 40 },
+                        DiskRequest::Open { .. } => DiskDone::Failed(DiskError::Missing),
+                        DiskRequest::List { .. } => DiskDone::Listed { files: Vec::new() },
+                        DiskRequest::Space { .. } => DiskDone::Space { free_bytes: 1 << 40 },
                         _ => DiskDone::Done,
                     };
                     self.events.push_back(Event::Disk { op, done });

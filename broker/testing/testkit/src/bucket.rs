@@ -1,23 +1,23 @@
 //! One suite for every kind of bucket: the simulated one, a directory, and S3.
 
 use bytes::Bytes;
-use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketRequest, BucketResult};
 
 /// Sends every kind of request to an empty bucket that never fails.
 ///
 /// # Panics
 /// At the first wrong result.
-pub fn check_orders(mut execute: impl FnMut(BucketOrder) -> BucketResult) {
+pub fn check_requests(mut execute: impl FnMut(BucketRequest) -> BucketResult) {
     check_creation(&mut execute);
     check_reads(&mut execute);
     check_lists_and_deletions(&mut execute);
 }
 
-fn check_creation(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
+fn check_creation(execute: &mut impl FnMut(BucketRequest) -> BucketResult) {
     let name = "probes/first";
     let create =
-        |content| BucketOrder::Create { name: name.into(), content: Bytes::from_static(content) };
-    let get = BucketOrder::Get { name: name.into(), range: None };
+        |content| BucketRequest::Create { name: name.into(), content: Bytes::from_static(content) };
+    let get = BucketRequest::Get { name: name.into(), range: None };
     assert_eq!(list(execute, "probes"), []);
 
     assert_eq!(execute(create(b"one")), Ok(BucketDone::Done));
@@ -25,21 +25,21 @@ fn check_creation(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
     assert_eq!(execute(get.clone()), Ok(BucketDone::Read("one".into())));
 
     // A retried `Put` finds the object from its first attempt.
-    let put = BucketOrder::Put { name: name.into(), parts: vec!["three".into()] };
+    let put = BucketRequest::Put { name: name.into(), parts: vec!["three".into()] };
     assert_eq!(execute(put), Ok(BucketDone::Done));
     assert_eq!(execute(get), Ok(BucketDone::Read("three".into())));
 }
 
-fn check_reads(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
+fn check_reads(execute: &mut impl FnMut(BucketRequest) -> BucketResult) {
     const END: u32 = 16 << 20;
     let name = "lanes/1/large.pack";
     let content: Bytes = (0..=250).collect::<Vec<u8>>().repeat(END as usize / 250).into();
     let content = content.slice(..END as usize);
     let parts = vec![content.slice(..7), Bytes::new(), content.slice(7..)];
-    assert_eq!(execute(BucketOrder::Put { name: name.into(), parts }), Ok(BucketDone::Done));
+    assert_eq!(execute(BucketRequest::Put { name: name.into(), parts }), Ok(BucketDone::Done));
 
     let mut get = |name: &str, range| {
-        execute(BucketOrder::Get { name: name.into(), range }).map_err(|error| error.kind)
+        execute(BucketRequest::Get { name: name.into(), range }).map_err(|error| error.kind)
     };
     assert_eq!(get(name, None), Ok(BucketDone::Read(content.clone())));
     for range in [0..1, 5..70_000, END - 1..END] {
@@ -55,32 +55,32 @@ fn check_reads(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
     }
 }
 
-fn check_lists_and_deletions(execute: &mut impl FnMut(BucketOrder) -> BucketResult) {
+fn check_lists_and_deletions(execute: &mut impl FnMut(BucketRequest) -> BucketResult) {
     let mut objects: Vec<(Box<str>, u64)> =
         (0..12).map(|at| (format!("{at:04}").into(), 4)).collect();
     let mut names: Vec<Box<str>> =
         objects.iter().map(|(name, _)| format!("lanes/2/{name}").into()).collect();
     let neighbours = ["lanes/2/deeper/object", "lanes/20/object"].map(Box::from);
     for name in names.iter().chain(&neighbours) {
-        let put = BucketOrder::Put { name: name.clone(), parts: vec!["data".into()] };
+        let put = BucketRequest::Put { name: name.clone(), parts: vec!["data".into()] };
         assert_eq!(execute(put), Ok(BucketDone::Done));
     }
     assert_eq!(list(execute, "lanes/2"), objects);
 
     names[0] = "lanes/2/missing".into();
     objects.truncate(1);
-    assert_eq!(execute(BucketOrder::Delete { names }), Ok(BucketDone::Done));
-    assert_eq!(execute(BucketOrder::Delete { names: Vec::new() }), Ok(BucketDone::Done));
+    assert_eq!(execute(BucketRequest::Delete { names }), Ok(BucketDone::Done));
+    assert_eq!(execute(BucketRequest::Delete { names: Vec::new() }), Ok(BucketDone::Done));
     assert_eq!(list(execute, "lanes/2"), objects);
     assert_eq!(list(execute, "lanes/20"), [("object".into(), 4)]);
 }
 
 /// The sorted names in a folder, with their sizes.
 fn list(
-    execute: &mut impl FnMut(BucketOrder) -> BucketResult,
+    execute: &mut impl FnMut(BucketRequest) -> BucketResult,
     folder: &str,
 ) -> Vec<(Box<str>, u64)> {
-    let Ok(BucketDone::Listed(listed)) = execute(BucketOrder::List { folder: folder.into() })
+    let Ok(BucketDone::Listed(listed)) = execute(BucketRequest::List { folder: folder.into() })
     else {
         panic!("{folder} cannot be listed");
     };

@@ -1,6 +1,6 @@
 //! Requests from a shard to the bucket (an object store), and their results. This module only defines the types.
 //!
-//! Every request completes exactly once, within [`ORDER_SECONDS_MAX`]. A failed request may still have taken effect, or
+//! Every request completes exactly once, within [`REQUEST_SECONDS_MAX`]. A failed request may still have taken effect, or
 //! may take effect later.
 
 use std::fmt;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 /// Timeout for a request, including all its retries.
-pub const ORDER_SECONDS_MAX: u64 = 60;
+pub const REQUEST_SECONDS_MAX: u64 = 60;
 /// Timeout for a read. It is shorter because a client is waiting, and Kafka clients time out after 30 s.
 pub const READ_SECONDS_MAX: u64 = 10;
 /// Largest object that is written or read, in bytes.
@@ -17,7 +17,7 @@ pub const OBJECT_BYTES_MAX: u32 = 128 << 20;
 
 /// A request to the bucket. Names are relative to the bucket's URL, with `/` between folders.
 #[derive(Clone, PartialEq, Eq)]
-pub enum BucketOrder {
+pub enum BucketRequest {
     /// Durably stores the concatenated parts as one object.
     Put { name: Box<str>, parts: Vec<Bytes> },
     /// Like `Put`, but fails with [`BucketErrorKind::Exists`] if the name is taken.
@@ -67,7 +67,7 @@ pub enum BucketErrorKind {
     Unavailable,
 }
 
-impl BucketOrder {
+impl BucketRequest {
     /// The object or folder that an error names.
     pub fn name(&self) -> &str {
         match self {
@@ -104,7 +104,7 @@ impl fmt::Display for BucketError {
 impl std::error::Error for BucketError {}
 
 /// Leaves out the contents, which are users' records.
-impl fmt::Debug for BucketOrder {
+impl fmt::Debug for BucketRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Put { name, .. } => write!(f, "Put {name}"),

@@ -28,7 +28,7 @@ pub struct DiskPath {
 
 /// Collects the I/O requests of one step of a shard.
 pub trait DiskQueue {
-    fn push_disk_order(&mut self, op: OpId, order: DiskOrder);
+    fn push_disk_request(&mut self, op: OpId, request: DiskRequest);
 
     /// Runs a long computation outside the shard's steps. A queue without a driver runs it immediately.
     fn push_task(&mut self, task: Task) {
@@ -37,9 +37,9 @@ pub trait DiskQueue {
 }
 
 /// Keeps the requests in submission order.
-impl DiskQueue for VecDeque<(OpId, DiskOrder)> {
-    fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
-        self.push_back((op, order));
+impl DiskQueue for VecDeque<(OpId, DiskRequest)> {
+    fn push_disk_request(&mut self, op: OpId, request: DiskRequest) {
+        self.push_back((op, request));
     }
 }
 
@@ -49,7 +49,7 @@ impl DiskQueue for VecDeque<(OpId, DiskOrder)> {
 /// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference to
 /// its slot, which is released on completion. `Read` fills a slot that the shard keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum DiskOrder {
+pub enum DiskRequest {
     /// Creates a folder with its parents, and makes their directory entries durable.
     MakeFolder { place: DiskPath },
     /// Lists the files of a folder, sorted by name. A folder that does not exist is empty.

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_runtime::sleep;
 
 /// Whether this build applies delays and clock skew.
@@ -45,7 +45,7 @@ pub fn assert_enabled() {
 }
 
 /// Waits for the delay configured for this kind of request.
-pub async fn before(order: &DiskOrder) {
+pub async fn before(request: &DiskRequest) {
     let delays = DELAYS.get();
     let occupy = |delay: Duration| {
         if !delay.is_zero() {
@@ -54,12 +54,12 @@ pub async fn before(order: &DiskOrder) {
         delay
     };
     let occupied = || OCCUPIED_UNTIL.get().map_or(Duration::ZERO, |until| until - Instant::now());
-    let delay = match order {
-        DiskOrder::Read { .. } => occupy(delays.read),
-        DiskOrder::Zero { .. } => occupy(delays.zero),
-        DiskOrder::Create { .. } => delays.create,
-        DiskOrder::Write { .. } => delays.write + occupied(),
-        DiskOrder::Flush { .. } => delays.flush,
+    let delay = match request {
+        DiskRequest::Read { .. } => occupy(delays.read),
+        DiskRequest::Zero { .. } => occupy(delays.zero),
+        DiskRequest::Create { .. } => delays.create,
+        DiskRequest::Write { .. } => delays.write + occupied(),
+        DiskRequest::Flush { .. } => delays.flush,
         _ => return,
     };
     if delay > SPIN_MAX {

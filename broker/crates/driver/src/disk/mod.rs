@@ -1,6 +1,6 @@
 //! File handling: the data directories, and executing the shards' disk requests.
 //!
-//! A request waits in `orders` until `workers` executes it. `directories` and `identity` check the directories at
+//! A request waits in `requests` until `workers` executes it. `directories` and `identity` check the directories at
 //! startup. `inspect` and `recover` work on a stopped broker's files, and `restore` creates those files from a bucket.
 
 pub(crate) mod delays;
@@ -8,10 +8,10 @@ pub(crate) mod directories;
 pub(crate) mod file_watch;
 pub(crate) mod identity;
 pub(crate) mod inspect;
-pub(crate) mod orders;
 pub(crate) mod pacing;
 pub(crate) mod reclaim;
 pub(crate) mod recover;
+pub(crate) mod requests;
 pub(crate) mod restore;
 pub(crate) mod space;
 pub(crate) mod workers;

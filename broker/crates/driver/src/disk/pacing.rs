@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corelog_base::io::disk::{DirectoryId, DiskOrder, FileId, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskRequest, FileId, OpId};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_runtime::{DISK_CALLS_MAX, RING_WRITE_BYTES_MAX};
 
@@ -28,7 +28,7 @@ use super::directories::Directories;
 
 /// The most throttled requests that a shard may have in flight. The other workers stay free for small write groups and
 /// fsyncs.
-const ORDERS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
+const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 /// The bytes in flight allowed by an enforced budget, about half a millisecond of work for an SSD. The last request may
 /// exceed this.
 const BUDGET_BYTES: u64 = 512 << 10;
@@ -116,45 +116,45 @@ impl Pacing {
         Self(queues.collect())
     }
 
-    /// Returns the request if it need not wait. Held requests are returned later by [`Self::next_order`].
+    /// Returns the request if it need not wait. Held requests are returned later by [`Self::next_request`].
     pub fn admit(
         &mut self,
         now: Monotonic,
         paced: &PacedFile,
         op: OpId,
-        order: DiskOrder,
-    ) -> Option<DiskOrder> {
-        let Some(queues) = self.0.get_mut(&paced.directory) else { return Some(order) };
-        match order {
-            DiskOrder::Read { file, len, .. } => {
+        request: DiskRequest,
+    ) -> Option<DiskRequest> {
+        let Some(queues) = self.0.get_mut(&paced.directory) else { return Some(request) };
+        match request {
+            DiskRequest::Read { file, len, .. } => {
                 queues.reads.hold(
                     file,
                     Charge { op, bytes: len.max(READ_BYTES_MIN).into() },
-                    order,
+                    request,
                 );
                 return None;
             }
-            DiskOrder::Write { file, position, len, .. } => {
+            DiskRequest::Write { file, position, len, .. } => {
                 if paced.count_write(position, len) {
                     queues.bulk_writes.announce_write_group(now);
                 }
                 if len as usize > RING_WRITE_BYTES_MAX {
-                    queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, order);
+                    queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, request);
                     return None;
                 }
             }
-            DiskOrder::Flush { .. } => queues.reads.announce_write_group(now),
+            DiskRequest::Flush { .. } => queues.reads.announce_write_group(now),
             _ => {}
         }
-        Some(order)
+        Some(request)
     }
 
     /// Takes the next request that may start now.
-    pub fn next_order(&mut self, now: Monotonic) -> Option<(OpId, DiskOrder)> {
+    pub fn next_request(&mut self, now: Monotonic) -> Option<(OpId, DiskRequest)> {
         let in_flight: usize = self.queues().map(|queue| queue.started.len()).sum();
         let may_start = |queue: &&mut Queue| {
             !queue.held.is_empty()
-                && (queue.started.is_empty() || in_flight < ORDERS_MAX && queue.has_room(now))
+                && (queue.started.is_empty() || in_flight < REQUESTS_MAX && queue.has_room(now))
         };
         self.queues().filter(may_start).min_by_key(|queue| queue.started.len())?.start_next()
     }
@@ -178,16 +178,16 @@ impl Pacing {
 struct Queue {
     budget: Arc<Budget>,
     /// Files are served round-robin, so that a reader of recent records does not wait for all readers of old ones.
-    held: VecDeque<HeldOrders>,
+    held: VecDeque<HeldRequests>,
     started: Vec<Charge>,
     next_announcement: Monotonic,
 }
 
 /// The requests for one file, oldest first. Never empty.
 #[derive(Debug)]
-struct HeldOrders {
+struct HeldRequests {
     file: FileId,
-    orders: VecDeque<(Charge, DiskOrder)>,
+    requests: VecDeque<(Charge, DiskRequest)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -209,10 +209,12 @@ impl Queue {
         }
     }
 
-    fn hold(&mut self, file: FileId, charge: Charge, order: DiskOrder) {
+    fn hold(&mut self, file: FileId, charge: Charge, request: DiskRequest) {
         match self.held.iter_mut().find(|held| held.file == file) {
-            Some(held) => held.orders.push_back((charge, order)),
-            None => self.held.push_back(HeldOrders { file, orders: [(charge, order)].into() }),
+            Some(held) => held.requests.push_back((charge, request)),
+            None => {
+                self.held.push_back(HeldRequests { file, requests: [(charge, request)].into() })
+            }
         }
     }
 
@@ -222,15 +224,15 @@ impl Queue {
             || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
     }
 
-    fn start_next(&mut self) -> Option<(OpId, DiskOrder)> {
+    fn start_next(&mut self) -> Option<(OpId, DiskRequest)> {
         let mut held = self.held.pop_front()?;
-        let (charge, order) = held.orders.pop_front()?;
-        if !held.orders.is_empty() {
+        let (charge, request) = held.requests.pop_front()?;
+        if !held.requests.is_empty() {
             self.held.push_back(held);
         }
         self.budget.bytes_in_flight.fetch_add(charge.bytes, Relaxed);
         self.started.push(charge);
-        Some((charge.op, order))
+        Some((charge.op, request))
     }
 
     fn on_done(&mut self, op: OpId) {
@@ -249,7 +251,7 @@ mod tests {
     const NOW: Monotonic = Monotonic(1);
     const SLOT: Slot = Slot { index: 0, generation: 0 };
     const FILE: FileId = FileId(1);
-    const FLUSH: DiskOrder = DiskOrder::Flush { file: FILE };
+    const FLUSH: DiskRequest = DiskRequest::Flush { file: FILE };
 
     /// Shards of a broker with two devices.
     fn shards<const COUNT: usize>() -> [Pacing; COUNT] {
@@ -261,22 +263,22 @@ mod tests {
         PacedFile::new(DirectoryId(device))
     }
 
-    fn read(file: FileId, len: u32) -> DiskOrder {
-        DiskOrder::Read { file, position: 0, slot: SLOT, len }
+    fn read(file: FileId, len: u32) -> DiskRequest {
+        DiskRequest::Read { file, position: 0, slot: SLOT, len }
     }
 
-    fn write(position: u64, len: u32) -> DiskOrder {
-        DiskOrder::Write { file: FILE, position, slot: SLOT, len }
+    fn write(position: u64, len: u32) -> DiskRequest {
+        DiskRequest::Write { file: FILE, position, slot: SLOT, len }
     }
 
-    fn hold_100(pacing: &mut Pacing, order: &DiskOrder) {
+    fn hold_100(pacing: &mut Pacing, request: &DiskRequest) {
         for op in 0..100 {
-            assert_eq!(pacing.admit(NOW, &file_on(0), OpId(op), order.clone()), None);
+            assert_eq!(pacing.admit(NOW, &file_on(0), OpId(op), request.clone()), None);
         }
     }
 
     fn start_all(pacing: &mut Pacing, now: Monotonic) -> usize {
-        std::iter::from_fn(|| pacing.next_order(now)).count()
+        std::iter::from_fn(|| pacing.next_request(now)).count()
     }
 
     #[test]
@@ -292,7 +294,7 @@ mod tests {
         assert_eq!(start_all(&mut first, NOW), 0);
         first.on_done(OpId(3));
         assert_eq!(start_all(&mut first, NOW), 1);
-        assert_eq!(start_all(&mut first, NOW + WRITE_GROUPS_EXPECTED_FOR), ORDERS_MAX - 3);
+        assert_eq!(start_all(&mut first, NOW + WRITE_GROUPS_EXPECTED_FOR), REQUESTS_MAX - 3);
     }
 
     #[test]
@@ -307,8 +309,8 @@ mod tests {
             start_all(&mut bulk, NOW)
         };
         assert_eq!(started_beside(0, &[1, 2, 3, 4, 5]), 2);
-        assert_eq!(started_beside(1, &[1, 2, 3, 4, 5]), ORDERS_MAX);
-        assert_eq!(started_beside(0, &[0, 1, 0, 1, 0, 1]), ORDERS_MAX, "a manifest");
+        assert_eq!(started_beside(1, &[1, 2, 3, 4, 5]), REQUESTS_MAX);
+        assert_eq!(started_beside(0, &[0, 1, 0, 1, 0, 1]), REQUESTS_MAX, "a manifest");
     }
 
     #[test]
@@ -318,14 +320,14 @@ mod tests {
         pacing.admit(NOW, &file_on(0), OpId(100), FLUSH);
         pacing.admit(NOW, &file_on(0), OpId(101), read(FileId(2), 1 << 20));
         for expected in [0, 101, 1] {
-            let (op, _) = pacing.next_order(NOW).unwrap();
+            let (op, _) = pacing.next_request(NOW).unwrap();
             assert_eq!(op, OpId(expected));
-            assert!(pacing.next_order(NOW).is_none());
+            assert!(pacing.next_request(NOW).is_none());
             pacing.on_done(op);
         }
 
-        assert_eq!(start_all(&mut pacing, NOW + WRITE_GROUPS_EXPECTED_FOR), ORDERS_MAX);
+        assert_eq!(start_all(&mut pacing, NOW + WRITE_GROUPS_EXPECTED_FOR), REQUESTS_MAX);
         pacing.admit(NOW, &file_on(0), OpId(102), write(0, 1 << 20));
-        assert_eq!(pacing.next_order(NOW).unwrap().0, OpId(102));
+        assert_eq!(pacing.next_request(NOW).unwrap().0, OpId(102));
     }
 }

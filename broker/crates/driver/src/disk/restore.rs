@@ -17,7 +17,7 @@ use corelog_object_store::{Location, Worker};
 use corelog_protocol::ids::{ClusterId, Incarnation};
 use corelog_protocol::message::DISKS_MAX;
 use corelog_remote_log::point::{self, ListedPoint};
-use corelog_remote_log::{Bucket, PendingOrder};
+use corelog_remote_log::{Bucket, PendingRequest};
 use corelog_restore::{
     Mode, Output, PointChoice, Progress, Request, RestoreError, Restored, RestoredFile,
     describe_defects,
@@ -128,13 +128,13 @@ fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
 /// Runs a bucket operation to completion.
 pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     let worker = Worker::new(Vec::new(), || {});
-    let copy = |pending: &PendingOrder| (pending.url.clone(), pending.order.clone());
+    let copy = |pending: &PendingRequest| (pending.url.clone(), pending.request.clone());
     let has_failed = |result: &BucketResult| {
         result.as_ref().is_err_and(|error| error.kind == BucketErrorKind::Unavailable)
     };
 
-    bucket.run(work, |orders| {
-        let mut results = worker.execute_all(orders.iter().map(copy));
+    bucket.run(work, |requests| {
+        let mut results = worker.execute_all(requests.iter().map(copy));
         for _ in 0..RETRIES_MAX {
             let failed: Vec<usize> =
                 (0..results.len()).filter(|at| has_failed(&results[*at])).collect();
@@ -143,7 +143,7 @@ pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
             }
 
             std::thread::sleep(RETRY_PAUSE);
-            let repeated = worker.execute_all(failed.iter().map(|at| copy(&orders[*at])));
+            let repeated = worker.execute_all(failed.iter().map(|at| copy(&requests[*at])));
             failed.into_iter().zip(repeated).for_each(|(at, result)| results[at] = result);
         }
         results

@@ -9,7 +9,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId, ListedFile};
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_runtime::{
@@ -18,8 +18,8 @@ use corelog_runtime::{
 };
 
 use super::identity;
-use super::orders::OpenFile;
 use super::pacing::PacedFile;
+use super::requests::OpenFile;
 use crate::config::FlushMethod;
 use crate::executor::core::{Core, Life};
 
@@ -34,36 +34,36 @@ type Outcome = Result<DiskDone, DiskError>;
 
 /// One worker, which executes requests until the shard exits.
 pub async fn work(core: Rc<Core>) {
-    while let Some((op, order)) =
-        std::future::poll_fn(|cx| core.with(|inner| inner.poll_disk_order(cx))).await
+    while let Some((op, request)) =
+        std::future::poll_fn(|cx| core.with(|inner| inner.poll_disk_request(cx))).await
     {
         if super::delays::IS_ENABLED {
-            super::delays::before(&order).await;
+            super::delays::before(&request).await;
         }
-        let done = match carry_out(&core, order.clone()).await {
+        let done = match carry_out(&core, request.clone()).await {
             Ok(done) => done,
             Err(error) => {
-                core.with(|inner| inner.disks.on_failed(&order, error));
+                core.with(|inner| inner.disks.on_failed(&request, error));
                 DiskDone::Failed(error)
             }
         };
         // Dozens of reads may complete at once, and the shard checks the bytes of each.
-        if matches!(order, DiskOrder::Read { .. }) {
+        if matches!(request, DiskRequest::Read { .. }) {
             yield_if_due().await;
         }
         core.with(|inner| inner.on_disk_done(op, done));
     }
 }
 
-async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
-    match order {
+async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
+    match request {
         // The two requests on the append path come first.
-        DiskOrder::Write { file, position, slot, len } => {
+        DiskRequest::Write { file, position, slot, len } => {
             let written = write(core, file, position, slot, len as usize).await;
             core.with(|inner| inner.memory.release(slot));
             written
         }
-        DiskOrder::Flush { file } => {
+        DiskRequest::Flush { file } => {
             let file = file_of(core, file)?;
             if file.needs_flush.get() {
                 file.direct.flush().await.map_err(disk_error)?;
@@ -71,11 +71,11 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             }
             Ok(DiskDone::Done)
         }
-        DiskOrder::Read { file, position, slot, len } => {
+        DiskRequest::Read { file, position, slot, len } => {
             read(core, file, position, slot, len as usize).await
         }
-        DiskOrder::Zero { file, position, len } => zero(core, file, position, len as usize).await,
-        DiskOrder::Open { file, place } => {
+        DiskRequest::Zero { file, position, len } => zero(core, file, position, len as usize).await,
+        DiskRequest::Open { file, place } => {
             let path = core.with(|inner| inner.disks.path(&place));
             let direct = open(core, &path, false).await?;
             let bytes = direct.size().await.map_err(disk_error)?;
@@ -83,7 +83,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Opened { bytes })
         }
-        DiskOrder::Create { file, place, bytes } => {
+        DiskRequest::Create { file, place, bytes } => {
             let path = core.with(|inner| inner.disks.path(&place));
             let direct = open(core, &path, true).await?;
             if let Err(error) = direct.allocate(bytes).await {
@@ -96,7 +96,7 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             core.with(|inner| inner.disks.on_named(file, &place, bytes));
             Ok(DiskDone::Done)
         }
-        DiskOrder::Rename { file, to } => {
+        DiskRequest::Rename { file, to } => {
             let from = file_of(core, file)?.path.clone();
             let path = core.with(|inner| inner.disks.path(&to));
             let target = path.clone();
@@ -107,30 +107,30 @@ async fn carry_out(core: &Core, order: DiskOrder) -> Outcome {
             core.with(|inner| inner.disks.on_named(file, &to, bytes));
             Ok(DiskDone::Done)
         }
-        DiskOrder::Close { file } => close(core, file).await,
-        DiskOrder::Remove { place } => {
+        DiskRequest::Close { file } => close(core, file).await,
+        DiskRequest::Remove { place } => {
             let path = core.with(|inner| inner.disks.path(&place));
             let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
             core.with(|inner| inner.disks.forget_path(&path));
             blocking(move || reclaimer.remove(&path)).await?;
             Ok(DiskDone::Done)
         }
-        DiskOrder::MakeFolder { place } => {
+        DiskRequest::MakeFolder { place } => {
             let root = core.with(|inner| inner.disks.directory(place.directory));
             blocking(move || make_folder(&root, &place.path)).await?;
             Ok(DiskDone::Done)
         }
-        DiskOrder::SyncFolder { place } => {
+        DiskRequest::SyncFolder { place } => {
             let path = core.with(|inner| inner.disks.path(&place));
             let folder = open_folder(core, &path).await?;
             blocking(move || folder.sync_all()).await?;
             Ok(DiskDone::Done)
         }
-        DiskOrder::List { place } => {
+        DiskRequest::List { place } => {
             let path = core.with(|inner| inner.disks.path(&place));
             Ok(DiskDone::Listed { files: blocking(move || list(&path)).await? })
         }
-        DiskOrder::Space { directory } => {
+        DiskRequest::Space { directory } => {
             let path = core.with(|inner| inner.disks.directory(directory));
             let free_bytes = blocking(move || corelog_tuning::free_bytes(&path)).await?;
             Ok(DiskDone::Space { free_bytes })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use corelog_object_store::Worker;
-use corelog_remote_log::PendingOrder;
+use corelog_remote_log::PendingRequest;
 use corelog_tuning::{allowed_cores, pin_thread};
 
 use super::command::{Command, ShardHandle};
@@ -36,9 +36,9 @@ impl BucketHandle {
         Self { worker: Arc::clone(worker), shard: shard.clone() }
     }
 
-    pub fn submit(&self, PendingOrder { op, url, order }: PendingOrder) {
+    pub fn submit(&self, PendingRequest { op, url, request }: PendingRequest) {
         let shard = self.shard.clone();
-        self.worker.submit(url, order, move |result| {
+        self.worker.submit(url, request, move |result| {
             shard.send(Command::BucketDone(op, Box::new(result)))
         });
     }

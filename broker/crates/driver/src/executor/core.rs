@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::task::{Context, Poll};
 
-use corelog_base::io::disk::{DiskDone, DiskOrder, OpId};
+use corelog_base::io::disk::{DiskDone, DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::task::Task;
 use corelog_base::io::time::Now;
@@ -36,7 +36,7 @@ use super::memory::DmaMemory;
 use super::schedule::Schedule;
 use super::step_timer::StepTimer;
 use super::waiting::WaitingTask;
-use crate::disk::orders::Disks;
+use crate::disk::requests::Disks;
 use crate::net::connections::{Closing, Connection, Connections, Reading};
 use crate::net::dial_queue::{Dial, DialQueue};
 use crate::net::further_ports::ListenerNames;
@@ -261,7 +261,7 @@ impl Inner {
                 }
             },
             Effect::Audit(event) => self.audit.record(*event),
-            Effect::Disk { op, order } => self.disks.push(now.monotonic, op, order),
+            Effect::Disk { op, request } => self.disks.push(now.monotonic, op, request),
             Effect::Bucket(pending) => {
                 if let Some(bucket) = &self.bucket {
                     bucket.submit(*pending);
@@ -290,19 +290,19 @@ impl Inner {
     }
 
     /// Returns the next disk request for a worker, or `None` after an abort.
-    pub fn poll_disk_order(&mut self, cx: &Context<'_>) -> Poll<Option<(OpId, DiskOrder)>> {
+    pub fn poll_disk_request(&mut self, cx: &Context<'_>) -> Poll<Option<(OpId, DiskRequest)>> {
         if self.life() == Life::Dead {
             return Poll::Ready(None);
         }
-        self.disks.poll_next(cx).map(|(op, order)| {
-            self.counters.on_disk_order(&order);
-            Some((op, order))
+        self.disks.poll_next(cx).map(|(op, request)| {
+            self.counters.on_disk_request(&request);
+            Some((op, request))
         })
     }
 
     /// Reports a completed disk request to the shard.
     pub fn on_disk_done(&mut self, op: OpId, done: DiskDone) {
-        self.disks.finish_order(self.schedule.now().monotonic, op);
+        self.disks.finish_request(self.schedule.now().monotonic, op);
         self.deliver(Event::Disk { op, done });
     }
 

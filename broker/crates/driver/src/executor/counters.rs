@@ -1,6 +1,6 @@
 //! Counters of a running broker, as returned by [`Broker::counters`](crate::Broker::counters).
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 
 /// One shard's counters by name, in a fixed order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,12 +61,12 @@ pub struct DriverCounters {
 }
 
 impl DriverCounters {
-    pub fn on_disk_order(&mut self, order: &DiskOrder) {
-        *match order {
-            DiskOrder::Write { .. } => &mut self.disk_writes,
-            DiskOrder::Flush { .. } => &mut self.disk_flushes,
-            DiskOrder::Read { .. } => &mut self.disk_reads,
-            DiskOrder::Zero { .. } => &mut self.disk_zeroes,
+    pub fn on_disk_request(&mut self, request: &DiskRequest) {
+        *match request {
+            DiskRequest::Write { .. } => &mut self.disk_writes,
+            DiskRequest::Flush { .. } => &mut self.disk_flushes,
+            DiskRequest::Read { .. } => &mut self.disk_reads,
+            DiskRequest::Zero { .. } => &mut self.disk_zeroes,
             _ => &mut self.disk_others,
         } += 1;
     }

@@ -10,7 +10,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_base::io::connection::{Conn, DialId};
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::disk::{
+    DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest, FileId, OpId,
+};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::{Nanos, Now};
 use corelog_protocol::ids::{BrokerId, ShardId};
@@ -190,23 +192,23 @@ impl TestMachine {
         if ![2, 4, 5, 10, 13, 14, 16, 20].contains(&tour.stage) {
             assert_eq!(done, DiskDone::Done, "before stage {}", tour.stage);
         }
-        let order = match tour.stage {
-            0 => DiskOrder::MakeFolder { place: place("lanes/1") },
-            1 => DiskOrder::Open { file: FILE, place: place("lanes/1/none") },
+        let request = match tour.stage {
+            0 => DiskRequest::MakeFolder { place: place("lanes/1") },
+            1 => DiskRequest::Open { file: FILE, place: place("lanes/1/none") },
             2 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Missing));
-                DiskOrder::Create { file: FILE, place: place(path), bytes: FILE_BYTES }
+                DiskRequest::Create { file: FILE, place: place(path), bytes: FILE_BYTES }
             }
-            3 => DiskOrder::Create { file: FileId(8), place: place(path), bytes: FILE_BYTES },
+            3 => DiskRequest::Create { file: FileId(8), place: place(path), bytes: FILE_BYTES },
             4 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Exists));
                 let bytes = 1 << 60;
-                DiskOrder::Create { file: FileId(9), place: place("lanes/1/huge"), bytes }
+                DiskRequest::Create { file: FileId(9), place: place("lanes/1/huge"), bytes }
             }
             5 => {
                 // ext4 returns EFBIG beyond 16 TiB; a full disk returns ENOSPC.
                 let DiskDone::Failed(_) = done else { panic!("{done:?}") };
-                DiskOrder::Zero { file: FILE, position: 0, len: FILE_BYTES as u32 }
+                DiskRequest::Zero { file: FILE, position: 0, len: FILE_BYTES as u32 }
             }
             6 => {
                 let slot = memory.allocate(WRITE_BYTES);
@@ -216,15 +218,15 @@ impl TestMachine {
                 // The write owns one reference, and the tour the other.
                 memory.retain(slot);
                 tour.slot = Some(slot);
-                DiskOrder::Write { file: FILE, position: 4096, slot, len: whole }
+                DiskRequest::Write { file: FILE, position: 4096, slot, len: whole }
             }
             7 => {
                 memory.bytes_mut(tour.slot.expect("written")).fill(0xee);
-                DiskOrder::Flush { file: FILE }
+                DiskRequest::Flush { file: FILE }
             }
             8 => {
                 let slot = tour.slot.expect("written");
-                DiskOrder::Read { file: FILE, position: 4096, slot, len: whole }
+                DiskRequest::Read { file: FILE, position: 4096, slot, len: whole }
             }
             9 => {
                 let slot = tour.slot.expect("read");
@@ -232,34 +234,34 @@ impl TestMachine {
                     assert_eq!(word, (index as u64).to_le_bytes());
                 }
                 // Reading past the end returns fewer bytes than requested.
-                DiskOrder::Read { file: FILE, position: FILE_BYTES - 4096, slot, len: 8192 }
+                DiskRequest::Read { file: FILE, position: FILE_BYTES - 4096, slot, len: 8192 }
             }
             10 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Io));
                 memory.release(tour.slot.take().expect("read"));
-                DiskOrder::Rename { file: FILE, to: place("lanes/1/b.seg") }
+                DiskRequest::Rename { file: FILE, to: place("lanes/1/b.seg") }
             }
-            11 => DiskOrder::SyncFolder { place: place("lanes/1") },
-            12 => DiskOrder::List { place: place("lanes/1") },
+            11 => DiskRequest::SyncFolder { place: place("lanes/1") },
+            12 => DiskRequest::List { place: place("lanes/1") },
             13 => {
                 let DiskDone::Listed { files } = done else { panic!("{done:?}") };
                 let names: Vec<_> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
                 assert_eq!(names, [("b.seg", FILE_BYTES)]);
-                DiskOrder::List { place: place("no/such/folder") }
+                DiskRequest::List { place: place("no/such/folder") }
             }
             14 => {
                 assert_eq!(done, DiskDone::Listed { files: Vec::new() });
-                DiskOrder::Close { file: FILE }
+                DiskRequest::Close { file: FILE }
             }
-            15 => DiskOrder::Open { file: FILE, place: place("lanes/1/b.seg") },
+            15 => DiskRequest::Open { file: FILE, place: place("lanes/1/b.seg") },
             16 => {
                 assert_eq!(done, DiskDone::Opened { bytes: FILE_BYTES });
-                DiskOrder::Close { file: FILE }
+                DiskRequest::Close { file: FILE }
             }
-            17 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
+            17 => DiskRequest::Remove { place: place("lanes/1/b.seg") },
             // Removing a missing file is not an error.
-            18 => DiskOrder::Remove { place: place("lanes/1/b.seg") },
-            19 => DiskOrder::Space { directory: DirectoryId(0) },
+            18 => DiskRequest::Remove { place: place("lanes/1/b.seg") },
+            19 => DiskRequest::Space { directory: DirectoryId(0) },
             20 => {
                 let DiskDone::Space { free_bytes } = done else { panic!("{done:?}") };
                 assert!(free_bytes > 0);
@@ -271,7 +273,7 @@ impl TestMachine {
             _ => unreachable!("the tour is over"),
         };
         tour.stage += 1;
-        effects.push(Effect::Disk { op: OpId(tour.stage), order });
+        effects.push(Effect::Disk { op: OpId(tour.stage), request });
     }
 }
 

@@ -27,7 +27,7 @@ mod swap;
 mod thinning;
 
 use assess::Assessment;
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
@@ -223,10 +223,10 @@ impl Cleaner {
             || cx.segments.sealed().len() > usize::from(cx.common.config.bucket.is_none());
         if cx.common.config.has_topics()
             && (has_more || self.is_space_low)
-            && !cx.common.has_order(Purpose::Space)
+            && !cx.common.has_request(Purpose::Space)
         {
             let directory = cx.common.config.directory;
-            cx.common.order(cx.io, Purpose::Space, DiskOrder::Space { directory });
+            cx.common.request(cx.io, Purpose::Space, DiskRequest::Space { directory });
         }
     }
 
@@ -329,7 +329,7 @@ impl Cleaner {
             old_bytes += old.written_bytes();
             if old.sequence == new.sequence {
                 // The rename has already replaced this file.
-                cx.common.order(cx.io, Purpose::Close, DiskOrder::Close { file: old.file });
+                cx.common.request(cx.io, Purpose::Close, DiskRequest::Close { file: old.file });
             } else {
                 self.remove(cx, &old);
             }
@@ -378,7 +378,7 @@ impl Cleaner {
         match step {
             Purpose::CloseSpare(sequence) => {
                 let place = name::preparation(directory, lane, sequence);
-                common.order(io, Purpose::RemoveSpare, DiskOrder::Remove { place });
+                common.request(io, Purpose::RemoveSpare, DiskRequest::Remove { place });
             }
             // Only an erasure depends on the result, because a power failure must not bring the file back after the
             // erasure has finished.
@@ -386,7 +386,7 @@ impl Cleaner {
             _ if has_failed => common.fail(LogFailure::Write),
             Purpose::RemoveSpare => {
                 let place = name::folder(directory, lane);
-                common.order(io, Purpose::SyncSpareRemoval, DiskOrder::SyncFolder { place });
+                common.request(io, Purpose::SyncSpareRemoval, DiskRequest::SyncFolder { place });
             }
             _ => {}
         }

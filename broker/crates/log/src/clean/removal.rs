@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::time::Monotonic;
 
 use crate::format::name;
@@ -69,26 +69,28 @@ impl Removals {
             // An invalid segment may be removed only once the name of the file that invalidates it is durable, so fsync
             // the directory first.
             let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
-            self.order(common, io, step);
+            self.request(common, io, step);
         }
     }
 
-    fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step) {
+    fn request(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step) {
         let directory = common.config.directory;
         let lane = common.config.lane;
         let Spare { sequence, file, .. } = self.queue[0].spare;
-        let order = match step {
-            Step::Closing => DiskOrder::Close { file },
+        let request = match step {
+            Step::Closing => DiskRequest::Close { file },
             Step::Renaming => {
-                DiskOrder::Rename { file, to: name::preparation(directory, lane, sequence) }
+                DiskRequest::Rename { file, to: name::preparation(directory, lane, sequence) }
             }
-            Step::Removing => DiskOrder::Remove { place: name::segment(directory, lane, sequence) },
+            Step::Removing => {
+                DiskRequest::Remove { place: name::segment(directory, lane, sequence) }
+            }
             Step::SyncingBefore | Step::Syncing => {
-                DiskOrder::SyncFolder { place: name::folder(directory, lane) }
+                DiskRequest::SyncFolder { place: name::folder(directory, lane) }
             }
         };
         self.step = Some(step);
-        common.order(io, Purpose::Removal, order);
+        common.request(io, Purpose::Removal, request);
     }
 
     /// Called when the disk request completes. Returns a file that may be reused.
@@ -116,7 +118,7 @@ impl Removals {
                     .map(|removal| removal.spare);
             }
         };
-        self.order(common, io, step);
+        self.request(common, io, step);
         None
     }
 

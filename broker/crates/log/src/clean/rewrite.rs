@@ -12,7 +12,7 @@
 use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::FRAME_BYTES_HARD;
@@ -224,14 +224,14 @@ impl Rewrite {
         while self.can_continue()
             && self.pace.admit(cx.io.now.monotonic, cx.tail.next_lsn, priority)
         {
-            if let Some(order) = self.next_order(cx) {
+            if let Some(request) = self.next_request(cx) {
                 self.wait = Wait::Disk;
-                cx.common.order(cx.io, Purpose::Rewrite, order);
+                cx.common.request(cx.io, Purpose::Rewrite, request);
             }
         }
     }
 
-    fn next_order(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
+    fn next_request(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskRequest> {
         let directory = cx.common.config.directory;
         let lane = cx.common.config.lane;
         let file = self.run.file;
@@ -246,22 +246,24 @@ impl Rewrite {
                 footer_read
             }
             Stage::Create => {
-                Some(DiskOrder::Create { file, place: temporary(), bytes: self.run.file_bytes })
+                Some(DiskRequest::Create { file, place: temporary(), bytes: self.run.file_bytes })
             }
             Stage::Copy => self.copy(cx),
             Stage::Rename => {
-                Some(DiskOrder::Rename { file, to: name::segment(directory, lane, sequence) })
+                Some(DiskRequest::Rename { file, to: name::segment(directory, lane, sequence) })
             }
-            Stage::SyncName => Some(DiskOrder::SyncFolder { place: name::folder(directory, lane) }),
-            Stage::DiscardClose => Some(DiskOrder::Close { file }),
-            Stage::DiscardRemove => Some(DiskOrder::Remove { place: temporary() }),
+            Stage::SyncName => {
+                Some(DiskRequest::SyncFolder { place: name::folder(directory, lane) })
+            }
+            Stage::DiscardClose => Some(DiskRequest::Close { file }),
+            Stage::DiscardRemove => Some(DiskRequest::Remove { place: temporary() }),
             Stage::Done | Stage::Discarded => None,
         }
     }
 
     /// Gives the source the live map of the segment that it reads next. If the footer must be read first, returns that
     /// request.
-    fn map_segment(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
+    fn map_segment(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskRequest> {
         let sealed = cx.segments.sealed_with(self.source.next()?)?;
         let trailer = sealed.trailer()?;
         if let Some(slot) = self.footer_slot.take() {
@@ -281,7 +283,7 @@ impl Rewrite {
         let len = blocks(trailer.index_bytes()) as u32;
         let slot = *self.footer_slot.insert(cx.io.memory.allocate(len as usize));
         cx.common.counters.reads_cold_bytes += u64::from(len);
-        Some(DiskOrder::Read { file: sealed.file, position: trailer.image_position, slot, len })
+        Some(DiskRequest::Read { file: sealed.file, position: trailer.image_position, slot, len })
     }
 
     /// One step of the first pass, which lays out the new file exactly as the second pass will but discards the blocks.
@@ -305,7 +307,7 @@ impl Rewrite {
     }
 
     /// One step of the second pass: an fsync, a write or a read, in this order of preference.
-    fn copy(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskOrder> {
+    fn copy(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskRequest> {
         let Run { file, file_bytes, .. } = self.run;
 
         // The final fsync makes the whole file durable before it is renamed.
@@ -313,14 +315,14 @@ impl Rewrite {
         let is_flush_due = self.unflushed_bytes > if is_written { 0 } else { UNFLUSHED_BYTES_MAX };
         if is_flush_due {
             self.unflushed_bytes = 0;
-            return Some(DiskOrder::Flush { file });
+            return Some(DiskRequest::Flush { file });
         }
 
         let fits = |blocks: &mut Blocks| blocks.position + u64::from(blocks.len) <= file_bytes;
         if let Some(Blocks { position, slot, len }) = self.output.ready.pop_front_if(fits) {
             self.unflushed_bytes += len;
             cx.common.counters.bytes_rewritten += u64::from(len);
-            return Some(DiskOrder::Write { file, position, slot, len });
+            return Some(DiskRequest::Write { file, position, slot, len });
         }
 
         match self.source.next() {

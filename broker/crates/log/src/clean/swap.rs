@@ -52,7 +52,7 @@ impl<'i> CleanContext<'_, 'i> {
             || self.retention.is_reading(sealed.sequence)
             || self.damage.is_rewriting(sealed.sequence)
             || self.segments.is_writing_footer(sealed.sequence)
-            || self.common.has_order(Purpose::CopyRead(sealed.sequence))
+            || self.common.has_request(Purpose::CopyRead(sealed.sequence))
     }
 
     /// Takes a segment out of the log.

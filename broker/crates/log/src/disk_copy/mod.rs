@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskOrder, DiskPath, FileId};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskPath, DiskRequest, FileId};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::Epoch;
 pub use source::Original;
@@ -72,9 +72,9 @@ pub struct DiskCopy {
     to: DirectoryId,
     stage: Stage,
     /// Planned disk requests that run back to back, in reverse order.
-    script: Vec<DiskOrder>,
+    script: Vec<DiskRequest>,
     /// The disk request in flight.
-    order: Option<DiskOrder>,
+    request: Option<DiskRequest>,
     /// The open file in the target directory, with its segment's sequence number. The manifest file has none.
     open: Option<(FileId, Option<u64>)>,
     targets: BTreeMap<u64, Target>,
@@ -98,7 +98,7 @@ impl DiskCopy {
             to,
             stage: Stage::Running,
             script: Vec::new(),
-            order: None,
+            request: None,
             open: None,
             targets: BTreeMap::new(),
             manifest: Manifest::of_vanished_log(),
@@ -111,13 +111,16 @@ impl DiskCopy {
         // The lost entries may be from any epoch up to this one.
         copy.manifest.promised = epoch;
         copy.manifest.accepted = epoch;
-        let create =
-            DiskOrder::Create { file, place: name::manifest(to, lane), bytes: BLOCK_BYTES as u64 };
+        let create = DiskRequest::Create {
+            file,
+            place: name::manifest(to, lane),
+            bytes: BLOCK_BYTES as u64,
+        };
         copy.plan([
-            DiskOrder::MakeFolder { place: name::manifests(to) },
+            DiskRequest::MakeFolder { place: name::manifests(to) },
             create,
-            DiskOrder::SyncFolder { place: name::manifests(to) },
-            DiskOrder::MakeFolder { place: name::folder(to, lane) },
+            DiskRequest::SyncFolder { place: name::manifests(to) },
+            DiskRequest::MakeFolder { place: name::folder(to, lane) },
         ]);
         copy
     }
@@ -173,20 +176,20 @@ impl DiskCopy {
         } else if self.stage == Stage::Running && original.lifecycle.is_closing() {
             self.cancel();
         }
-        if self.order.is_some() {
+        if self.request.is_some() {
             return;
         }
 
         if self.script.is_empty() {
             self.plan_next(common, io, original);
         }
-        let order = match self.stage {
+        let request = match self.stage {
             // The rest of the script is obsolete. Only the open file matters.
-            Stage::Ending(_) => self.open.map(|(file, _)| DiskOrder::Close { file }),
+            Stage::Ending(_) => self.open.map(|(file, _)| DiskRequest::Close { file }),
             _ => self.script.pop(),
         };
-        if let Some(order) = order {
-            self.give(common, io, order);
+        if let Some(request) = request {
+            self.give(common, io, request);
         }
     }
 
@@ -208,8 +211,8 @@ impl DiskCopy {
                 let lane = common.config.lane;
                 let file = io.ops.next_file(common.config.owner);
                 self.plan([
-                    DiskOrder::SyncFolder { place: name::folder(self.to, lane) },
-                    DiskOrder::Open { file, place: name::manifest(self.to, lane) },
+                    DiskRequest::SyncFolder { place: name::folder(self.to, lane) },
+                    DiskRequest::Open { file, place: name::manifest(self.to, lane) },
                 ]);
             }
             // The last planned write was a manifest, and it is durable now. A copy without entries
@@ -219,8 +222,8 @@ impl DiskCopy {
         }
     }
 
-    fn plan<const N: usize>(&mut self, orders: [DiskOrder; N]) {
-        self.script.extend(orders.into_iter().rev());
+    fn plan<const N: usize>(&mut self, requests: [DiskRequest; N]) {
+        self.script.extend(requests.into_iter().rev());
     }
 
     fn place(&self, common: &Common, sequence: u64) -> DiskPath {
@@ -235,22 +238,22 @@ impl DiskCopy {
 
     /// Whether no disk request is in flight and none will follow.
     pub fn is_over(&self) -> bool {
-        matches!(self.stage, Stage::Ending(_)) && self.order.is_none() && self.open.is_none()
+        matches!(self.stage, Stage::Ending(_)) && self.request.is_none() && self.open.is_none()
     }
 
-    fn give(&mut self, common: &mut Common, io: &mut Io<'_>, order: DiskOrder) {
-        let purpose = match (&order, self.open) {
-            (DiskOrder::Read { .. }, Some((_, Some(sequence)))) => Purpose::CopyRead(sequence),
+    fn give(&mut self, common: &mut Common, io: &mut Io<'_>, request: DiskRequest) {
+        let purpose = match (&request, self.open) {
+            (DiskRequest::Read { .. }, Some((_, Some(sequence)))) => Purpose::CopyRead(sequence),
             _ => Purpose::Copy,
         };
-        self.order = Some(order.clone());
-        common.order(io, purpose, order);
+        self.request = Some(request.clone());
+        common.request(io, purpose, request);
     }
 
     /// Called when the in-flight disk request completes. A read is immediately followed by its write, which takes over
     /// the buffer slot.
     pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
-        let Some(order) = self.order.take() else { return };
+        let Some(request) = self.request.take() else { return };
 
         let has_room = |free_bytes: u64| {
             free_bytes >= common.config.reserve_bytes.saturating_add(self.needed_bytes)
@@ -266,22 +269,22 @@ impl DiskCopy {
             tracing::error!(
                 lane,
                 to,
-                ?order,
+                ?request,
                 ?done,
                 "the move to another disk has failed: check both disks, and the free space of the target"
             );
             self.end(CopyState::Failed);
         }
 
-        match (order, self.open) {
-            (DiskOrder::Close { .. }, _) => self.open = None,
-            (DiskOrder::Read { position, slot, len, .. }, Some((file, _)))
+        match (request, self.open) {
+            (DiskRequest::Close { .. }, _) => self.open = None,
+            (DiskRequest::Read { position, slot, len, .. }, Some((file, _)))
                 if !matches!(self.stage, Stage::Ending(_)) =>
             {
-                self.give(common, io, DiskOrder::Write { file, position, slot, len });
+                self.give(common, io, DiskRequest::Write { file, position, slot, len });
             }
-            (DiskOrder::Read { slot, .. }, _) => io.memory.release(slot),
-            (DiskOrder::Create { file, place, .. } | DiskOrder::Open { file, place }, _)
+            (DiskRequest::Read { slot, .. }, _) => io.memory.release(slot),
+            (DiskRequest::Create { file, place, .. } | DiskRequest::Open { file, place }, _)
                 if !has_failed =>
             {
                 let file_name = place.path.rsplit('/').next().unwrap_or_default();
@@ -300,11 +303,11 @@ impl DiskCopy {
         let slot = io.memory.allocate(BLOCK_BYTES);
         let block = &mut io.memory.bytes_mut(slot)[..BLOCK_BYTES];
         self.manifest.encode(common.config.lane, common.config.incarnation, block);
-        self.plan([DiskOrder::Flush { file }, DiskOrder::Close { file }]);
+        self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }]);
         self.give(
             common,
             io,
-            DiskOrder::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 },
+            DiskRequest::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 },
         );
     }
 
@@ -341,12 +344,12 @@ impl DiskCopy {
             // The active segment stays open for its next write groups.
             (Some(_), None, None) if self.stage != Stage::Finishing => return false,
             (Some((file, _)), ..) => {
-                self.plan([DiskOrder::Flush { file }, DiskOrder::Close { file }])
+                self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }])
             }
             // The cleaner has dropped or rewritten the segment.
             (None, Some(sequence), _) => {
                 self.targets.remove(&sequence);
-                self.plan([DiskOrder::Remove { place: self.place(common, sequence) }]);
+                self.plan([DiskRequest::Remove { place: self.place(common, sequence) }]);
             }
             (None, None, Some(&Source { sequence, nonce, file_bytes: bytes, .. })) => {
                 let file = io.ops.next_file(common.config.owner);
@@ -355,11 +358,11 @@ impl DiskCopy {
                     missing.insert(Target { nonce, end: 0 });
                     self.needed_bytes = bytes;
                     self.plan([
-                        DiskOrder::Space { directory: self.to },
-                        DiskOrder::Create { file, place, bytes },
+                        DiskRequest::Space { directory: self.to },
+                        DiskRequest::Create { file, place, bytes },
                     ]);
                 } else {
-                    self.plan([DiskOrder::Open { file, place }]);
+                    self.plan([DiskRequest::Open { file, place }]);
                 }
             }
             (None, None, None) => return false,
@@ -375,6 +378,6 @@ impl DiskCopy {
         self.allowance -= len as i64;
         self.copied_bytes += len;
         let slot = io.memory.allocate(len as usize);
-        self.plan([DiskOrder::Read { file: source.file, position, slot, len: len as u32 }]);
+        self.plan([DiskRequest::Read { file: source.file, position, slot, len: len as u32 }]);
     }
 }

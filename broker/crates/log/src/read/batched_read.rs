@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::memory::Piece;
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
@@ -27,7 +27,7 @@ use crate::store::segment::SealedSegment;
 
 /// Limit on the disk requests that a log's batched reads share, although each read may always have one. The driver runs
 /// 64 at a time, and write groups must not wait.
-const ORDERS_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 /// Bytes that a batched read may always have in flight, however little it requests.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
 
@@ -45,9 +45,9 @@ pub struct BatchedRead {
     stage: Stage,
     /// The blocks that this stage has yet to request, and the requests it has issued. Both are in file order.
     unordered: VecDeque<Range<u64>>,
-    orders: VecDeque<Order>,
-    /// Number of the first request in `orders`.
-    first_order: usize,
+    requests: VecDeque<Request>,
+    /// Number of the first request in `requests`.
+    first_request: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ pub struct BatchedReadResult {
     pub found: Vec<Batches>,
     pub output: Output,
     pub stop: Stop,
-    pub order_count: usize,
+    pub request_count: usize,
 }
 
 #[derive(Debug)]
@@ -92,15 +92,15 @@ struct PageRead {
 }
 
 #[derive(Debug)]
-struct Order {
+struct Request {
     part: FilePart,
-    state: OrderState,
+    state: RequestState,
     /// False once the data is no longer needed and the batched read only waits to get the slot back.
     is_needed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum OrderState {
+enum RequestState {
     InFlight,
     Done,
     Failed,
@@ -125,8 +125,8 @@ impl BatchedRead {
             stage: Stage::Loading { pages: vec![None; wants.len()], reads: VecDeque::new() },
             wants,
             unordered: VecDeque::new(),
-            orders: VecDeque::new(),
-            first_order: 0,
+            requests: VecDeque::new(),
+            first_request: 0,
         }
     }
 
@@ -160,8 +160,8 @@ impl BatchedRead {
 
     fn stop_reading(&mut self) {
         self.unordered.clear();
-        for order in &mut self.orders {
-            order.is_needed = false;
+        for request in &mut self.requests {
+            request.is_needed = false;
         }
     }
 
@@ -241,15 +241,15 @@ impl BatchedRead {
 
     /// Processes the completed disk requests, up to the first one still in flight.
     fn take_completed(&mut self, cx: &mut ReadContext<'_, '_>, cache: &mut PageCache) {
-        while let Some(order) =
-            self.orders.pop_front_if(|order| order.state != OrderState::InFlight)
+        while let Some(request) =
+            self.requests.pop_front_if(|request| request.state != RequestState::InFlight)
         {
-            self.first_order += 1;
-            let is_usable = order.is_needed && order.state == OrderState::Done;
+            self.first_request += 1;
+            let is_usable = request.is_needed && request.state == RequestState::Done;
             match &mut self.stage {
                 Stage::Loading { reads, .. } => {
                     if let Some(read) = reads.pop_front().filter(|_| is_usable)
-                        && cache.insert(cx, self.segment.sequence, read.numbers, order.part.slot)
+                        && cache.insert(cx, self.segment.sequence, read.numbers, request.part.slot)
                     {
                         self.take_pages(cx, cache, read.wants);
                     }
@@ -257,25 +257,26 @@ impl BatchedRead {
                 Stage::Sieving(filter, _) => {
                     // After a failed read, or once the batch filter is full or finished, no later block is useful. The
                     // batches found so far are kept.
-                    if !is_usable || filter.feed(cx.io.memory, order.part) != Halt::NeedsNextPart {
+                    if !is_usable || filter.feed(cx.io.memory, request.part) != Halt::NeedsNextPart
+                    {
                         self.stop_reading();
                     }
                 }
                 Stage::Extent { positions, found } if is_usable => {
-                    let start = u64::from(positions.start) - order.part.position;
-                    cx.io.memory.retain(order.part.slot);
-                    *found = Some(Piece::new(order.part.slot, start as usize, positions.len()));
+                    let start = u64::from(positions.start) - request.part.position;
+                    cx.io.memory.retain(request.part.slot);
+                    *found = Some(Piece::new(request.part.slot, start as usize, positions.len()));
                 }
                 Stage::Extent { .. } => {}
             }
-            cx.io.memory.release(order.part.slot);
+            cx.io.memory.release(request.part.slot);
         }
     }
 
-    fn give_orders(&mut self, cx: &mut ReadContext<'_, '_>, orders_max: usize) {
-        let mut ordered_bytes: u64 = self.orders.iter().map(|order| order.part.bytes).sum();
-        while self.orders.len() < orders_max
-            && ordered_bytes < self.window_bytes()
+    fn submit_requests(&mut self, cx: &mut ReadContext<'_, '_>, requests_max: usize) {
+        let mut submitted_bytes: u64 = self.requests.iter().map(|request| request.part.bytes).sum();
+        while self.requests.len() < requests_max
+            && submitted_bytes < self.window_bytes()
             && let Some(blocks) = self.unordered.pop_front()
         {
             let position = blocks.start;
@@ -289,16 +290,20 @@ impl BatchedRead {
 
             let bytes = end - position;
             let slot = cx.io.memory.allocate(bytes as usize);
-            let purpose = Purpose::BatchedRead(self.id, self.first_order + self.orders.len());
-            let order =
-                DiskOrder::Read { file: self.segment.file, position, slot, len: bytes as u32 };
-            cx.common.order(cx.io, purpose, order);
+            let purpose = Purpose::BatchedRead(self.id, self.first_request + self.requests.len());
+            let request =
+                DiskRequest::Read { file: self.segment.file, position, slot, len: bytes as u32 };
+            cx.common.request(cx.io, purpose, request);
             cx.common.counters.reads_cold_bytes += bytes;
             self.requester.charge(bytes);
 
             let part = FilePart { slot, position, bytes };
-            self.orders.push_back(Order { part, state: OrderState::InFlight, is_needed: true });
-            ordered_bytes += bytes;
+            self.requests.push_back(Request {
+                part,
+                state: RequestState::InFlight,
+                is_needed: true,
+            });
+            submitted_bytes += bytes;
         }
     }
 }
@@ -340,8 +345,8 @@ impl Reads {
             page_bytes: 0,
             stage: Stage::Extent { positions, found: None },
             unordered: VecDeque::from([in_blocks]),
-            orders: VecDeque::new(),
-            first_order: 0,
+            requests: VecDeque::new(),
+            first_request: 0,
         };
         self.advance_batched_read(cx, batched_read);
     }
@@ -359,9 +364,9 @@ impl Reads {
             return;
         };
         let mut batched_read = self.batched_reads.swap_remove(at);
-        batched_read.orders[number - batched_read.first_order].state = match done {
-            DiskDone::Failed(_) => OrderState::Failed,
-            _ => OrderState::Done,
+        batched_read.requests[number - batched_read.first_request].state = match done {
+            DiskDone::Failed(_) => RequestState::Failed,
+            _ => RequestState::Done,
         };
 
         batched_read.take_completed(cx, &mut self.pages);
@@ -383,13 +388,13 @@ impl Reads {
         }
         // Nothing is left to read in this stage. If it has loaded index pages, the plan now lists
         // the blocks with the batches. In the other stages `plan` does nothing.
-        if batched_read.orders.is_empty() && batched_read.unordered.is_empty() {
+        if batched_read.requests.is_empty() && batched_read.unordered.is_empty() {
             batched_read.plan(cx);
         }
         if is_wanted && batched_read.receiver != Receiver::Canceled {
-            batched_read.give_orders(cx, ORDERS_MAX.div_ceil(self.batched_reads.len() + 1));
+            batched_read.submit_requests(cx, REQUESTS_MAX.div_ceil(self.batched_reads.len() + 1));
         }
-        if !batched_read.orders.is_empty() {
+        if !batched_read.requests.is_empty() {
             return self.batched_reads.push(batched_read);
         }
 
@@ -425,7 +430,7 @@ impl Reads {
                     found,
                     output,
                     stop,
-                    order_count: batched_read.first_order,
+                    request_count: batched_read.first_request,
                 };
                 return self.on_batched_read(cx, load, read_result);
             }

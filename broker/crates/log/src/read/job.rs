@@ -5,7 +5,7 @@
 //!
 //! A `Job` is one scan, and `at` is its index in `Reads::jobs`.
 
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::Lsn;
 
@@ -103,7 +103,7 @@ impl Reads {
                 let job = &mut self.jobs[at];
                 job.needs_index = false;
                 job.cursor.start_at(bookmark);
-                return self.order_next_part(cx, at);
+                return self.submit_next_part(cx, at);
             }
         }
 
@@ -118,7 +118,7 @@ impl Reads {
                     (Some(index), _) => entry_in_index(index, &job.target),
                     (None, Some(number)) => {
                         let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
-                            return self.order_page(cx, at, sealed, number);
+                            return self.submit_page(cx, at, sealed, number);
                         };
                         index_entry_in_page(
                             IndexEntries::of_page(cx.io.memory.piece(page)),
@@ -144,7 +144,7 @@ impl Reads {
         while *next_page < sealed.lane_page() {
             let number = *next_page;
             let Some(page) = self.pages.get(cx.io.now.monotonic, sealed, number) else {
-                return self.order_page(cx, at, sealed, number);
+                return self.submit_page(cx, at, sealed, number);
             };
             let index_entry =
                 index_entry_in_page(IndexEntries::of_page(cx.io.memory.piece(page)), &job.target);
@@ -159,7 +159,7 @@ impl Reads {
         self.start_at(cx, at, best);
     }
 
-    fn order_page(
+    fn submit_page(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         at: usize,
@@ -169,7 +169,7 @@ impl Reads {
         let Some(blocks) = blocks_of(sealed, number..number + 1) else {
             unreachable!("an index without a footer stays in memory");
         };
-        self.order_part(cx, at, blocks.start, blocks.end - blocks.start);
+        self.submit_part(cx, at, blocks.start, blocks.end - blocks.start);
     }
 
     /// Starts at an index entry if there is one, and otherwise at the segment's first write group.
@@ -193,19 +193,19 @@ impl Reads {
             ),
             None => job.cursor.start_at_first_write_group(first_lsn),
         }
-        self.order_next_part(cx, at);
+        self.submit_next_part(cx, at);
     }
 
-    fn order_next_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
+    fn submit_next_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let Job { cursor, piece_bytes, .. } = &mut self.jobs[at];
         let wanted = std::mem::replace(piece_bytes, PIECE_BYTES);
         let (position, least) = cursor.next_read();
         let end = blocks(cursor.end_position());
         let bytes = least.clamp(wanted, READ_BYTES_MAX).min(end - position);
-        self.order_part(cx, at, position, bytes);
+        self.submit_part(cx, at, position, bytes);
     }
 
-    fn order_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, position: u64, bytes: u64) {
+    fn submit_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, position: u64, bytes: u64) {
         let job = &mut self.jobs[at];
         if job.slot_bytes < bytes {
             cx.io.memory.release(job.part.slot);
@@ -220,8 +220,8 @@ impl Reads {
             cx.common.counters.reads_cold_bytes += bytes;
         }
         job.requester.charge(bytes);
-        let order = DiskOrder::Read { file, position, slot, len: bytes as u32 };
-        cx.common.order(cx.io, Purpose::Read(job.id), order);
+        let request = DiskRequest::Read { file, position, slot, len: bytes as u32 };
+        cx.common.request(cx.io, Purpose::Read(job.id), request);
     }
 
     /// Called when one of a read's disk requests completes.
@@ -240,7 +240,7 @@ impl Reads {
         if matches!(done, DiskDone::Failed(_)) {
             if !std::mem::replace(&mut job.is_retried, true) {
                 let FilePart { position, bytes, .. } = job.part;
-                self.order_part(cx, at, position, bytes);
+                self.submit_part(cx, at, position, bytes);
                 return None;
             }
             return self.on_unreadable_part(cx, at);
@@ -257,7 +257,7 @@ impl Reads {
             Target::Partition(selection) => {
                 let pieces = &mut job.pieces;
                 match job.cursor.feed(selection, cx.io.memory, job.part, pieces) {
-                    Progress::More => self.order_next_part(cx, at),
+                    Progress::More => self.submit_next_part(cx, at),
                     Progress::Ready => {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
                         self.finish_partition(cx, at, Read::Ready { bytes });
@@ -269,7 +269,7 @@ impl Reads {
             Target::Lane(selection) => {
                 match job.cursor.feed(selection, cx.io.memory, job.part, &mut job.pieces) {
                     Progress::More => {
-                        self.order_next_part(cx, at);
+                        self.submit_next_part(cx, at);
                         None
                     }
                     Progress::Ready => {

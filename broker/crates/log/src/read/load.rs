@@ -20,7 +20,7 @@ use crate::store::segments::Segments;
 /// tenth.
 const LARGE_INDEX_ENTRY_BYTES: u64 = 40 << 10;
 /// Number of disk requests after which a load wakes its readers, even if it has not loaded much.
-const ORDERS_PER_WAKE: usize = 32;
+const REQUESTS_PER_WAKE: usize = 32;
 
 #[derive(Debug)]
 pub struct Load {
@@ -35,7 +35,7 @@ pub struct Load {
     barrier: Option<Barrier>,
     running: Option<Running>,
     /// Disk requests since the readers were last woken.
-    order_count: usize,
+    request_count: usize,
 }
 
 /// How far a partition is loaded.
@@ -127,7 +127,7 @@ impl Load {
             first_sequence,
             barrier: None,
             running: None,
-            order_count: 0,
+            request_count: 0,
         }
     }
 
@@ -261,7 +261,7 @@ impl Load {
     ) -> bool {
         let Running { sequence, bytes_max, is_outdated } =
             self.running.take().expect("a load has one gather at a time");
-        let BatchedReadResult { found, output, stop, order_count } = read_result;
+        let BatchedReadResult { found, output, stop, request_count } = read_result;
         let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
         read_ahead.put(cx.io.now.monotonic, sequence, found, output);
 
@@ -287,10 +287,10 @@ impl Load {
             has_more && !(is_segment_done && progress.sequence == sequence)
         });
 
-        self.order_count += order_count;
-        let wakes = stop == Stop::Full || self.order_count >= ORDERS_PER_WAKE;
+        self.request_count += request_count;
+        let wakes = stop == Stop::Full || self.request_count >= REQUESTS_PER_WAKE;
         if wakes {
-            self.order_count = 0;
+            self.request_count = 0;
         }
         wakes
     }

@@ -30,7 +30,7 @@ impl Recovery {
         let segment = self.segments.remove(at);
         self.lost_file.get_or_insert(LostFile { sequence: segment.sequence, kind });
         self.unusable.push(segment);
-        self.order_step(cx, Step::Open(at));
+        self.request_step(cx, Step::Open(at));
     }
 
     /// Looks for listed segments without a file. Called while truncated and replaced segments are still in the list.

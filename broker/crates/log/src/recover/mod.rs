@@ -31,7 +31,7 @@ mod survey;
 
 use std::rc::Rc;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId};
+use corelog_base::io::disk::{DiskDone, DiskPath, DiskRequest, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::lane_log::Resume;
 use corelog_base::limits::BLOCK_BYTES;
@@ -236,7 +236,7 @@ impl Recovery {
     pub fn start(&mut self, cx: &mut RecoveryContext<'_, '_>, manifest: Manifest) {
         self.manifest = manifest;
         cx.common.counters.recoveries += 1;
-        self.order_step(cx, Step::MakeFolder);
+        self.request_step(cx, Step::MakeFolder);
     }
 
     /// True if the log was told where to continue, after an earlier recovery in this process.
@@ -255,24 +255,24 @@ impl Recovery {
     }
 
     /// Issues a step's disk request, or skips to the next step that needs one.
-    fn order_step(&mut self, cx: &mut RecoveryContext<'_, '_>, step: Step) {
+    fn request_step(&mut self, cx: &mut RecoveryContext<'_, '_>, step: Step) {
         self.step = step;
         let directory = cx.common.config.directory;
         let lane = cx.common.config.lane;
         let folder = name::folder(directory, lane);
 
-        let order = match step {
-            Step::MakeFolder => DiskOrder::MakeFolder { place: folder },
-            Step::List => DiskOrder::List { place: folder },
+        let request = match step {
+            Step::MakeFolder => DiskRequest::MakeFolder { place: folder },
+            Step::List => DiskRequest::List { place: folder },
             Step::RemoveLeftover(at) => match self.leftovers.get(at) {
                 Some(name) => {
                     let path = format!("{}/{name}", folder.path).into();
-                    DiskOrder::Remove { place: DiskPath { directory, path } }
+                    DiskRequest::Remove { place: DiskPath { directory, path } }
                 }
-                None => return self.order_step(cx, Step::Open(0)),
+                None => return self.request_step(cx, Step::Open(0)),
             },
             Step::Open(at) => match self.segments.get(at) {
-                Some(segment) => DiskOrder::Open {
+                Some(segment) => DiskRequest::Open {
                     file: segment.file,
                     place: name::segment(directory, lane, segment.sequence),
                 },
@@ -280,18 +280,18 @@ impl Recovery {
             },
             Step::Header(at) => {
                 let bytes = self.segments[at].file_bytes.min(WRITE_GROUPS_START);
-                return self.order_read(cx, at, 0, bytes);
+                return self.submit_read(cx, at, 0, bytes);
             }
             Step::Trailer(at) => {
                 let position = self.segments[at].file_bytes - BLOCK_BYTES as u64;
-                return self.order_read(cx, at, position, BLOCK_BYTES as u64);
+                return self.submit_read(cx, at, position, BLOCK_BYTES as u64);
             }
             Step::Image(at) => {
                 let Some(trailer) = self.segments[at].trailer else {
-                    return self.order_step(cx, Step::Open(at + 1));
+                    return self.request_step(cx, Step::Open(at + 1));
                 };
                 let bytes = blocks(trailer.image_bytes);
-                return self.order_read(cx, at, trailer.image_position, bytes);
+                return self.submit_read(cx, at, trailer.image_position, bytes);
             }
             Step::Scan(at) | Step::Replay(at) => {
                 let wanted = self.scanner.as_ref().and_then(SegmentScanner::wants);
@@ -301,7 +301,7 @@ impl Recovery {
                     (None, _) => return self.on_replayed(cx, at),
                 };
                 let end = self.segments[at].file_bytes / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-                return self.order_read(cx, at, position, PIECE_BYTES.min(end - position));
+                return self.submit_read(cx, at, position, PIECE_BYTES.min(end - position));
             }
             Step::Flush(at) => {
                 // Segments with a footer were durable before it was written.
@@ -309,9 +309,9 @@ impl Recovery {
                 match scanned.find(|(segment, _)| segment.index.is_none()) {
                     Some((segment, at)) => {
                         self.step = Step::Flush(at);
-                        DiskOrder::Flush { file: segment.file }
+                        DiskRequest::Flush { file: segment.file }
                     }
-                    None => return self.order_step(cx, Step::RenameUnusable),
+                    None => return self.request_step(cx, Step::RenameUnusable),
                 }
             }
             Step::RenameUnusable => match self.unusable.last() {
@@ -320,18 +320,18 @@ impl Recovery {
                     if !cx.common.config.refuses_lost_files() =>
                 {
                     let to = name::unusable(directory, lane, *sequence);
-                    DiskOrder::Rename { file: *file, to }
+                    DiskRequest::Rename { file: *file, to }
                 }
                 _ => return self.step = Step::Done,
             },
             Step::CloseUnusable => match self.unusable.pop() {
-                Some(segment) => DiskOrder::Close { file: segment.file },
+                Some(segment) => DiskRequest::Close { file: segment.file },
                 None => return self.step = Step::Done,
             },
             Step::Done => return,
         };
 
-        cx.common.order(cx.io, Purpose::Recover, order);
+        cx.common.request(cx.io, Purpose::Recover, request);
     }
 
     /// Called when the in-flight disk request completes.
@@ -353,13 +353,13 @@ impl Recovery {
         }
 
         match self.step {
-            Step::MakeFolder if !has_failed => self.order_step(cx, Step::List),
+            Step::MakeFolder if !has_failed => self.request_step(cx, Step::List),
             Step::List => {
                 let DiskDone::Listed { files } = done else { return Err(LogFailure::Recovery) };
                 self.on_listed(cx, files);
             }
             // If a leftover file cannot be removed, the next startup tries again.
-            Step::RemoveLeftover(at) => self.order_step(cx, Step::RemoveLeftover(at + 1)),
+            Step::RemoveLeftover(at) => self.request_step(cx, Step::RemoveLeftover(at + 1)),
             Step::Open(at) => {
                 let DiskDone::Opened { bytes } = done else { return Err(LogFailure::Recovery) };
                 // Reads need whole blocks. The incomplete last block of a truncated file is useless.
@@ -368,7 +368,7 @@ impl Recovery {
                 if bytes < WRITE_GROUPS_START {
                     self.on_unusable(cx, at, LossKind::Headless);
                 } else {
-                    self.order_step(cx, Step::Header(at));
+                    self.request_step(cx, Step::Header(at));
                 }
             }
             Step::Header(at) => self.on_header(cx, at)?,
@@ -376,9 +376,9 @@ impl Recovery {
             Step::Trailer(at) => self.on_trailer(cx, at),
             Step::Image(at) => self.on_image(cx, at),
             Step::Scan(at) | Step::Replay(at) => self.on_part(cx, at),
-            Step::Flush(at) if !has_failed => self.order_step(cx, Step::Flush(at + 1)),
-            Step::RenameUnusable if !has_failed => self.order_step(cx, Step::CloseUnusable),
-            Step::CloseUnusable => self.order_step(cx, Step::RenameUnusable),
+            Step::Flush(at) if !has_failed => self.request_step(cx, Step::Flush(at + 1)),
+            Step::RenameUnusable if !has_failed => self.request_step(cx, Step::CloseUnusable),
+            Step::CloseUnusable => self.request_step(cx, Step::RenameUnusable),
             Step::MakeFolder | Step::Flush(_) | Step::RenameUnusable | Step::Done => {
                 return Err(LogFailure::Recovery);
             }
@@ -404,6 +404,6 @@ impl Recovery {
             scanner.feed(position, part, &mut |item| replay.on_item(partitions, &item));
             self.deliver_replays(cx);
         }
-        self.order_step(cx, self.step);
+        self.request_step(cx, self.step);
     }
 }

@@ -46,7 +46,7 @@ impl Recovery {
             self.manifest = Manifest::of_vanished_log();
         }
         self.report.segments = self.segments.len() as u64;
-        self.order_step(cx, Step::RemoveLeftover(0));
+        self.request_step(cx, Step::RemoveLeftover(0));
     }
 
     pub(super) fn on_header(
@@ -83,7 +83,7 @@ impl Recovery {
             }
         }
 
-        self.order_step(cx, Step::Trailer(at));
+        self.request_step(cx, Step::Trailer(at));
         Ok(())
     }
 
@@ -91,12 +91,12 @@ impl Recovery {
     /// same result.
     pub(super) fn retry_footer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         if self.reader.may_retry() {
-            return self.order_step(cx, self.step);
+            return self.request_step(cx, self.step);
         }
         self.reader.on_success();
         cx.common.counters.footers_unreadable += 1;
         self.segments[at].trailer = None;
-        self.order_step(cx, Step::Open(at + 1));
+        self.request_step(cx, Step::Open(at + 1));
     }
 
     pub(super) fn on_trailer(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
@@ -107,7 +107,7 @@ impl Recovery {
         segment.trailer = trailer.filter(|trailer| {
             trailer.sequence == segment.sequence && trailer.nonce == segment.nonce()
         });
-        self.order_step(cx, Step::Image(at));
+        self.request_step(cx, Step::Image(at));
     }
 
     pub(super) fn on_image(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
@@ -133,6 +133,6 @@ impl Recovery {
                 None => cx.common.counters.footers_unreadable += 1,
             }
         }
-        self.order_step(cx, Step::Open(at + 1));
+        self.request_step(cx, Step::Open(at + 1));
     }
 }

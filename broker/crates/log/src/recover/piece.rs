@@ -16,7 +16,7 @@ use crate::step::{LogConfig, LogFailure, Purpose};
 use crate::store::part_reader::PartStep;
 
 impl Recovery {
-    pub(super) fn order_read(
+    pub(super) fn submit_read(
         &mut self,
         cx: &mut RecoveryContext<'_, '_>,
         at: usize,
@@ -27,8 +27,8 @@ impl Recovery {
         self.report.bytes_read += bytes;
         let file = self.segments[at].file;
         let room = PIECE_BYTES.min(cx.common.config.segment_bytes);
-        let order = self.reader.read(cx.io.memory, file, position, bytes, room);
-        cx.common.order(cx.io, Purpose::Recover, order);
+        let request = self.reader.read(cx.io.memory, file, position, bytes, room);
+        cx.common.request(cx.io, Purpose::Recover, request);
     }
 
     /// Handles a completed read. Returns true when the whole part is in memory.
@@ -45,8 +45,8 @@ impl Recovery {
         }
         match step {
             PartStep::Complete => return Ok(true),
-            PartStep::Retry => self.order_step(cx, self.step),
-            PartStep::Block(order) => cx.common.order(cx.io, Purpose::Recover, order),
+            PartStep::Retry => self.request_step(cx, self.step),
+            PartStep::Block(request) => cx.common.request(cx.io, Purpose::Recover, request),
         }
         Ok(false)
     }

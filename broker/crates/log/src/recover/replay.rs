@@ -31,7 +31,7 @@ impl Recovery {
             if needs_scan {
                 self.replay.begin_scan();
                 self.scanner = Some(segment.scanner(&cx.common.config, true));
-                return self.order_step(cx, Step::Replay(at));
+                return self.request_step(cx, Step::Replay(at));
             }
             self.seal(cx, at);
         }
@@ -49,7 +49,7 @@ impl Recovery {
             self.replay.forget_producers(&cx.common.config, now);
         }
 
-        self.order_step(cx, Step::Flush(0));
+        self.request_step(cx, Step::Flush(0));
     }
 
     /// Called when the second scan of a segment has reached the end.

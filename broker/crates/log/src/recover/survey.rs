@@ -82,7 +82,7 @@ impl Recovery {
             cx.common.counters.recoveries_scanned_segments += 1;
             self.report.segments_scanned += 1;
             self.scanner = Some(segment.scanner(&cx.common.config, false));
-            return self.order_step(cx, Step::Scan(at));
+            return self.request_step(cx, Step::Scan(at));
         }
         self.decide(cx);
     }

@@ -139,7 +139,7 @@ impl Damage {
             LaneRead::Waiting(read) => Some(read),
             _ => None,
         };
-        self.scrub.on_ordered(read, from, bytes_before, now);
+        self.scrub.on_submitted(read, from, bytes_before, now);
     }
 
     pub fn on_scrub_read(

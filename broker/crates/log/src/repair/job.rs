@@ -6,7 +6,7 @@
 //! ```
 //! The repair is finished when a scan reaches the end of the segment, or a range cannot be rebuilt.
 
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::limits::{BLOCK_BYTES, FRAME_BYTES_HARD};
 use corelog_protocol::entry::EntryHeader;
@@ -40,8 +40,8 @@ impl Repair {
 
     fn read(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, bytes: u64) {
         let file = self.target.file;
-        let order = self.reader.read(cx.io.memory, file, position, bytes, bytes);
-        cx.common.order(cx.io, Purpose::Repair, order);
+        let request = self.reader.read(cx.io.memory, file, position, bytes, bytes);
+        cx.common.request(cx.io, Purpose::Repair, request);
     }
 
     /// Called when the in-flight disk request completes.
@@ -58,7 +58,7 @@ impl Repair {
             Stage::Writing => {
                 self.stage = Stage::Flushing;
                 let file = self.target.file;
-                cx.common.order(cx.io, Purpose::Repair, DiskOrder::Flush { file });
+                cx.common.request(cx.io, Purpose::Repair, DiskRequest::Flush { file });
             }
             Stage::Flushing => {
                 self.counts.rewritten += 1;
@@ -74,7 +74,7 @@ impl Repair {
         self.bad_blocks.extend(bad_block);
         match step {
             PartStep::Retry => return self.read(cx, self.reader.position(), self.reader.bytes()),
-            PartStep::Block(order) => return cx.common.order(cx.io, Purpose::Repair, order),
+            PartStep::Block(request) => return cx.common.request(cx.io, Purpose::Repair, request),
             PartStep::Complete => {}
         }
         if self.stage == Stage::Reading {
@@ -138,7 +138,7 @@ impl Repair {
         cx.io.memory.bytes_mut(slot)[..BLOCK_BYTES].fill(0);
         let file = self.target.file;
         let len = BLOCK_BYTES as u32;
-        cx.common.order(cx.io, Purpose::Repair, DiskOrder::Write { file, position, slot, len });
+        cx.common.request(cx.io, Purpose::Repair, DiskRequest::Write { file, position, slot, len });
     }
 
     /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the write group.
@@ -177,8 +177,8 @@ impl Repair {
                 cx.reads.forget_places(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
-                let order = DiskOrder::Write { file, position, slot: new, len: bytes as u32 };
-                cx.common.order(cx.io, Purpose::Repair, order);
+                let request = DiskRequest::Write { file, position, slot: new, len: bytes as u32 };
+                cx.common.request(cx.io, Purpose::Repair, request);
             }
         }
     }

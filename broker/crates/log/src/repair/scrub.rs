@@ -176,7 +176,7 @@ impl Scrub {
     }
 
     /// Called after the read from this LSN was requested. `None` means that too many other reads are waiting.
-    pub fn on_ordered(
+    pub fn on_submitted(
         &mut self,
         read: Option<ReadId>,
         from: Lsn,

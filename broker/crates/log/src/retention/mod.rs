@@ -14,7 +14,7 @@ pub mod bucket;
 
 use std::collections::BTreeMap;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -149,7 +149,7 @@ impl Retainer {
             // Only reads that delay a wanted log start count: `due` waits while a footer is in use.
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
-            common.order(io, Purpose::Retention, DiskOrder::Read { file, position, slot, len });
+            common.request(io, Purpose::Retention, DiskRequest::Read { file, position, slot, len });
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use corelog_base::io::disk::{DiskDone, DiskOrder, FileId, OpId};
+use corelog_base::io::disk::{DiskDone, DiskRequest, FileId, OpId};
 use corelog_base::io::random::Random;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::secret::Secret;
@@ -65,7 +65,7 @@ pub struct Common {
     /// The client on whose behalf the current call reads.
     pub requester: super::Requester,
     /// Disk requests in flight. There are few, so a list is enough.
-    orders: Vec<Ordered>,
+    requests: Vec<Ordered>,
     /// Tracked from the disk requests themselves, so that shutdown also closes the files of a task that it interrupted.
     open_files: BTreeSet<FileId>,
     random: Random,
@@ -81,7 +81,7 @@ impl Common {
             free_bytes: None,
             segment_nonces: SegmentNonces::new(secret, random.next_u64()),
             requester: super::Requester::default(),
-            orders: Vec::with_capacity(64),
+            requests: Vec::with_capacity(64),
             open_files: BTreeSet::new(),
             random,
         }
@@ -93,26 +93,26 @@ impl Common {
     }
 
     /// Submits a disk request.
-    pub fn order(&mut self, io: &mut Io<'_>, purpose: Purpose, order: DiskOrder) {
-        let opens = match order {
-            DiskOrder::Open { file, .. } | DiskOrder::Create { file, .. } => Some(file),
-            DiskOrder::Close { file } => {
+    pub fn request(&mut self, io: &mut Io<'_>, purpose: Purpose, request: DiskRequest) {
+        let opens = match request {
+            DiskRequest::Open { file, .. } | DiskRequest::Create { file, .. } => Some(file),
+            DiskRequest::Close { file } => {
                 self.open_files.remove(&file);
                 None
             }
             _ => None,
         };
 
-        let op = io.disk(self.config.owner, order);
-        self.orders.push(Ordered { op, purpose, opens });
+        let op = io.disk(self.config.owner, request);
+        self.requests.push(Ordered { op, purpose, opens });
     }
 
     /// Called when a request completes. Returns why it was issued.
-    pub fn on_order_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
-        let Some(at) = self.orders.iter().position(|ordered| ordered.op == op) else {
+    pub fn on_request_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
+        let Some(at) = self.requests.iter().position(|ordered| ordered.op == op) else {
             unreachable!("{op:?} is not an order of this log");
         };
-        let Ordered { purpose, opens, .. } = self.orders.swap_remove(at);
+        let Ordered { purpose, opens, .. } = self.requests.swap_remove(at);
         if !matches!(done, DiskDone::Failed(_)) {
             self.open_files.extend(opens);
         }
@@ -121,33 +121,33 @@ impl Common {
 
     /// Closes all of the log's files. No request may be in flight.
     pub fn close_all_files(&mut self, io: &mut Io<'_>) {
-        assert!(self.orders.is_empty());
+        assert!(self.requests.is_empty());
 
         if is_planted(Bug::StoppedLogKeepsFile) {
             self.open_files.pop_last();
         }
         for file in std::mem::take(&mut self.open_files) {
-            self.order(io, Purpose::Close, DiskOrder::Close { file });
+            self.request(io, Purpose::Close, DiskRequest::Close { file });
         }
     }
 
-    pub fn has_orders(&self) -> bool {
-        !self.orders.is_empty()
+    pub fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
     }
 
-    pub fn has_order(&self, purpose: Purpose) -> bool {
-        self.orders.iter().any(|ordered| ordered.purpose == purpose)
+    pub fn has_request(&self, purpose: Purpose) -> bool {
+        self.requests.iter().any(|ordered| ordered.purpose == purpose)
     }
 
     /// Purposes of the requests in flight.
     pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
-        self.orders.iter().map(|ordered| ordered.purpose)
+        self.requests.iter().map(|ordered| ordered.purpose)
     }
 
     /// An in-flight request that a segment roll has to wait for.
     pub fn preparation(&self) -> Option<OpId> {
-        let mut orders = self.orders.iter();
-        orders
+        let mut requests = self.requests.iter();
+        requests
             .find(|ordered| matches!(ordered.purpose, Purpose::Prepare | Purpose::ZeroFill))
             .map(|ordered| ordered.op)
     }

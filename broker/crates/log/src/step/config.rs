@@ -78,7 +78,7 @@ pub struct BucketAccess {
     pub may_list_times: bool,
     /// All brokers can read the roots and lane checkpoints that a repair relies on.
     pub may_repair: bool,
-    pub repair: Option<Arc<RepairOrder>>,
+    pub repair: Option<Arc<RepairRequest>>,
     /// Local retention for partitions that do not set their own, in ms.
     pub local_age_ms: u64,
     /// Size at which a pack is uploaded. An upload holds up to twice as much memory.
@@ -91,7 +91,7 @@ pub struct BucketAccess {
 
 /// The controller's request that some lanes repair their roots.
 #[derive(Debug)]
-pub struct RepairOrder {
+pub struct RepairRequest {
     /// Each leader runs one repair per round. 0 if the next round has not begun.
     pub round: u64,
     pub lanes: Vec<LaneId>,
@@ -101,8 +101,8 @@ pub struct RepairOrder {
 
 impl BucketAccess {
     /// `None` unless this lane has a known defect.
-    pub(crate) fn repair_of(&self, lane: LaneId) -> Option<&RepairOrder> {
-        self.repair.as_deref().filter(|order| order.lanes.contains(&lane))
+    pub(crate) fn repair_of(&self, lane: LaneId) -> Option<&RepairRequest> {
+        self.repair.as_deref().filter(|request| request.lanes.contains(&lane))
     }
 }
 

@@ -332,7 +332,7 @@ pub enum LogEvent {
     /// committed.
     Durable {
         through: Lsn,
-        write_ordered_at: Monotonic,
+        write_submitted_at: Monotonic,
         write_done_at: Monotonic,
         flush_done_at: Monotonic,
     },

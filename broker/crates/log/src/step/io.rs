@@ -1,7 +1,7 @@
 //! The resources that the shard lends to the log for one step: the time, the memory pool, the disk queue and request
 //! ids. The log keeps none of them between steps.
 
-use corelog_base::io::disk::{DiskOrder, DiskQueue, FileId, OpId};
+use corelog_base::io::disk::{DiskQueue, DiskRequest, FileId, OpId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Now;
 
@@ -42,9 +42,9 @@ pub struct Io<'a> {
 
 impl Io<'_> {
     /// Submits a disk request.
-    pub(crate) fn disk(&mut self, owner: u16, order: DiskOrder) -> OpId {
+    pub(crate) fn disk(&mut self, owner: u16, request: DiskRequest) -> OpId {
         let op = self.ops.next(owner);
-        self.disk_queue.push_disk_order(op, order);
+        self.disk_queue.push_disk_request(op, request);
         op
     }
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_number_contains_its_owner_and_is_unique() {
+    fn request_number_contains_its_owner_and_is_unique() {
         let mut ops = OpIds::default();
         let first = ops.next(7);
         let second = ops.next(65_535);

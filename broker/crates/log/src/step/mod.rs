@@ -22,7 +22,9 @@ mod settings;
 mod ticks;
 
 pub use common::{Common, Purpose};
-pub use config::{BucketAccess, Compaction, LogConfig, RepairOrder, Retention, Thinning, Tiering};
+pub use config::{
+    BucketAccess, Compaction, LogConfig, RepairRequest, Retention, Thinning, Tiering,
+};
 pub use counters::LogCounters;
 pub use event::{
     AppendError, Appended, Body, ColdSource, CopyError, LaneRead, LoadId, Located, LogEvent,

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
@@ -105,8 +105,8 @@ impl FooterWriter {
         let file = sealed.file;
         self.job = Some(FooterJob { sequence: sealed.sequence, file, trailer, step });
         common.counters.bytes_footer += u64::from(len);
-        let order = DiskOrder::Write { file, position: trailer.image_position, slot, len };
-        common.order(io, Purpose::Footer, order);
+        let request = DiskRequest::Write { file, position: trailer.image_position, slot, len };
+        common.request(io, Purpose::Footer, request);
     }
 
     /// Handles the completion of the request in flight, and issues the next one.
@@ -126,16 +126,16 @@ impl FooterWriter {
         }
 
         let file = job.file;
-        let (step, order) = match job.step {
-            Step::WritingPages(block) => (Step::FlushingPages(block), DiskOrder::Flush { file }),
+        let (step, request) = match job.step {
+            Step::WritingPages(block) => (Step::FlushingPages(block), DiskRequest::Flush { file }),
             // A failed log writes nothing more.
             Step::FlushingPages(_) if common.failure.is_some() => return,
             Step::FlushingPages(LastBlock { position, bytes }) => {
                 let Piece { slot, len, .. } = io.memory.copy_in(&bytes);
                 common.counters.bytes_footer += u64::from(len);
-                (Step::WritingTrailer, DiskOrder::Write { file, position, slot, len })
+                (Step::WritingTrailer, DiskRequest::Write { file, position, slot, len })
             }
-            Step::WritingTrailer => (Step::FlushingTrailer, DiskOrder::Flush { file }),
+            Step::WritingTrailer => (Step::FlushingTrailer, DiskRequest::Flush { file }),
             Step::FlushingTrailer => {
                 // Readers can now find the index on disk, so drop it from memory.
                 let sealed = segments.iter_mut().find(|sealed| sealed.sequence == job.sequence);
@@ -147,7 +147,7 @@ impl FooterWriter {
                 return;
             }
         };
-        common.order(io, Purpose::Footer, order);
+        common.request(io, Purpose::Footer, request);
         self.job = Some(FooterJob { step, ..job });
     }
 }

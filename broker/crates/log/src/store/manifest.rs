@@ -22,7 +22,7 @@
 //! stale copy of that file.
 
 use corelog_base::invariant;
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId};
 use corelog_base::io::memory::Slot;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::BLOCK_BYTES;
@@ -103,7 +103,7 @@ impl ManifestFile {
         let file = io.ops.next_file(common.config.owner);
         self.file = Some(file);
         let place = name::manifest(common.config.directory, common.config.lane);
-        self.order(common, io, Step::Opening, DiskOrder::Open { file, place });
+        self.request(common, io, Step::Opening, DiskRequest::Open { file, place });
     }
 
     pub fn content(&self) -> &Manifest {
@@ -239,30 +239,30 @@ impl ManifestFile {
         self.store(common, io, false);
     }
 
-    fn order(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, order: DiskOrder) {
+    fn request(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, request: DiskRequest) {
         invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one order at a time");
 
         self.step = step;
-        common.order(io, Purpose::Manifest, order);
+        common.request(io, Purpose::Manifest, request);
     }
 
     fn read(&mut self, common: &mut Common, io: &mut Io<'_>, file: FileId, attempt: u8) {
         let slot = io.memory.allocate(BLOCK_BYTES);
-        let order = DiskOrder::Read { file, position: 0, slot, len: BLOCK_BYTES as u32 };
-        self.order(common, io, Step::Reading { slot, attempt }, order);
+        let request = DiskRequest::Read { file, position: 0, slot, len: BLOCK_BYTES as u32 };
+        self.request(common, io, Step::Reading { slot, attempt }, request);
     }
 
     /// Writes the content, creating the file if there is none.
     fn store(&mut self, common: &mut Common, io: &mut Io<'_>, is_new: bool) {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
         let Some(file) = self.file else {
-            let order = DiskOrder::MakeFolder { place: name::manifests(directory) };
-            return self.order(common, io, Step::MakingFolder, order);
+            let request = DiskRequest::MakeFolder { place: name::manifests(directory) };
+            return self.request(common, io, Step::MakingFolder, request);
         };
         let slot = io.memory.allocate(BLOCK_BYTES);
         self.content.encode(lane, incarnation, &mut io.memory.bytes_mut(slot)[..BLOCK_BYTES]);
-        let order = DiskOrder::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 };
-        self.order(common, io, Step::Writing { is_new }, order);
+        let request = DiskRequest::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 };
+        self.request(common, io, Step::Writing { is_new }, request);
     }
 
     /// Handles a completed disk request. Returns true if it completes [`Self::load`].
@@ -283,7 +283,7 @@ impl ManifestFile {
                     self.read(common, io, file, 1);
                 } else {
                     self.file = None;
-                    self.order(common, io, Step::ClosingShort, DiskOrder::Close { file });
+                    self.request(common, io, Step::ClosingShort, DiskRequest::Close { file });
                 }
             }
             // A block that stays unreadable counts as a missing manifest.
@@ -326,21 +326,26 @@ impl ManifestFile {
             // A write continues with its next request.
             (Step::MakingFolder, ..) => {
                 let place = name::manifest(directory, lane);
-                self.order(common, io, Step::RemovingShort, DiskOrder::Remove { place });
+                self.request(common, io, Step::RemovingShort, DiskRequest::Remove { place });
             }
             (Step::RemovingShort, ..) => {
                 let file = *self.file.insert(io.ops.next_file(common.config.owner));
                 let place = name::manifest(directory, lane);
                 let bytes = BLOCK_BYTES as u64;
-                self.order(common, io, Step::Creating, DiskOrder::Create { file, place, bytes });
+                self.request(
+                    common,
+                    io,
+                    Step::Creating,
+                    DiskRequest::Create { file, place, bytes },
+                );
             }
             (Step::Creating, ..) => self.store(common, io, true),
             (Step::Writing { is_new }, Some(file), _) => {
-                self.order(common, io, Step::Flushing { is_new }, DiskOrder::Flush { file });
+                self.request(common, io, Step::Flushing { is_new }, DiskRequest::Flush { file });
             }
             (Step::Flushing { is_new: true }, ..) => {
                 let place = name::manifests(directory);
-                self.order(common, io, Step::SyncingFolder, DiskOrder::SyncFolder { place });
+                self.request(common, io, Step::SyncingFolder, DiskRequest::SyncFolder { place });
             }
             (Step::Flushing { .. } | Step::SyncingFolder, ..) => self.is_stored = true,
             (step, ..) => unreachable!("no order is given in {step:?}"),

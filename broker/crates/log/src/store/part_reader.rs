@@ -2,7 +2,7 @@
 //! and then done block by block, so that a bad sector costs only its own block. Unreadable blocks are filled with
 //! zeros, and the caller decides how to treat them.
 
-use corelog_base::io::disk::{DiskOrder, FileId};
+use corelog_base::io::disk::{DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 
@@ -35,7 +35,7 @@ pub enum PartStep {
     /// Read the part once more.
     Retry,
     /// Read the next block of the part.
-    Block(DiskOrder),
+    Block(DiskRequest),
 }
 
 impl PartReader {
@@ -47,7 +47,7 @@ impl PartReader {
         position: u64,
         bytes: u64,
         room: u64,
-    ) -> DiskOrder {
+    ) -> DiskRequest {
         self.position = position;
         self.bytes = bytes;
         let slot = match self.slot.filter(|_| self.slot_bytes >= bytes) {
@@ -61,7 +61,7 @@ impl PartReader {
             }
         };
         self.slot = Some(slot);
-        DiskOrder::Read { file, position, slot, len: bytes as u32 }
+        DiskRequest::Read { file, position, slot, len: bytes as u32 }
     }
 
     /// Handles a completed read. Also returns the position of any block that the device could not read.
@@ -104,8 +104,8 @@ impl PartReader {
         if blocks.next < self.bytes {
             let slot = blocks.slot;
             let position = self.position + blocks.next;
-            let order = DiskOrder::Read { file, position, slot, len: BLOCK_BYTES as u32 };
-            return (PartStep::Block(order), bad_block);
+            let request = DiskRequest::Read { file, position, slot, len: BLOCK_BYTES as u32 };
+            return (PartStep::Block(request), bad_block);
         }
 
         memory.release(blocks.slot);

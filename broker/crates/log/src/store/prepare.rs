@@ -11,7 +11,7 @@
 //! A regular segment uses none of the disk reserve. State batches, which belong to consumer groups and queues, may use
 //! part of it.
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
@@ -51,7 +51,11 @@ impl Spare {
     /// Closes the file so that the cleaner can remove it. If the removal fails, the next startup removes the file
     /// because of its `.new` name.
     pub fn discard(self, common: &mut Common, io: &mut Io<'_>) {
-        common.order(io, Purpose::CloseSpare(self.sequence), DiskOrder::Close { file: self.file });
+        common.request(
+            io,
+            Purpose::CloseSpare(self.sequence),
+            DiskRequest::Close { file: self.file },
+        );
     }
 }
 
@@ -311,21 +315,21 @@ impl Preparer {
         cx: &mut PrepareContext<'_>,
         memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
-    ) -> Option<DiskOrder> {
+    ) -> Option<DiskRequest> {
         if self.in_flight {
             return None;
         }
-        let order = self.next_order(cx, memory, new_file)?;
+        let request = self.next_request(cx, memory, new_file)?;
         self.in_flight = true;
-        Some(order)
+        Some(request)
     }
 
-    fn next_order(
+    fn next_request(
         &mut self,
         cx: &mut PrepareContext<'_>,
         memory: &mut dyn Memory,
         new_file: impl FnOnce() -> FileId,
-    ) -> Option<DiskOrder> {
+    ) -> Option<DiskRequest> {
         let config = cx.config;
         let directory = config.directory;
         let lane = config.lane;
@@ -349,14 +353,14 @@ impl Preparer {
         let file = self.next.file;
         Some(match self.stage {
             Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
-            Stage::RemoveLeftover => {
-                DiskOrder::Remove { place: name::preparation(directory, lane, self.next.sequence) }
-            }
-            Stage::AskSpace => DiskOrder::Space { directory },
+            Stage::RemoveLeftover => DiskRequest::Remove {
+                place: name::preparation(directory, lane, self.next.sequence),
+            },
+            Stage::AskSpace => DiskRequest::Space { directory },
             Stage::Create => {
                 self.next.file = new_file();
                 let place = name::preparation(directory, lane, self.next.sequence);
-                DiskOrder::Create { file: self.next.file, place, bytes: self.next.file_bytes }
+                DiskRequest::Create { file: self.next.file, place, bytes: self.next.file_bytes }
             }
             Stage::Head => {
                 let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } =
@@ -381,16 +385,16 @@ impl Preparer {
                 let slot = memory.allocate(WRITE_GROUPS_START as usize);
                 header.write_blocks(memory.bytes_mut(slot));
                 cx.counters.bytes_header += WRITE_GROUPS_START;
-                DiskOrder::Write { file, position: 0, slot, len: WRITE_GROUPS_START as u32 }
+                DiskRequest::Write { file, position: 0, slot, len: WRITE_GROUPS_START as u32 }
             }
-            Stage::Flush => DiskOrder::Flush { file },
+            Stage::Flush => DiskRequest::Flush { file },
             Stage::Name => {
-                DiskOrder::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
+                DiskRequest::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
             }
-            Stage::SyncName => DiskOrder::SyncFolder { place: name::folder(directory, lane) },
-            Stage::DiscardClose(_) => DiskOrder::Close { file },
+            Stage::SyncName => DiskRequest::SyncFolder { place: name::folder(directory, lane) },
+            Stage::DiscardClose(_) => DiskRequest::Close { file },
             Stage::DiscardRemove(_) => {
-                DiskOrder::Remove { place: name::segment(directory, lane, self.next.sequence) }
+                DiskRequest::Remove { place: name::segment(directory, lane, self.next.sequence) }
             }
         })
     }

@@ -222,9 +222,9 @@ impl Segments {
         };
         let owner = common.config.owner;
         let ops = &mut *io.ops;
-        let order = self.preparer.advance(&mut cx, io.memory, || ops.next_file(owner));
-        if let Some(order) = order {
-            common.order(io, Purpose::Prepare, order);
+        let request = self.preparer.advance(&mut cx, io.memory, || ops.next_file(owner));
+        if let Some(request) = request {
+            common.request(io, Purpose::Prepare, request);
         }
     }
 

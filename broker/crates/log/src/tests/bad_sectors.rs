@@ -1,7 +1,7 @@
 //! Tests startup with one unreadable sector, at every possible position. A replica of a replicated lane always starts.
 //! A single-replica lane refuses to start only if the sector may have contained acknowledged entries.
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
 use super::replica::{dormant, leader, position, replica, resume, started_at};
@@ -102,8 +102,8 @@ fn sector_that_is_readable_at_the_second_attempt_costs_nothing() {
     disk.unreadable = Some((name, 12_288));
     let mut rig = Rig::made(replica(), disk);
     rig.call(|log, io| log.start(io));
-    while !rig.orders.is_empty() {
-        if let DiskOrder::Read { position, len, .. } = rig.complete(|_| true)
+    while !rig.requests.is_empty() {
+        if let DiskRequest::Read { position, len, .. } = rig.complete(|_| true)
             && (position..position + u64::from(len)).contains(&12_288)
         {
             rig.disk.unreadable = None;

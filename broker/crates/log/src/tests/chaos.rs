@@ -57,8 +57,8 @@ pub fn power_cut(disk: &Disk, random: &mut Random) -> Disk {
 /// Crashes a log with a process kill or a power cut, and returns its disk.
 pub fn crash(rig: &mut Rig, random: &mut Random) -> Disk {
     // Writes that were submitted but not completed may have reached the medium too.
-    for (_, order) in rig.orders.drain(..).filter(|(_, order)| is_write(order)) {
-        rig.disk.carry_out(&mut rig.memory, &order);
+    for (_, request) in rig.requests.drain(..).filter(|(_, request)| is_write(request)) {
+        rig.disk.carry_out(&mut rig.memory, &request);
     }
     rig.disk.forget_handles();
     if random.chance(1, 4) { rig.disk.clone() } else { power_cut(&rig.disk, random) }
@@ -114,10 +114,10 @@ fn run(seed: u64) {
                 verified = true;
             }
             match random.below(8) {
-                0..4 if !rig.orders.is_empty() => {
-                    let chosen = random.below(rig.orders.len() as u64) as usize;
-                    let chosen = rig.orders[chosen].1.clone();
-                    rig.complete(|order| *order == chosen);
+                0..4 if !rig.requests.is_empty() => {
+                    let chosen = random.below(rig.requests.len() as u64) as usize;
+                    let chosen = rig.requests[chosen].1.clone();
+                    rig.complete(|request| *request == chosen);
                 }
                 0..6 => {
                     let partition = if random.chance(1, 2) { P } else { Q };

@@ -142,7 +142,7 @@ fn paused_cleaner_reports_its_backlog_and_rewrites_nothing() {
 }
 
 #[test]
-fn power_cut_after_any_disk_order_of_the_cleaner_keeps_the_survivors_once() {
+fn power_cut_after_any_disk_request_of_the_cleaner_keeps_the_survivors_once() {
     let mut rig = Rig::fresh();
     fill(&mut rig);
     settle(&mut rig, 5);
@@ -150,14 +150,14 @@ fn power_cut_after_any_disk_order_of_the_cleaner_keeps_the_survivors_once() {
     for _ in 0..600 {
         rig.now.monotonic.0 += 1_000_000;
         rig.call(|log, io| log.on_turn(io));
-        if !rig.orders.is_empty() {
+        if !rig.requests.is_empty() {
             rig.complete(|_| true);
             let mut again = Rig::started(config(), rig.disk.after_power_cut(|_, _| false));
             assert_survivors(&mut again);
             assert_eq!(again.log.partition_bytes(Q).unwrap().live, 10 * 120);
         }
     }
-    assert!(rig.log.counters().cleanings > 0 && rig.orders.is_empty());
+    assert!(rig.log.counters().cleanings > 0 && rig.requests.is_empty());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::random::Random;
 use corelog_base::planted::{self, Bug};
@@ -151,10 +151,10 @@ impl Consumer {
 /// Completes all disk requests, newest first. Two batched reads may share the blocks at their boundary.
 fn read_no_block_twice(rig: &mut Rig) {
     let mut seen = BTreeSet::new();
-    while !rig.orders.is_empty() {
+    while !rig.requests.is_empty() {
         let batched_read = rig.log.counters().reads_cold;
-        rig.orders.rotate_right(1);
-        if let DiskOrder::Read { file, position, len, .. } = rig.complete(|_| true) {
+        rig.requests.rotate_right(1);
+        if let DiskRequest::Read { file, position, len, .. } = rig.complete(|_| true) {
             for block in (position..position + u64::from(len)).step_by(4096) {
                 assert!(
                     seen.insert((batched_read, file, block)),
@@ -249,7 +249,7 @@ fn trailer_reaches_the_disk_only_after_its_pages_are_durable() {
     let footers_before = rig.log.counters().footers_written;
 
     rig.call(|log, io| log.stop_for_restart(io));
-    while !rig.orders.is_empty() {
+    while !rig.requests.is_empty() {
         rig.complete(|_| true);
         for name in rig.disk.segments() {
             let Some(trailer) = trailer_of(&rig, name) else { continue };
@@ -332,7 +332,7 @@ fn log_reads_ahead_after_a_pause_but_not_after_a_seek_or_without_memory() {
     consumer.fetch(&mut rig);
     consumer.partitions[0].offset = Offset(50);
     consumer.fetch(&mut rig);
-    assert!(rig.orders.is_empty());
+    assert!(rig.requests.is_empty());
     assert_eq!(rig.log.unread_bytes(), 0);
 
     rig.pass(60_000);
@@ -410,7 +410,7 @@ fn start_after_a_clean_stop_scans_little_and_a_power_cut_during_that_stop_loses_
 
     rig.call(|log, io| log.stop_for_restart(io));
     let mut read_bytes = Vec::new();
-    while !rig.orders.is_empty() {
+    while !rig.requests.is_empty() {
         rig.complete(|_| true);
         let mut next = Rig::started(config.clone(), rig.disk.after_power_cut(|_, _| false));
         read_bytes.push(next.log.counters().recovery_read_bytes);

@@ -1,6 +1,6 @@
 //! Recovery after power cuts and damage.
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::random::Random;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{Lsn, Offset};
@@ -36,8 +36,8 @@ fn in_flight() -> (Rig, Vec<u64>) {
     for tag in 1..4 {
         rig.append(P, &body(tag, 500)).unwrap();
         rig.call(|log, io| log.on_turn(io));
-        let written = rig.complete(|order| matches!(order, DiskOrder::Write { .. }));
-        let DiskOrder::Write { position, .. } = written else { unreachable!() };
+        let written = rig.complete(|request| matches!(request, DiskRequest::Write { .. }));
+        let DiskRequest::Write { position, .. } = written else { unreachable!() };
         positions.push(position);
     }
     (rig, positions)
@@ -159,7 +159,7 @@ fn offset_of_a_lost_last_entry_is_never_reused() {
 }
 
 #[test]
-fn recovery_after_a_crash_at_any_disk_order_gives_the_same_result() {
+fn recovery_after_a_crash_at_any_disk_request_gives_the_same_result() {
     let (rig, _) = in_flight();
     let before = rig.disk.after_power_cut(|_, position| position != 0);
     let expected = Rig::started(config(), before.clone()).read_all(P, 0);
@@ -168,7 +168,7 @@ fn recovery_after_a_crash_at_any_disk_order_gives_the_same_result() {
         for keep in [false, true] {
             let mut rig = Rig::new(config(), before.clone());
             for _ in 0..crash_at {
-                if rig.orders.is_empty() {
+                if rig.requests.is_empty() {
                     break;
                 }
                 rig.complete(|_| true);
@@ -182,7 +182,7 @@ fn recovery_after_a_crash_at_any_disk_order_gives_the_same_result() {
 
 /// A replica may be moved off its broker at any moment. A file left open would later be mistaken for a lost one.
 #[test]
-fn log_that_stops_at_any_disk_order_of_its_start_has_no_open_file() {
+fn log_that_stops_at_any_disk_request_of_its_start_has_no_open_file() {
     let (rig, _) = in_flight();
     let before = rig.disk.after_power_cut(|_, _| true);
     for replicated in [false, true] {
@@ -192,7 +192,7 @@ fn log_that_stops_at_any_disk_order_of_its_start_has_no_open_file() {
                 rig.complete(|_| true);
             }
 
-            let is_started = rig.orders.is_empty();
+            let is_started = rig.requests.is_empty();
             rig.stop();
             if is_started {
                 break;

@@ -1,18 +1,18 @@
 //! Tests when an entry becomes durable, and how the log reports it.
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, Offset};
 
 use super::rig::{Disk, P, Q, Rig, body, config};
 use crate::{AppendError, LogConfig, LogEvent, LogFailure};
 
-pub fn is_write(order: &DiskOrder) -> bool {
-    matches!(order, DiskOrder::Write { .. })
+pub fn is_write(request: &DiskRequest) -> bool {
+    matches!(request, DiskRequest::Write { .. })
 }
 
-fn is_flush(order: &DiskOrder) -> bool {
-    matches!(order, DiskOrder::Flush { .. })
+fn is_flush(request: &DiskRequest) -> bool {
+    matches!(request, DiskRequest::Flush { .. })
 }
 
 #[test]
@@ -21,22 +21,22 @@ fn append_is_durable_only_after_write_and_flush() {
     rig.events.clear();
     let appended = rig.append(P, &body(1, 100)).unwrap();
     assert_eq!((appended.base_offset, appended.epoch.0), (Offset(0), 1));
-    assert!(rig.orders.is_empty(), "a turn comes first, so that others can join");
+    assert!(rig.requests.is_empty(), "a turn comes first, so that others can join");
     rig.now.monotonic = Monotonic(40);
     rig.call(|log, io| log.on_turn(io));
-    assert_eq!(rig.orders.len(), 1);
+    assert_eq!(rig.requests.len(), 1);
     rig.now.monotonic = Monotonic(50);
     rig.complete(is_write);
     assert_eq!(rig.durable(), [0; 0]);
     rig.now.monotonic = Monotonic(70);
     rig.complete(is_flush);
-    let [LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at }] =
+    let [LogEvent::Durable { through, write_submitted_at, write_done_at, flush_done_at }] =
         rig.events[..]
     else {
         panic!("{:?}", rig.events);
     };
     assert_eq!(through, appended.lsn);
-    assert_eq!(write_ordered_at, Monotonic(40));
+    assert_eq!(write_submitted_at, Monotonic(40));
     assert_eq!((write_done_at, flush_done_at), (Monotonic(50), Monotonic(70)));
     assert_eq!(rig.log.partition(P).unwrap().committed_end, Offset(1));
 }
@@ -124,10 +124,10 @@ fn writes_that_complete_out_of_order_are_acknowledged_in_order() {
     rig.call(|log, io| log.on_turn(io));
     let second = rig.append(P, &body(2, 100)).unwrap().lsn;
     rig.call(|log, io| log.on_turn(io));
-    assert_eq!(rig.orders.iter().filter(|(_, order)| is_write(order)).count(), 2);
-    let later = rig.orders.back().unwrap().1.clone();
-    rig.complete(|order| *order == later);
-    assert!(!rig.orders.iter().any(|(_, order)| is_flush(order)));
+    assert_eq!(rig.requests.iter().filter(|(_, request)| is_write(request)).count(), 2);
+    let later = rig.requests.back().unwrap().1.clone();
+    rig.complete(|request| *request == later);
+    assert!(!rig.requests.iter().any(|(_, request)| is_flush(request)));
     rig.complete(is_write);
     rig.complete(is_flush);
     assert_eq!(rig.durable(), [first.0, second.0]);

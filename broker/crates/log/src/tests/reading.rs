@@ -1,6 +1,6 @@
 //! Tests reading one partition, as consumers do.
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::memory::Memory;
 use corelog_protocol::ids::Offset;
 
@@ -203,8 +203,8 @@ fn refused_reader_is_notified_when_a_canceled_read_ends() {
 #[test]
 fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
     let config = LogConfig { gather_bytes: 1, tail_cache_bytes: 0, ..config() };
-    let is_write = |order: &DiskOrder| matches!(order, DiskOrder::Write { .. });
-    let is_read = |order: &DiskOrder| matches!(order, DiskOrder::Read { .. });
+    let is_write = |request: &DiskRequest| matches!(request, DiskRequest::Write { .. });
+    let is_read = |request: &DiskRequest| matches!(request, DiskRequest::Read { .. });
     let mut is_met = false;
     for durable in 1..16 {
         let mut rig = Rig::started(config.clone(), Disk::new());
@@ -214,7 +214,7 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
             rig.append(P, &body(tag, 3_000)).unwrap();
             rig.call(|log, io| log.on_turn(io));
             rolls.push(rig.log.counters().rolls);
-            while rig.orders.iter().any(|(_, order)| is_write(order)) {
+            while rig.requests.iter().any(|(_, request)| is_write(request)) {
                 rig.complete(is_write);
             }
         }
@@ -226,7 +226,7 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
             let mut pieces = Vec::new();
             let answer = rig.call(|log, io| log.read(io, (P, 0), Offset(0), 1 << 20, &mut pieces));
             assert!(matches!(answer, Read::Waiting(_)));
-            while rig.orders.iter().any(|(_, order)| is_read(order)) {
+            while rig.requests.iter().any(|(_, request)| is_read(request)) {
                 rig.complete(is_read);
             }
             let served = rig.events.iter().find_map(|event| match event {
@@ -279,7 +279,7 @@ fn read_after_the_files_are_closed_fails_without_reporting_corruption() {
     loop {
         let answer = rig.call(|log, io| log.read(io, (P, 0), Offset(3), 5_000, &mut pieces));
         assert_eq!(answer, Read::Failed, "after {closing} orders of the stop");
-        if rig.orders.is_empty() && !rig.log.wants_turn() {
+        if rig.requests.is_empty() && !rig.log.wants_turn() {
             break;
         }
         closing += 1;

@@ -225,7 +225,9 @@ fn power_cut_during_a_repair_loses_nothing() {
             let lsn = rig.log.missing_entry().unwrap().0;
             let (_, entry) = leader.copies(lsn, 1).unwrap();
             rig.lend(&entry, Log::fill_missing);
-            rig.complete(|order| matches!(order, corelog_base::io::disk::DiskOrder::Write { .. }));
+            rig.complete(|request| {
+                matches!(request, corelog_base::io::disk::DiskRequest::Write { .. })
+            });
             let mut again = dormant(rig.disk.after_power_cut(|_, _| kept));
             assert_eq!(again.log.is_repairing(), !kept);
             repair_from(&mut again, &mut leader);

@@ -89,7 +89,7 @@ pub fn follow(rig: &mut Rig, leader: &mut Rig, max: u32) {
             match rig.copy(rest) {
                 Ok(used) => rest = &rest[used as usize..],
                 // The log sends a notification when it has capacity again.
-                Err(CopyError::Refused(AppendError::Busy)) => assert!(!rig.orders.is_empty()),
+                Err(CopyError::Refused(AppendError::Busy)) => assert!(!rig.requests.is_empty()),
                 Err(error) => panic!("{error:?}"),
             }
             rig.run();
@@ -308,7 +308,7 @@ fn truncation_is_atomic_across_a_crash() {
             let mut rig = Rig::made(replica(), first.disk.after_power_cut(|_, _| false));
             rig.call(|log, io| log.start_at(io, resume(4, 3, None)));
             for _ in 0..crash_at {
-                if !rig.orders.is_empty() {
+                if !rig.requests.is_empty() {
                     rig.complete(|_| true);
                 }
             }

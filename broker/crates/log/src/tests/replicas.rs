@@ -179,10 +179,10 @@ impl World {
         match self.random.below(16) {
             0..6 => {
                 let rig = &mut self.rigs[at];
-                if !rig.orders.is_empty() {
-                    let chosen = self.random.below(rig.orders.len() as u64) as usize;
-                    let chosen = rig.orders[chosen].1.clone();
-                    rig.complete(|order| *order == chosen);
+                if !rig.requests.is_empty() {
+                    let chosen = self.random.below(rig.requests.len() as u64) as usize;
+                    let chosen = rig.requests[chosen].1.clone();
+                    rig.complete(|request| *request == chosen);
                 }
             }
             6..9 => {
@@ -225,8 +225,8 @@ impl World {
         let rig = &mut self.rigs[leader];
         rig.call(|log, io| log.resume(io, resume(start.0, epoch, None)));
         for _ in 0..self.random.below(40) {
-            if let Some((_, order)) = rig.orders.front().cloned() {
-                rig.complete(|it| *it == order);
+            if let Some((_, request)) = rig.requests.front().cloned() {
+                rig.complete(|it| *it == request);
             }
         }
         if !is_running(rig) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use corelog_base::io::disk::{
-    DirectoryId, DiskDone, DiskError, DiskOrder, FileId, ListedFile, OpId,
+    DirectoryId, DiskDone, DiskError, DiskRequest, FileId, ListedFile, OpId,
 };
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
@@ -48,7 +48,7 @@ pub struct Rig {
     pub ops: OpIds,
     pub disk: Disk,
     pub now: Now,
-    pub orders: VecDeque<(OpId, DiskOrder)>,
+    pub requests: VecDeque<(OpId, DiskRequest)>,
     pub events: Vec<LogEvent>,
 }
 
@@ -129,10 +129,10 @@ impl Disk {
         file.durable[at] ^= 0x55;
     }
 
-    pub fn carry_out(&mut self, memory: &mut SimMemory, order: &DiskOrder) -> DiskDone {
-        match order {
-            DiskOrder::MakeFolder { .. } | DiskOrder::SyncFolder { .. } => DiskDone::Done,
-            DiskOrder::List { place } => {
+    pub fn carry_out(&mut self, memory: &mut SimMemory, request: &DiskRequest) -> DiskDone {
+        match request {
+            DiskRequest::MakeFolder { .. } | DiskRequest::SyncFolder { .. } => DiskDone::Done,
+            DiskRequest::List { place } => {
                 let prefix = format!("{}/", place.path);
                 let listed = |(name, file): (&String, &File)| {
                     name.strip_prefix(&prefix)
@@ -140,14 +140,14 @@ impl Disk {
                 };
                 DiskDone::Listed { files: self.files.iter().filter_map(listed).collect() }
             }
-            DiskOrder::Open { file, place } => match self.files.get(&*place.path) {
+            DiskRequest::Open { file, place } => match self.files.get(&*place.path) {
                 Some(found) => {
                     self.open.insert(*file, place.path.to_string());
                     DiskDone::Opened { bytes: found.live.len() as u64 }
                 }
                 None => DiskDone::Failed(DiskError::Missing),
             },
-            DiskOrder::Create { file, place, bytes } => {
+            DiskRequest::Create { file, place, bytes } => {
                 if self.files.contains_key(&*place.path) {
                     return DiskDone::Failed(DiskError::Exists);
                 }
@@ -161,7 +161,7 @@ impl Disk {
                 self.open.insert(*file, place.path.to_string());
                 DiskDone::Done
             }
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Read { file, position, slot, len } => {
                 let block = BLOCK_BYTES as u64;
                 assert!(position.is_multiple_of(block) && u64::from(*len).is_multiple_of(block));
                 assert!(*len > 0, "direct reads are of whole blocks");
@@ -177,7 +177,7 @@ impl Disk {
                 memory.deliver_read(*slot, &bytes);
                 DiskDone::Done
             }
-            DiskOrder::Write { file, position, slot, len } => {
+            DiskRequest::Write { file, position, slot, len } => {
                 let bytes = memory.bytes(*slot)[..*len as usize].to_vec();
                 memory.unpin(*slot);
                 memory.release(*slot);
@@ -186,10 +186,10 @@ impl Disk {
                 }
                 self.write(*file, *position, bytes)
             }
-            DiskOrder::Zero { file, position, len } => {
+            DiskRequest::Zero { file, position, len } => {
                 self.write(*file, *position, vec![0; *len as usize])
             }
-            DiskOrder::Flush { file } => {
+            DiskRequest::Flush { file } => {
                 if self.fail_flushes {
                     return DiskDone::Failed(DiskError::Io);
                 }
@@ -200,24 +200,24 @@ impl Disk {
                 }
                 DiskDone::Done
             }
-            DiskOrder::Rename { file, to } => {
+            DiskRequest::Rename { file, to } => {
                 let from = self.open.insert(*file, to.path.to_string()).expect("an open file");
                 let moved = self.files.remove(&from).expect("a file by that name");
                 let replaced = self.files.insert(to.path.to_string(), moved);
                 self.free_bytes += replaced.map_or(0, |file| file.live.len() as u64);
                 DiskDone::Done
             }
-            DiskOrder::Close { file } => {
+            DiskRequest::Close { file } => {
                 self.open.remove(file).expect("an open file");
                 DiskDone::Done
             }
-            DiskOrder::Remove { place } => {
+            DiskRequest::Remove { place } => {
                 if let Some(file) = self.files.remove(&*place.path) {
                     self.free_bytes += file.live.len() as u64;
                 }
                 DiskDone::Done
             }
-            DiskOrder::Space { .. } => DiskDone::Space { free_bytes: self.free_bytes },
+            DiskRequest::Space { .. } => DiskDone::Space { free_bytes: self.free_bytes },
         }
     }
 
@@ -259,7 +259,7 @@ impl Rig {
             ops: OpIds::default(),
             disk,
             now: Now { monotonic: Monotonic(1), wall: Wall(1_000) },
-            orders: VecDeque::new(),
+            requests: VecDeque::new(),
             events: Vec::new(),
         };
         rig.log.open_partition(P, Retention::default());
@@ -281,19 +281,19 @@ impl Rig {
     }
 
     pub fn call<T>(&mut self, f: impl FnOnce(&mut Log, &mut Io<'_>) -> T) -> T {
-        let mut new_orders = VecDeque::new();
+        let mut new_requests = VecDeque::new();
         let mut io = Io {
             now: self.now,
             memory: &mut self.memory,
-            disk_queue: &mut new_orders,
+            disk_queue: &mut new_requests,
             ops: &mut self.ops,
         };
         let result = f(&mut self.log, &mut io);
-        for (op, order) in new_orders {
-            if let DiskOrder::Write { slot, .. } = &order {
+        for (op, request) in new_requests {
+            if let DiskRequest::Write { slot, .. } = &request {
                 self.memory.pin(*slot);
             }
-            self.orders.push_back((op, order));
+            self.requests.push_back((op, request));
         }
         while let Some(event) = self.log.poll_event() {
             self.events.push(event);
@@ -302,13 +302,13 @@ impl Rig {
     }
 
     /// Completes the first disk request that matches `is_it`.
-    pub fn complete(&mut self, is_it: impl Fn(&DiskOrder) -> bool) -> DiskOrder {
-        let at = self.orders.iter().position(|(_, order)| is_it(order));
-        let at = at.unwrap_or_else(|| panic!("not among {:?}", self.orders));
-        let (op, order) = self.orders.remove(at).expect("just found");
-        let done = self.disk.carry_out(&mut self.memory, &order);
+    pub fn complete(&mut self, is_it: impl Fn(&DiskRequest) -> bool) -> DiskRequest {
+        let at = self.requests.iter().position(|(_, request)| is_it(request));
+        let at = at.unwrap_or_else(|| panic!("not among {:?}", self.requests));
+        let (op, request) = self.requests.remove(at).expect("just found");
+        let done = self.disk.carry_out(&mut self.memory, &request);
         self.call(|log, io| log.on_disk(io, op, done));
-        order
+        request
     }
 
     /// Runs the log until it can make no more progress without time passing or new appends.
@@ -316,13 +316,13 @@ impl Rig {
         for _ in 0..100_000 {
             if self.log.wants_turn() {
                 self.call(|log, io| log.on_turn(io));
-            } else if !self.orders.is_empty() {
+            } else if !self.requests.is_empty() {
                 self.complete(|_| true);
             } else {
                 return;
             }
         }
-        panic!("the log does not come to rest: {:?}", self.orders);
+        panic!("the log does not come to rest: {:?}", self.requests);
     }
 
     /// Advances time, then runs the log until it is idle.

@@ -127,7 +127,7 @@ fn search_of_an_older_segment_survives_the_read_that_was_in_flight() {
     let (mut leader, mut rig) = followed_with(3_000, 0);
     let (mut scrub, now) = (Scrub::default(), Monotonic(0));
     scrub.resume_at(Some(Lsn(30)));
-    scrub.on_ordered(Some(ReadId(1)), Lsn(30), 0, now);
+    scrub.on_submitted(Some(ReadId(1)), Lsn(30), 0, now);
     scrub.search(0, Lsn(3), Lsn(10));
     let later_segment = LaneRead::Ready { end: Lsn(31), bytes: 4_096 };
     scrub.on_read(&mut rig.log.common, &rig.log.segments, later_segment, now);

@@ -111,7 +111,7 @@ fn crash_during_a_rebuild_leaves_the_old_log_an_empty_one_or_the_new_one() {
             let goes_on = resume(base.first().0, 1, None);
             rig.call(|log, io| log.start_from_snapshot(io, goes_on, base.clone()));
             for _ in 0..crash_at {
-                if rig.orders.is_empty() {
+                if rig.requests.is_empty() {
                     rig.pass(2_000);
                 } else {
                     rig.complete(|_| true);

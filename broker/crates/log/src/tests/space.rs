@@ -1,6 +1,6 @@
 //! Segments and disk space: rolls, reuse of files, retention, and full disks.
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::FULL_FOLLOWER_RETRY_NS;
 use corelog_protocol::ids::{Epoch, Offset, PartitionId};
@@ -18,42 +18,42 @@ const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 #[test]
 fn segment_name_is_durable_before_its_first_write_group_is_written() {
     let mut rig = Rig::new(config(), Disk::new());
-    let mut order_of = Vec::new();
+    let mut request_of = Vec::new();
     for _ in 0..40 {
-        if rig.orders.is_empty() {
+        if rig.requests.is_empty() {
             break;
         }
-        let order = rig.complete(|_| true);
-        order_of.push(match order {
-            DiskOrder::Create { .. } => "create",
-            DiskOrder::Write { position: 0, .. } => "head",
-            DiskOrder::Write { .. } => "commit",
-            DiskOrder::Flush { .. } => "flush",
-            DiskOrder::Rename { .. } => "name",
-            DiskOrder::SyncFolder { .. } => "sync",
-            DiskOrder::Zero { .. } => "zero",
+        let request = rig.complete(|_| true);
+        request_of.push(match request {
+            DiskRequest::Create { .. } => "create",
+            DiskRequest::Write { position: 0, .. } => "head",
+            DiskRequest::Write { .. } => "commit",
+            DiskRequest::Flush { .. } => "flush",
+            DiskRequest::Rename { .. } => "name",
+            DiskRequest::SyncFolder { .. } => "sync",
+            DiskRequest::Zero { .. } => "zero",
             _ => "other",
         });
         if rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_))) {
             break;
         }
     }
-    let at = |what| order_of.iter().position(|done| *done == what).unwrap();
+    let at = |what| request_of.iter().position(|done| *done == what).unwrap();
     assert!(at("create") < at("head"));
-    assert_eq!(order_of[at("head") + 1], "flush");
+    assert_eq!(request_of[at("head") + 1], "flush");
     assert!(at("head") < at("name") && at("name") < at("sync"));
-    assert!(at("sync") < at("commit"), "{order_of:?}");
+    assert!(at("sync") < at("commit"), "{request_of:?}");
 }
 
 #[test]
-fn roll_orders_only_write_groups_and_flushes() {
+fn roll_requests_only_write_groups_and_flushes() {
     let mut rig = Rig::fresh();
     while rig.log.counters().rolls == 0 {
         let rolls = rig.log.counters().rolls;
         rig.append(P, &body(1, 6_000)).unwrap();
         if rig.log.counters().rolls > rolls {
-            let writes = rig.orders.iter().filter(|(_, order)| is_write(order)).count();
-            assert!(writes <= 1, "the last commit of the old segment at most: {:?}", rig.orders);
+            let writes = rig.requests.iter().filter(|(_, request)| is_write(request)).count();
+            assert!(writes <= 1, "the last commit of the old segment at most: {:?}", rig.requests);
         }
         rig.run();
     }
@@ -348,7 +348,7 @@ fn start_on_a_full_disk_serves_reads_and_takes_appends_when_space_returns() {
 
 #[test]
 fn stop_at_any_moment_of_a_start_on_a_full_disk_ends_the_log() {
-    for order_count in 0.. {
+    for request_count in 0.. {
         let mut former = Rig::fresh();
         former.commit_each(P, 0..5, 3_000);
         let mut disk = former.disk.after_power_cut(|_, _| false);
@@ -357,10 +357,10 @@ fn stop_at_any_moment_of_a_start_on_a_full_disk_ends_the_log() {
         disk.free_bytes = 0;
 
         let mut rig = Rig::new(config(), disk);
-        for _ in 0..order_count {
+        for _ in 0..request_count {
             rig.complete(|_| true);
         }
-        let is_start_over = rig.orders.is_empty();
+        let is_start_over = rig.requests.is_empty();
         rig.stop();
         if is_start_over {
             return;
@@ -445,8 +445,8 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
     assert!(is_met);
 }
 
-fn is_zero(order: &DiskOrder) -> bool {
-    matches!(order, DiskOrder::Zero { .. })
+fn is_zero(request: &DiskRequest) -> bool {
+    matches!(request, DiskRequest::Zero { .. })
 }
 
 /// A log with 1 MiB segments, whose disk completes every request except one step of zero-filling.
@@ -459,7 +459,7 @@ fn rig_with_hung_zeros() -> Rig {
         ..config()
     };
     let mut rig = Rig::started(config, Disk::new());
-    while rig.orders.is_empty() {
+    while rig.requests.is_empty() {
         rig.append(P, &body(1, 100)).unwrap();
         run_except_zeros(&mut rig);
     }
@@ -470,10 +470,10 @@ fn run_except_zeros(rig: &mut Rig) {
     loop {
         if rig.log.wants_turn() {
             rig.call(|log, io| log.on_turn(io));
-        } else if rig.orders.iter().all(|(_, order)| is_zero(order)) {
+        } else if rig.requests.iter().all(|(_, request)| is_zero(request)) {
             return;
         } else {
-            rig.complete(|order| !is_zero(order));
+            rig.complete(|request| !is_zero(request));
         }
     }
 }
@@ -495,7 +495,7 @@ fn roll_waits_for_zeros_in_flight() {
     let mut rig = rig_with_hung_zeros();
     while rig.log.counters().bytes_fill < 600 << 10 {
         rig.complete(is_zero);
-        while rig.orders.is_empty() {
+        while rig.requests.is_empty() {
             rig.append(P, &body(1, 100)).unwrap();
             run_except_zeros(&mut rig);
         }

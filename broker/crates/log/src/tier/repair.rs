@@ -16,14 +16,14 @@ use corelog_remote_log::{LogStarts, Needed, Repair, Repaired, Times, Upload};
 use super::scan::{Uploaded, publish};
 use super::view::LogView;
 use crate::format::tier::{Renewal, TierImage};
-use crate::step::RepairOrder;
+use crate::step::RepairRequest;
 
 /// Returns `None` if the lane has uploaded nothing.
 pub fn plan(
     log: LogView<'_>,
     lane: LaneId,
     image: &TierImage,
-    order: &RepairOrder,
+    request: &RepairRequest,
     generation: u64,
 ) -> Option<Repair> {
     let now = Wall(log.tail.append_time);
@@ -68,7 +68,7 @@ pub fn plan(
                 .map(|partition| (partition.id, partition.log_start))
                 .collect(),
         ),
-        suspects: order.suspects.iter().copied().collect(),
+        suspects: request.suspects.iter().copied().collect(),
     })
 }
 

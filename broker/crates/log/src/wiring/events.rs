@@ -15,7 +15,7 @@ impl Log {
     /// Called when one of this log's disk requests (see [`crate::OpIds::owner`]) completes.
     pub fn on_disk(&mut self, io: &mut Io<'_>, op: OpId, done: DiskDone) {
         let common = &mut self.common;
-        let purpose = common.on_order_done(op, &done);
+        let purpose = common.on_request_done(op, &done);
 
         // A copy queries its target disk, which says nothing about this disk.
         if let DiskDone::Space { free_bytes } = done
@@ -59,8 +59,8 @@ impl Log {
                 self.cleaner.on_spare_done(common, io, purpose, has_failed);
             }
             Purpose::Close => {}
-            Purpose::Recover => self.on_recovery_order_done(io, done),
-            Purpose::Manifest => self.on_manifest_order_done(io, &done),
+            Purpose::Recover => self.on_recovery_request_done(io, done),
+            Purpose::Manifest => self.on_manifest_request_done(io, &done),
             Purpose::Read(read) => self.on_read_done(io, read, None, &done),
             Purpose::BatchedRead(read, number) => self.on_read_done(io, read, Some(number), &done),
             Purpose::Repair => self.on_repair_done(io, &done),
@@ -215,7 +215,7 @@ impl Log {
     pub(super) fn advance(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.lifecycle.is_recovered() {
             self.writer.advance_linger(io.now.monotonic);
-            self.writer.order_flushes(&mut self.common, io);
+            self.writer.submit_flushes(&mut self.common, io);
             if !self.lifecycle.is_closing() {
                 self.advance_segments(io);
                 // The manifest comes last, so that one write records all segment changes.

@@ -285,16 +285,16 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    /// `batched_read_order` is the number of the disk request within a batched read, if this is one.
+    /// `batched_read_request` is the number of the disk request within a batched read, if this is one.
     pub(crate) fn on_read_done(
         &mut self,
         io: &mut Io<'_>,
         read: ReadId,
-        batched_read_order: Option<usize>,
+        batched_read_request: Option<usize>,
         done: &DiskDone,
     ) {
         let (reads, compactor, mut cx) = self.reading(io);
-        let outcome = match batched_read_order {
+        let outcome = match batched_read_request {
             Some(number) => {
                 reads.on_batched_read_done(&mut cx, read, number, done);
                 None

@@ -57,7 +57,7 @@ impl Log {
         self.manifest.load(&mut self.common, io);
     }
 
-    pub(super) fn on_manifest_order_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
+    pub(super) fn on_manifest_request_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
         let is_loaded = self.manifest.on_done(&mut self.common, io, done);
         if self.lifecycle.is_closing() || self.common.failure.is_some() {
             return;
@@ -74,7 +74,7 @@ impl Log {
         }
     }
 
-    pub(super) fn on_recovery_order_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
+    pub(super) fn on_recovery_request_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
         if self.lifecycle.is_closing() || self.common.failure.is_some() {
             return;
         }

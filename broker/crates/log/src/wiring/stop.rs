@@ -49,13 +49,13 @@ impl Log {
             }
 
             // A request in flight still uses its file and its memory.
-            if self.common.has_orders() || !self.finish_copy(io) {
+            if self.common.has_requests() || !self.finish_copy(io) {
                 return;
             }
             self.lifecycle.become_closing();
             self.close_files(io);
         }
-        if self.lifecycle.phase() == Phase::Closing && !self.common.has_orders() {
+        if self.lifecycle.phase() == Phase::Closing && !self.common.has_requests() {
             self.lifecycle.become_stopped(&mut self.common);
         }
     }

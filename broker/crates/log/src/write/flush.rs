@@ -35,7 +35,7 @@ struct Flight {
     /// LSN after the last entry.
     end_lsn: Lsn,
     stage: Stage,
-    write_ordered_at: Monotonic,
+    write_submitted_at: Monotonic,
     write_done_at: Monotonic,
 }
 
@@ -44,7 +44,7 @@ struct Flight {
 pub struct Durable {
     pub number: u64,
     pub end_lsn: Lsn,
-    pub write_ordered_at: Monotonic,
+    pub write_submitted_at: Monotonic,
     pub write_done_at: Monotonic,
 }
 
@@ -54,7 +54,7 @@ pub struct Pipeline {
     flights: VecDeque<Flight>,
     /// Numbers of the fsyncs in flight.
     flushes: Vec<u64>,
-    flushes_ordered: u64,
+    flushes_submitted: u64,
 }
 
 impl Pipeline {
@@ -62,7 +62,7 @@ impl Pipeline {
         Self {
             flights: VecDeque::with_capacity(WRITE_GROUPS_IN_FLIGHT_MAX + 1),
             flushes: Vec::with_capacity(FLUSHES_IN_FLIGHT_MAX),
-            flushes_ordered: 0,
+            flushes_submitted: 0,
         }
     }
 
@@ -75,7 +75,7 @@ impl Pipeline {
     }
 
     /// Called when a write group's write has been submitted.
-    pub fn on_write_ordered(&mut self, number: u64, file: FileId, end_lsn: Lsn, at: Monotonic) {
+    pub fn on_write_submitted(&mut self, number: u64, file: FileId, end_lsn: Lsn, at: Monotonic) {
         assert!(self.flights.len() < WRITE_GROUPS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
@@ -88,7 +88,7 @@ impl Pipeline {
             file,
             end_lsn,
             stage: Stage::Writing,
-            write_ordered_at: at,
+            write_submitted_at: at,
             write_done_at,
         });
     }
@@ -120,8 +120,8 @@ impl Pipeline {
             return None;
         }
         let file = oldest.file;
-        self.flushes_ordered += 1;
-        let flush = self.flushes_ordered;
+        self.flushes_submitted += 1;
+        let flush = self.flushes_submitted;
         for flight in &mut self.flights {
             if flight.file == file && flight.stage == Stage::Written {
                 flight.stage = Stage::Flushing(flush);
@@ -147,7 +147,7 @@ impl Pipeline {
         Some(Durable {
             number: flight.number,
             end_lsn: flight.end_lsn,
-            write_ordered_at: flight.write_ordered_at,
+            write_submitted_at: flight.write_submitted_at,
             write_done_at: flight.write_done_at,
         })
     }
@@ -164,7 +164,7 @@ mod tests {
     fn pipeline(write_groups: &[(u64, FileId)]) -> Pipeline {
         let mut pipeline = Pipeline::new();
         for (number, file) in write_groups {
-            pipeline.on_write_ordered(*number, *file, Lsn(10 * number), T);
+            pipeline.on_write_submitted(*number, *file, Lsn(10 * number), T);
         }
         pipeline
     }

@@ -8,7 +8,7 @@
 //! offered to followers before it is written.
 
 use corelog_base::invariant;
-use corelog_base::io::disk::{DiskDone, DiskOrder, FileId};
+use corelog_base::io::disk::{DiskDone, DiskRequest, FileId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::Lsn;
@@ -229,7 +229,7 @@ impl Writer {
         self.forecast.observe(write_group.len);
 
         let now = io.now.monotonic;
-        self.pipeline.on_write_ordered(write_group.number, file, tail.next_lsn, now);
+        self.pipeline.on_write_submitted(write_group.number, file, tail.next_lsn, now);
         self.cache.push(CachedWriteGroup {
             slot,
             capacity: write_group.capacity,
@@ -245,8 +245,8 @@ impl Writer {
 
         // The disk request takes one reference to the slot, and the cache keeps the other.
         io.memory.retain(slot);
-        let order = DiskOrder::Write { file, position, slot, len: disk_bytes as u32 };
-        common.order(io, Purpose::WriteGroupWrite(write_group.number), order);
+        let request = DiskRequest::Write { file, position, slot, len: disk_bytes as u32 };
+        common.request(io, Purpose::WriteGroupWrite(write_group.number), request);
     }
 
     /// Writes zeros ahead of small write groups, in the time between two of them.
@@ -279,10 +279,10 @@ impl Writer {
     }
 
     /// Issues the fsyncs that are due.
-    pub fn order_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
+    pub fn submit_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
         while let Some((flush, file)) = self.pipeline.next_flush() {
             common.counters.flushes += 1;
-            common.order(io, Purpose::WriteGroupFlush(flush), DiskOrder::Flush { file });
+            common.request(io, Purpose::WriteGroupFlush(flush), DiskRequest::Flush { file });
         }
     }
 
@@ -327,7 +327,7 @@ impl Writer {
             if reaches_further {
                 common.events.push_back(LogEvent::Durable {
                     through: Lsn(durable.end_lsn.0 - 1),
-                    write_ordered_at: durable.write_ordered_at,
+                    write_submitted_at: durable.write_submitted_at,
                     write_done_at: durable.write_done_at,
                     flush_done_at: io.now.monotonic,
                 });

@@ -10,7 +10,7 @@
 //! The disk may reorder writes in flight, so a write group that would overlap the fill waits for it, and so does a
 //! roll.
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest};
 
 use crate::format::blocks;
 use crate::step::{Common, Io, LogFailure, Purpose};
@@ -61,10 +61,10 @@ impl ZeroFill {
         self.fill_start = Some(position);
         self.end = position + len;
         common.counters.bytes_fill += len;
-        common.order(
+        common.request(
             io,
             Purpose::ZeroFill,
-            DiskOrder::Zero { file: active.file, position, len: len as u32 },
+            DiskRequest::Zero { file: active.file, position, len: len as u32 },
         );
     }
 

@@ -4,12 +4,12 @@ use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::{Replica, ReplicaRole};
+use crate::action::Action;
 use crate::confirmation::ConfirmationTicket;
 use crate::message::LaneMessage;
-use crate::order::Order;
 
 impl Replica {
-    /// Asks the followers whether this replica is still the leader. [`Order::Confirmed`] reports each completed round.
+    /// Asks the followers whether this replica is still the leader. [`Action::Confirmed`] reports each completed round.
     /// Returns `None` if this replica is not serving as leader.
     pub fn confirm_leadership(&mut self, log: &impl LaneLog) -> Option<ConfirmationTicket> {
         let leader = self.leader_mut().filter(|leader| leader.is_serving())?;
@@ -34,7 +34,7 @@ impl Replica {
                 if !leader.confirmation.try_complete(needed, durable) {
                     return;
                 }
-                self.orders.push_back(Order::Confirmed);
+                self.actions.push_back(Action::Confirmed);
             }
             if !leader.confirmation.begin_if_wanted(leader.committed) {
                 return;
@@ -49,7 +49,7 @@ impl Replica {
         let Some(round) = leader.confirmation.open_round() else { return };
         for follower in leader.voting_followers() {
             let message = LaneMessage::ConfirmLeader { round };
-            self.orders.push_back(Order::Send {
+            self.actions.push_back(Action::Send {
                 to: follower.broker,
                 epoch: leader.epoch,
                 message,
@@ -64,7 +64,7 @@ impl Replica {
             .is_some_and(|follower| follower.leader == from && follower.epoch == epoch)
         {
             let message = LaneMessage::LeaderConfirmed { round };
-            self.orders.push_back(Order::Send { to: from, epoch, message });
+            self.actions.push_back(Action::Send { to: from, epoch, message });
         } else {
             self.tell_if_deposed(from, epoch);
         }
@@ -90,7 +90,7 @@ impl Replica {
     pub(super) fn tell_if_deposed(&mut self, leader: BrokerId, epoch: Epoch) {
         let promised = self.vote.promised;
         if epoch < promised && self.pending_vote.is_none() && !self.is_failed() {
-            self.orders.push_back(Order::Send {
+            self.actions.push_back(Action::Send {
                 to: leader,
                 epoch: promised,
                 message: LaneMessage::Deposed,

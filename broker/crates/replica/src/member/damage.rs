@@ -10,8 +10,8 @@ use corelog_base::lane_log::{LaneLog, Resume};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::{NextRole, Replica, ReplicaRole};
+use crate::action::Action;
 use crate::log_match::LeaderAnnounce;
-use crate::order::Order;
 
 impl Replica {
     /// Whether this replica is the leader and a follower has fsynced every committed entry.
@@ -39,7 +39,7 @@ impl Replica {
             ReplicaRole::Following(follower) if self.pending_vote.is_none() => {
                 let (from, epoch) = (follower.leader, follower.epoch);
                 let resume = Resume::new(log.readable_end().end, epoch, Some(unreadable_end));
-                self.reopen_and_follow(from, epoch, unreadable_end, Order::TruncateLog(resume));
+                self.reopen_and_follow(from, epoch, unreadable_end, Action::TruncateLog(resume));
                 true
             }
             // The comparison with the next leader's log will find the damage.
@@ -71,12 +71,12 @@ impl Replica {
         }
         let unreplaced_end = log.unreadable_end().map(|unreadable| unreadable.min(end));
         let resume = Resume::new(first, epoch, unreplaced_end.filter(|end| *end > first));
-        self.reopen_and_follow(from, epoch, end, Order::InstallSnapshot(resume));
+        self.reopen_and_follow(from, epoch, end, Action::InstallSnapshot(resume));
         true
     }
 
     /// Reopens the log, and follows the same leader again after that.
-    fn reopen_and_follow(&mut self, from: BrokerId, epoch: Epoch, end: Lsn, reopen: Order) {
+    fn reopen_and_follow(&mut self, from: BrokerId, epoch: Epoch, end: Lsn, reopen: Action) {
         let leader = LeaderAnnounce { from, epoch, epoch_list: Vec::new(), end };
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         self.reopen(reopen);

@@ -7,8 +7,8 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::{Replica, ReplicaRole};
+use crate::action::Action;
 use crate::message::{Append, LaneMessage};
-use crate::order::Order;
 
 impl Replica {
     /// Asks the leader to send entries from the end of this log on.
@@ -22,7 +22,7 @@ impl Replica {
         follower.reported_disk = disk;
         let message = LaneMessage::ReplicateFrom { next, durable, disk };
         let (to, epoch) = (follower.leader, follower.epoch);
-        self.orders.push_back(Order::Send { to, epoch, message });
+        self.actions.push_back(Action::Send { to, epoch, message });
     }
 
     /// Whether this message's entries may be appended now. If earlier entries are missing, asks the leader to send
@@ -43,7 +43,7 @@ impl Replica {
             }
             // The leader may not know that this replica has restarted. This response makes it announce itself again.
             ReplicaRole::Fenced if epoch >= self.vote.promised && self.announced.is_none() => {
-                self.orders.push_back(Order::Send {
+                self.actions.push_back(Action::Send {
                     to: from,
                     epoch,
                     message: LaneMessage::NotFollowing,

@@ -10,9 +10,9 @@ use corelog_base::limits::{QUORUM_LOST_AFTER_NS, REPLICATION_STALL_NS};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn};
 
 use super::{Replica, ReplicaRole};
+use crate::action::Action;
 use crate::follower_progress::LastAppend;
 use crate::message::{Append, LaneMessage};
-use crate::order::Order;
 use crate::report::LaneReport;
 
 const NO_QUORUM: &str = "no quorum of replicas in contact";
@@ -40,7 +40,7 @@ impl Replica {
             if follower.take_announcement(now) {
                 let epoch_list = log.epoch_list().to_vec();
                 let message = LaneMessage::LeaderAnnounce { epoch_list, end: log.next_lsn() };
-                self.orders.push_back(Order::Send { to: follower.broker, epoch, message });
+                self.actions.push_back(Action::Send { to: follower.broker, epoch, message });
             }
         }
     }
@@ -77,13 +77,13 @@ impl Replica {
         let memory_end = leader.quorum_memory_end;
         if leader.advance_commit(log.durable_from(leader.committed), log.next_lsn()) {
             invariant!(leader.epoch_start.is_some_and(|start| start < leader.committed));
-            self.orders.push_back(Order::Commit(leader.committed));
+            self.actions.push_back(Action::Commit(leader.committed));
             if leader.start_serving() {
-                self.orders.push_back(Order::StartServing(leader.epoch));
+                self.actions.push_back(Action::StartServing(leader.epoch));
                 self.report_reassigned();
             }
         } else if leader.quorum_memory_end > memory_end && leader.awaited_memory_end > memory_end {
-            self.orders.push_back(Order::QuorumMemoryAdvanced);
+            self.actions.push_back(Action::QuorumMemoryAdvanced);
         }
 
         self.report_transfer_ready(log);
@@ -98,7 +98,7 @@ impl Replica {
             && leader.committed > Lsn(0)
         {
             let report = LaneReport::Reassigned { lane: self.lane, epoch: leader.epoch };
-            self.orders.push_back(Order::Report(report));
+            self.actions.push_back(Action::Report(report));
         }
     }
 
@@ -112,9 +112,9 @@ impl Replica {
         let contact_since = Monotonic(now.0.saturating_sub(QUORUM_LOST_AFTER_NS));
         if leader.has_stepped_down() || !leader.has_quorum_since(contact_since) {
             let was_serving = leader.stop_serving();
-            report_step_down(self.lane, leader.epoch, was_serving, NO_QUORUM, &mut self.orders);
+            report_step_down(self.lane, leader.epoch, was_serving, NO_QUORUM, &mut self.actions);
         } else if leader.start_serving() {
-            self.orders.push_back(Order::StartServing(leader.epoch));
+            self.actions.push_back(Action::StartServing(leader.epoch));
         }
 
         // Entries or their acknowledgments may have been lost, so probe for the follower's position.
@@ -138,7 +138,7 @@ impl Replica {
     pub fn step_down(&mut self, reason: &'static str) {
         if let ReplicaRole::Leading(leader) = &mut self.role {
             let was_serving = leader.step_down();
-            report_step_down(self.lane, leader.epoch, was_serving, reason, &mut self.orders);
+            report_step_down(self.lane, leader.epoch, was_serving, reason, &mut self.actions);
         }
     }
 }
@@ -148,10 +148,10 @@ fn report_step_down(
     epoch: Epoch,
     was_serving: bool,
     reason: &'static str,
-    orders: &mut VecDeque<Order>,
+    actions: &mut VecDeque<Action>,
 ) {
     if was_serving {
-        orders.push_back(Order::StopServing { epoch, reason });
+        actions.push_back(Action::StopServing { epoch, reason });
     }
-    orders.push_back(Order::Report(LaneReport::SteppedDown { lane, epoch }));
+    actions.push_back(Action::Report(LaneReport::SteppedDown { lane, epoch }));
 }

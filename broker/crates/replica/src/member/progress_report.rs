@@ -7,7 +7,7 @@ use corelog_base::limits::PROGRESS_REPORT_NS;
 use corelog_protocol::ids::BrokerId;
 
 use super::{Replica, ReplicaRole};
-use crate::order::Order;
+use crate::action::Action;
 use crate::progress::{FollowerProgress, LaneProgress};
 use crate::report::LaneReport;
 
@@ -35,6 +35,6 @@ impl Replica {
         let followers = leader.followers.iter().map(follower).collect();
         let (epoch, end) = (leader.epoch, log.next_lsn());
         let progress = LaneProgress { lane, epoch, end, followers };
-        self.orders.push_back(Order::Report(LaneReport::Progress(progress)));
+        self.actions.push_back(Action::Report(LaneReport::Progress(progress)));
     }
 }

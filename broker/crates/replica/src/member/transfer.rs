@@ -19,9 +19,9 @@ use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::{LaneView, Replica, ReplicaRole, Transfer};
+use crate::action::Action;
 use crate::append_pause::AppendPause;
 use crate::follower_progress::Progress;
-use crate::order::Order;
 use crate::report::LaneReport;
 
 impl Replica {
@@ -131,7 +131,7 @@ impl Replica {
 
     fn report_ready(&mut self, epoch: Epoch, number: u64) {
         let report = LaneReport::TransferReady { lane: self.lane, epoch, number };
-        self.orders.push_back(Order::Report(report));
+        self.actions.push_back(Action::Report(report));
     }
 
     /// Proposes caught-up followers as leaders, if this replica should not lead.
@@ -169,7 +169,7 @@ impl Replica {
         if !candidates.is_empty() {
             let lane = self.lane;
             let report = LaneReport::TransferOffered { lane, epoch, candidates, is_draining };
-            self.orders.push_back(Order::Report(report));
+            self.actions.push_back(Action::Report(report));
         }
     }
 }

@@ -8,7 +8,7 @@ use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, Position};
 
 use super::disk::{Disk, Entry};
-use crate::{FenceAnswer, LaneMessage, LaneReport, LaneView, Order, Replica};
+use crate::{Action, FenceAnswer, LaneMessage, LaneReport, LaneView, Replica};
 
 pub const LANE: LaneId = LaneId(1);
 
@@ -146,16 +146,16 @@ impl World {
         loop {
             let node = self.node(id);
             let Some(replica) = &mut node.replica else { return };
-            let Some(order) = replica.poll() else { break };
-            match order {
-                Order::StoreVote(vote) => node.disk.storing = Some(vote),
-                Order::ResumeLog(resume) | Order::TruncateLog(resume) => {
+            let Some(action) = replica.poll() else { break };
+            match action {
+                Action::StoreVote(vote) => node.disk.storing = Some(vote),
+                Action::ResumeLog(resume) | Action::TruncateLog(resume) => {
                     node.disk.opening = Some(resume);
                     self.totals.reopened += 1;
                     self.check_truncation(id, resume.at);
                 }
-                Order::InstallSnapshot(..) => unreachable!("nothing is dropped here"),
-                Order::AppendEpochStart(epoch) => {
+                Action::InstallSnapshot(..) => unreachable!("nothing is dropped here"),
+                Action::AppendEpochStart(epoch) => {
                     let life = self.unique();
                     self.check_leader(id, epoch, life);
                     let node = self.node(id);
@@ -166,24 +166,26 @@ impl World {
                         replica.on_epoch_started(start, &node.disk, now);
                     }
                 }
-                Order::Send { to, epoch, message } => {
+                Action::Send { to, epoch, message } => {
                     if let LaneMessage::ReplicateFrom { durable, .. } = message {
                         self.check_ack(id, epoch, durable);
                     }
                     self.net.push(Sent { from: id, to, epoch, message, entries: Vec::new() });
                 }
-                Order::Report(LaneReport::FenceAnswered(answer)) => self.answers.push((id, answer)),
-                Order::Report(LaneReport::SteppedDown { epoch, .. }) => {
+                Action::Report(LaneReport::FenceAnswered(answer)) => {
+                    self.answers.push((id, answer))
+                }
+                Action::Report(LaneReport::SteppedDown { epoch, .. }) => {
                     if epoch == self.view.epoch && self.random.chance(1, 4) {
                         self.enter();
                     }
                 }
-                Order::Commit(end) => self.commit(id, end),
-                Order::Report(_)
-                | Order::QuorumMemoryAdvanced
-                | Order::Confirmed
-                | Order::StartServing(_)
-                | Order::StopServing { .. } => {}
+                Action::Commit(end) => self.commit(id, end),
+                Action::Report(_)
+                | Action::QuorumMemoryAdvanced
+                | Action::Confirmed
+                | Action::StartServing(_)
+                | Action::StopServing { .. } => {}
             }
         }
         let node = self.node(id);

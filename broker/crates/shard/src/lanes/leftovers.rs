@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::format::name;
 use corelog_protocol::ids::LaneId;
@@ -48,7 +48,7 @@ enum Job {
     Searching(DirectoryId),
     Listing(LaneFolder),
     /// The remaining disk requests, in reverse order.
-    Deleting(LaneFolder, Vec<DiskOrder>),
+    Deleting(LaneFolder, Vec<DiskRequest>),
 }
 
 #[derive(Debug, Default)]
@@ -114,45 +114,45 @@ impl Leftovers {
                 self.give(
                     cx,
                     Job::Searching(directory),
-                    DiskOrder::List { place: name::manifests(directory) },
+                    DiskRequest::List { place: name::manifests(directory) },
                 );
             }
             (None, Some(folder)) => {
                 let place = name::folder(folder.directory, folder.lane);
-                self.give(cx, Job::Listing(folder), DiskOrder::List { place });
+                self.give(cx, Job::Listing(folder), DiskRequest::List { place });
             }
             (None, None) => {}
         }
         unsearched.is_some() || self.folders.values().any(Option::is_some)
     }
 
-    fn give(&mut self, cx: &mut Cx<'_>, job: Job, order: DiskOrder) {
+    fn give(&mut self, cx: &mut Cx<'_>, job: Job, request: DiskRequest) {
         self.job = job;
         let op = cx.ops.next(LEFTOVERS_OWNER);
-        cx.effects.push(Effect::Disk { op, order });
+        cx.effects.push(Effect::Disk { op, request });
     }
 
     /// Called when the in-flight disk request completes. If `is_stopping`, no further request is submitted.
     pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone, is_stopping: bool) {
-        let (folder, mut orders) = match (std::mem::take(&mut self.job), done) {
+        let (folder, mut requests) = match (std::mem::take(&mut self.job), done) {
             (Job::Searching(directory), done) => return self.on_searched(cx, directory, done),
             (Job::Listing(folder), DiskDone::Listed { files }) => {
                 (folder, deletion(folder, files.iter().map(|file| &*file.name)))
             }
             // A single-replica lane has no vote folder, and a partial copy may not have a segment folder yet.
             (
-                Job::Deleting(folder, orders),
+                Job::Deleting(folder, requests),
                 DiskDone::Done | DiskDone::Failed(DiskError::Missing),
-            ) => (folder, orders),
+            ) => (folder, requests),
             _ => {
                 self.retry_at = cx.now.monotonic + grace(cx);
                 return;
             }
         };
 
-        match orders.pop() {
+        match requests.pop() {
             Some(_) if is_stopping => {}
-            Some(order) => self.give(cx, Job::Deleting(folder, orders), order),
+            Some(request) => self.give(cx, Job::Deleting(folder, requests), request),
             None => {
                 self.folders.remove(&folder);
                 cx.counters.replicas_freed += 1;
@@ -191,25 +191,25 @@ impl Leftovers {
 fn deletion<'a>(
     LaneFolder { lane, directory }: LaneFolder,
     names: impl Iterator<Item = &'a str>,
-) -> Vec<DiskOrder> {
+) -> Vec<DiskRequest> {
     let inside = |folder: &DiskPath, name: &str| DiskPath {
         directory,
         path: format!("{}/{name}", folder.path).into(),
     };
     let (segments, votes) = (name::folder(directory, lane), vote_folder(directory));
-    let mut orders: Vec<_> =
-        names.map(|name| DiskOrder::Remove { place: inside(&segments, name) }).collect();
-    orders.extend([
-        DiskOrder::SyncFolder { place: segments },
-        DiskOrder::Remove { place: inside(&votes, &format!("{lane}.vote")) },
+    let mut requests: Vec<_> =
+        names.map(|name| DiskRequest::Remove { place: inside(&segments, name) }).collect();
+    requests.extend([
+        DiskRequest::SyncFolder { place: segments },
+        DiskRequest::Remove { place: inside(&votes, &format!("{lane}.vote")) },
         // A power cut may have interrupted the creation of the vote.
-        DiskOrder::Remove { place: inside(&votes, &format!("{lane}.new")) },
-        DiskOrder::SyncFolder { place: votes },
-        DiskOrder::Remove { place: name::manifest(directory, lane) },
-        DiskOrder::SyncFolder { place: name::manifests(directory) },
+        DiskRequest::Remove { place: inside(&votes, &format!("{lane}.new")) },
+        DiskRequest::SyncFolder { place: votes },
+        DiskRequest::Remove { place: name::manifest(directory, lane) },
+        DiskRequest::SyncFolder { place: name::manifests(directory) },
     ]);
-    orders.reverse();
-    orders
+    requests.reverse();
+    requests
 }
 
 #[cfg(test)]
@@ -220,8 +220,8 @@ mod tests {
     fn deletion_takes_an_unfinished_vote_too_and_the_manifest_last() {
         let folder = LaneFolder { lane: LaneId(5), directory: DirectoryId(0) };
         let mut removed = Vec::new();
-        for order in deletion(folder, ["1.seg"].into_iter()).iter().rev() {
-            if let DiskOrder::Remove { place } = order {
+        for request in deletion(folder, ["1.seg"].into_iter()).iter().rev() {
+            if let DiskRequest::Remove { place } = request {
                 removed.push(place.path.to_string());
             }
         }

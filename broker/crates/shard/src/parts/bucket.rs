@@ -9,7 +9,7 @@ use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
-use corelog_log::{BucketAccess, RepairOrder};
+use corelog_log::{BucketAccess, RepairRequest};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_remote_log::cut::{CutAddress, CutMessage};
 
@@ -48,7 +48,7 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
     let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
     let is_upgraded = cx.view.state().settings().version >= CLUSTER_VERSION_0_5;
-    let repair = record.inspections.condition.defects().map(|defects| RepairOrder {
+    let repair = record.inspections.condition.defects().map(|defects| RepairRequest {
         round: defects.round,
         lanes: defects.lanes.clone(),
         suspects: defects.objects.clone(),
@@ -120,10 +120,10 @@ impl Parts {
     /// Called at the end of a step. Submits the bucket requests, and counts the memory used by bucket work against the
     /// budget.
     #[inline(never)]
-    pub(super) fn order_bucket(&mut self, cx: &mut Cx<'_>) {
-        if cx.bucket.has_orders() {
-            for order in cx.bucket.take_orders() {
-                cx.effects.push(Effect::Bucket(Box::new(order)));
+    pub(super) fn submit_to_bucket(&mut self, cx: &mut Cx<'_>) {
+        if cx.bucket.has_requests() {
+            for request in cx.bucket.take_requests() {
+                cx.effects.push(Effect::Bucket(Box::new(request)));
             }
         }
 
@@ -140,16 +140,16 @@ impl Parts {
     /// Runs the keeper until it has nothing more to send. This shard's lanes respond immediately.
     fn run_keeper(&mut self, cx: &mut Cx<'_>) {
         while let Some(controller) = &mut self.controller {
-            let orders = controller.run_keeper(cx, self.lifecycle.is_stopping());
-            for command in &orders.commands {
+            let requests = controller.run_keeper(cx, self.lifecycle.is_stopping());
+            for command in &requests.commands {
                 // If this fails, the keeper proposes it again.
                 _ = self.propose(cx, Proposer::Unattended, command);
             }
-            if orders.messages.is_empty() {
+            if requests.messages.is_empty() {
                 return;
             }
 
-            for (address, message) in orders.messages {
+            for (address, message) in requests.messages {
                 if let Some(leader) = cx.view.lane(address.lane).and_then(|lane| lane.leader_id()) {
                     self.send_cut(cx, leader, address, message);
                 }

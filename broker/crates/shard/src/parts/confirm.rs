@@ -161,7 +161,7 @@ impl Parts {
             }
             are_confirmed &=
                 tickets.iter().any(|(of, ticket)| *of == lane && replica.is_confirmed(*ticket));
-            self.execute_orders(cx, lane);
+            self.execute_actions(cx, lane);
         }
         are_confirmed
     }

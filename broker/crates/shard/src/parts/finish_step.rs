@@ -82,7 +82,7 @@ impl Parts {
         self.progress_stop(cx);
         self.connections.sessions_mut().flush_dirty(cx);
         if cx.view.state().bucket().is_some() {
-            self.order_bucket(cx);
+            self.submit_to_bucket(cx);
         }
         self.lanes.trim_caches(cx);
         self.intake.claims_mut().grant_freed_memory(cx, self.connections.sessions_mut());
@@ -121,11 +121,11 @@ impl Parts {
     fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, event: LogEvent) {
         let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         match event {
-            LogEvent::Durable { through, write_ordered_at, write_done_at, flush_done_at } => {
+            LogEvent::Durable { through, write_submitted_at, write_done_at, flush_done_at } => {
                 let now = cx.now.monotonic;
                 self.lanes.record_write_group(
                     now,
-                    write_done_at - write_ordered_at,
+                    write_done_at - write_submitted_at,
                     flush_done_at - write_done_at,
                 );
                 self.lanes.leave_window(now, lane);

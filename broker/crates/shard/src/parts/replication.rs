@@ -10,7 +10,7 @@ use corelog_log::{LaneRead, Log, Read, ReadId};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
-use corelog_replica::{LaneMessage, LaneReport, Order, Replica};
+use corelog_replica::{Action, LaneMessage, LaneReport, Replica};
 
 use super::Parts;
 use crate::lanes::LaneCursor;
@@ -73,7 +73,7 @@ impl Parts {
     ) {
         let Some((replica, log)) = self.lanes[lane].replica_with_log() else { return };
         act(replica, log, cx.now.monotonic);
-        self.execute_orders(cx, lane);
+        self.execute_actions(cx, lane);
     }
 
     /// Gives a lane's replica the latest metadata.
@@ -209,7 +209,7 @@ impl Parts {
             }
             LaneMessage::InstallSnapshot { first, end } => {
                 if target.accept_snapshot(cx, from, epoch, first, end, payload) {
-                    self.execute_orders(cx, lane);
+                    self.execute_actions(cx, lane);
                 }
             }
             LaneMessage::RepairRequest { lsn } => {
@@ -255,7 +255,7 @@ impl Parts {
             AppendOutcome::Part(used) => target.hold_received(cx, entries, used),
             AppendOutcome::Rejected => {}
         }
-        self.execute_orders(cx, lane);
+        self.execute_actions(cx, lane);
     }
 
     /// Appends the entries that are waiting for space, now that the log may have some again. If any were dropped,
@@ -271,7 +271,7 @@ impl Parts {
         if self.lanes[lane].take_entries_dropped() {
             return self.with_replica(cx, lane, |replica, log, _| replica.on_disk_room(log));
         }
-        self.execute_orders(cx, lane);
+        self.execute_actions(cx, lane);
     }
 
     /// Wakes the long polls on this follower when more committed entries become readable.
@@ -377,11 +377,11 @@ impl Parts {
 impl Parts {
     /// Executes the replica's actions. Then sends any due acknowledgment and entries for followers, and completes the
     /// long polls on a lane that this follower no longer serves, so that their consumers go to the leader.
-    pub(super) fn execute_orders(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+    pub(super) fn execute_actions(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         loop {
             let Some(replica) = self.lanes[lane].replica_mut() else { return };
-            let Some(order) = replica.poll() else { break };
-            self.execute_order(cx, lane, order);
+            let Some(action) = replica.poll() else { break };
+            self.execute_action(cx, lane, action);
         }
         let is_refusing = self.lanes[lane].is_refusing_batches();
         self.lanes[lane].log_mut().hold_own_appends(is_refusing);
@@ -393,17 +393,17 @@ impl Parts {
         }
     }
 
-    fn execute_order(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, order: Order) {
+    fn execute_action(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, action: Action) {
         let target = &mut self.lanes[lane];
         let id = target.id();
-        match order {
-            Order::StoreVote(vote) => target.store_vote(cx, vote),
-            Order::ResumeLog(resume) => {
+        match action {
+            Action::StoreVote(vote) => target.store_vote(cx, vote),
+            Action::ResumeLog(resume) => {
                 cx.counters.lane_resumes += 1;
                 target.log_mut().resume(&mut cx.io(), resume);
             }
-            Order::TruncateLog(resume) => self.stop_to_reopen(cx, lane, Reopen::Truncated(resume)),
-            Order::InstallSnapshot(resume) => {
+            Action::TruncateLog(resume) => self.stop_to_reopen(cx, lane, Reopen::Truncated(resume)),
+            Action::InstallSnapshot(resume) => {
                 let reopen = target.take_accepted_snapshot(resume);
                 cx.counters.lane_rebuilds += 1;
                 tracing::warn!(
@@ -413,8 +413,8 @@ impl Parts {
                 );
                 self.stop_to_reopen(cx, lane, reopen);
             }
-            Order::AppendEpochStart(epoch) => self.begin_epoch(cx, lane, epoch),
-            Order::Send { to, epoch, message } => {
+            Action::AppendEpochStart(epoch) => self.begin_epoch(cx, lane, epoch),
+            Action::Send { to, epoch, message } => {
                 target.send_message(
                     cx,
                     &mut self.links.sender(&mut self.connections),
@@ -424,7 +424,7 @@ impl Parts {
                     &[],
                 );
             }
-            Order::Report(report) => {
+            Action::Report(report) => {
                 let progress_in = match &report {
                     LaneReport::Progress(progress) => Some(progress.epoch),
                     _ => None,
@@ -436,17 +436,19 @@ impl Parts {
                     self.report_lane(cx, LaneReport::Load(load));
                 }
             }
-            Order::Commit(end) => {
+            Action::Commit(end) => {
                 target.log_mut().set_committed(end);
                 self.produce().on_replication_progress(cx, lane);
             }
-            Order::QuorumMemoryAdvanced => self.produce().on_replication_progress(cx, lane),
-            Order::Confirmed => self.unconfirmed.wake(),
-            Order::StartServing(epoch) => {
+            Action::QuorumMemoryAdvanced => self.produce().on_replication_progress(cx, lane),
+            Action::Confirmed => self.unconfirmed.wake(),
+            Action::StartServing(epoch) => {
                 cx.counters.lanes_begun += 1;
                 target.on_start_serving(cx, epoch);
             }
-            Order::StopServing { epoch, reason } => self.stop_serving_lane(cx, lane, epoch, reason),
+            Action::StopServing { epoch, reason } => {
+                self.stop_serving_lane(cx, lane, epoch, reason)
+            }
         }
     }
 

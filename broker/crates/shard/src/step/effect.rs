@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use corelog_api::audit::AuditEvent;
 use corelog_base::io::connection::{Conn, DialId, RemoteAddr, SendQueue};
-use corelog_base::io::disk::{DiskOrder, DiskQueue, OpId};
+use corelog_base::io::disk::{DiskQueue, DiskRequest, OpId};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::task::Task;
 use corelog_base::io::time::Monotonic;
 use corelog_base::io::verify::Credential;
 use corelog_protocol::ids::{BrokerId, ShardId};
-use corelog_remote_log::PendingOrder;
+use corelog_remote_log::PendingRequest;
 
 use crate::step::message::ShardMessage;
 
@@ -69,10 +69,10 @@ pub enum Effect {
     Audit(Box<AuditEvent>),
     Disk {
         op: OpId,
-        order: DiskOrder,
+        request: DiskRequest,
     },
     /// Execute a request against the bucket at this URL, on another thread, and report `Bucket` exactly once.
-    Bucket(Box<PendingOrder>),
+    Bucket(Box<PendingRequest>),
     SendToShard {
         to: ShardId,
         message: Box<ShardMessage>,
@@ -118,8 +118,8 @@ impl Effects {
 }
 
 impl DiskQueue for Effects {
-    fn push_disk_order(&mut self, op: OpId, order: DiskOrder) {
-        self.push(Effect::Disk { op, order });
+    fn push_disk_request(&mut self, op: OpId, request: DiskRequest) {
+        self.push(Effect::Disk { op, request });
     }
 
     fn push_task(&mut self, task: Task) {

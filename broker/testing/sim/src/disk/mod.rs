@@ -8,12 +8,12 @@
 pub mod files;
 pub mod image;
 pub mod loss;
-pub mod orders;
+pub mod requests;
 pub mod step;
 
 pub use files::{Files, Loose};
 pub use image::Image;
-pub use orders::{Fault, SimDisk};
+pub use requests::{Fault, SimDisk};
 pub use step::{Content, InodeId, Step};
 
 /// The unit that a power loss keeps or drops. Devices promise more, but none can be trusted to deliver it.

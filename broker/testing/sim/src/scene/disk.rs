@@ -1,6 +1,6 @@
 //! The simulated disk. It completes requests immediately, unless it is held, full or broken.
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, DiskPath, ListedFile, OpId};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, ListedFile, OpId};
 use corelog_base::io::memory::Memory;
 use corelog_shard::event::Event;
 
@@ -39,11 +39,11 @@ impl World {
         self.files.retain(|place, _| *place.path != *path);
     }
 
-    pub(super) fn is_held(&self, shard: usize, order: &DiskOrder) -> bool {
+    pub(super) fn is_held(&self, shard: usize, request: &DiskRequest) -> bool {
         let Some(lane) = self.held_lane else { return true };
-        let file = match order {
-            DiskOrder::Write { file, .. } | DiskOrder::Zero { file, .. } => *file,
-            DiskOrder::Flush { file } | DiskOrder::Read { file, .. } => *file,
+        let file = match request {
+            DiskRequest::Write { file, .. } | DiskRequest::Zero { file, .. } => *file,
+            DiskRequest::Flush { file } | DiskRequest::Read { file, .. } => *file,
             _ => return false,
         };
         let folder = format!("lanes/{lane}/");
@@ -54,28 +54,32 @@ impl World {
     /// Completes the requests that the disk has held back.
     pub fn release_disk(&mut self) {
         self.is_disk_held = false;
-        while let Some((shard, op, order)) = self.held.pop_front() {
-            self.complete(shard, op, order);
+        while let Some((shard, op, request)) = self.held.pop_front() {
+            self.complete(shard, op, request);
         }
         self.run();
     }
 
-    pub(super) fn complete(&mut self, shard: usize, op: OpId, order: DiskOrder) {
-        let done = self.carry_out_order(shard, order).unwrap_or_else(DiskDone::Failed);
+    pub(super) fn complete(&mut self, shard: usize, op: OpId, request: DiskRequest) {
+        let done = self.carry_out_request(shard, request).unwrap_or_else(DiskDone::Failed);
         self.events.push_back((shard, Event::Disk { op, done }));
     }
 
-    fn carry_out_order(&mut self, shard: usize, order: DiskOrder) -> Result<DiskDone, DiskError> {
-        let free_bytes = match order {
-            DiskOrder::Create { .. } | DiskOrder::Space { .. } => self.free_bytes(),
+    fn carry_out_request(
+        &mut self,
+        shard: usize,
+        request: DiskRequest,
+    ) -> Result<DiskDone, DiskError> {
+        let free_bytes = match request {
+            DiskRequest::Create { .. } | DiskRequest::Space { .. } => self.free_bytes(),
             _ => 0,
         };
         let node = &mut self.nodes[shard];
-        match order {
-            DiskOrder::MakeFolder { .. }
-            | DiskOrder::Flush { .. }
-            | DiskOrder::SyncFolder { .. } => {}
-            DiskOrder::List { place } => {
+        match request {
+            DiskRequest::MakeFolder { .. }
+            | DiskRequest::Flush { .. }
+            | DiskRequest::SyncFolder { .. } => {}
+            DiskRequest::List { place } => {
                 let folder = format!("{}/", place.path);
                 let inside = self.files.iter().filter(|(DiskPath { directory, path }, _)| {
                     *directory == place.directory && path.starts_with(&folder)
@@ -88,12 +92,12 @@ impl World {
                     .collect();
                 return Ok(DiskDone::Listed { files });
             }
-            DiskOrder::Open { file, place } => {
+            DiskRequest::Open { file, place } => {
                 let bytes = self.files.get(&place).ok_or(DiskError::Missing)?.len() as u64;
                 node.files.insert(file, place.clone());
                 return Ok(DiskDone::Opened { bytes });
             }
-            DiskOrder::Create { file, place, bytes } => {
+            DiskRequest::Create { file, place, bytes } => {
                 if free_bytes < bytes {
                     return Err(DiskError::Full);
                 }
@@ -103,13 +107,13 @@ impl World {
                 self.files.insert(place.clone(), vec![0; bytes as usize]);
                 node.files.insert(file, place.clone());
             }
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Read { file, position, slot, len } => {
                 let bytes = &self.files[&node.files[&file]];
                 let range = position as usize..position as usize + len as usize;
                 let bytes = bytes.get(range).ok_or(DiskError::Io)?;
                 node.memory.deliver_read(slot, bytes);
             }
-            DiskOrder::Write { file, position, slot, len } => {
+            DiskRequest::Write { file, position, slot, len } => {
                 let key = &node.files[&file];
                 if self.fail_writes {
                     node.memory.release(slot);
@@ -120,19 +124,19 @@ impl World {
                 bytes[range].copy_from_slice(&node.memory.bytes(slot)[..len as usize]);
                 node.memory.release(slot);
             }
-            DiskOrder::Zero { file, position, len } => {
+            DiskRequest::Zero { file, position, len } => {
                 let bytes = self.files.get_mut(&node.files[&file]).ok_or(DiskError::Io)?;
                 bytes[position as usize..position as usize + len as usize].fill(0);
             }
-            DiskOrder::Rename { file, to } => {
+            DiskRequest::Rename { file, to } => {
                 let from = node.files[&file].clone();
                 let bytes = self.files.remove(&from).ok_or(DiskError::Missing)?;
                 self.files.insert(to.clone(), bytes);
                 node.files.insert(file, to.clone());
             }
-            DiskOrder::Close { file } => _ = node.files.remove(&file),
-            DiskOrder::Remove { place } => _ = self.files.remove(&place),
-            DiskOrder::Space { .. } => {
+            DiskRequest::Close { file } => _ = node.files.remove(&file),
+            DiskRequest::Remove { place } => _ = self.files.remove(&place),
+            DiskRequest::Space { .. } => {
                 return Ok(DiskDone::Space { free_bytes });
             }
         }

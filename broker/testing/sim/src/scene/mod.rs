@@ -9,8 +9,8 @@ mod login;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_base::io::bucket::{BucketOrder, BucketResult};
-use corelog_base::io::disk::{DiskDone, DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::bucket::{BucketRequest, BucketResult};
+use corelog_base::io::disk::{DiskDone, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::random::Random;
 use corelog_base::io::task::Task;
@@ -20,7 +20,7 @@ use corelog_controller::nodes::NodeLayout;
 use corelog_health::observation::Depth;
 use corelog_health::report::Fault;
 use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, ShardId};
-use corelog_remote_log::PendingOrder;
+use corelog_remote_log::PendingRequest;
 use corelog_shard::audit::AuditEvent;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_shard::event::Event;
@@ -41,7 +41,7 @@ pub const INCARNATION: Incarnation = Incarnation(7);
 pub type Files = BTreeMap<DiskPath, Vec<u8>>;
 
 /// Returns the result of a bucket request, or `None` to let the bucket execute the request.
-pub type BucketFault = Box<dyn FnMut(&BucketOrder) -> Option<BucketResult>>;
+pub type BucketFault = Box<dyn FnMut(&BucketRequest) -> Option<BucketResult>>;
 
 pub struct Node {
     pub shard: Shard,
@@ -66,7 +66,7 @@ pub struct World {
     pub is_disk_held: bool,
     /// If set, a held disk holds back only the requests for this lane's files.
     pub held_lane: Option<LaneId>,
-    held: VecDeque<(usize, OpId, DiskOrder)>,
+    held: VecDeque<(usize, OpId, DiskRequest)>,
     /// Duration of each fsync. It lets a test count how many consecutive fsyncs a request waits for.
     pub flush_time: Nanos,
     /// The fsyncs in progress with their completion times, oldest first.
@@ -86,7 +86,7 @@ pub struct World {
     pub held_tasks: Option<Vec<(usize, Task)>>,
     pub bucket: SimBucket,
     /// If set, bucket requests are held here, each with its shard.
-    pub held_bucket_orders: Option<Vec<(usize, PendingOrder)>>,
+    pub held_bucket_requests: Option<Vec<(usize, PendingRequest)>>,
     /// If set, this hook intercepts the bucket requests.
     pub bucket_fault: Option<BucketFault>,
     /// The most work that a shard has counted in one step.
@@ -127,7 +127,7 @@ impl World {
             audit: Vec::new(),
             held_tasks: None,
             bucket: SimBucket::default(),
-            held_bucket_orders: None,
+            held_bucket_requests: None,
             bucket_fault: None,
             step_work_max: 0,
         };
@@ -183,7 +183,7 @@ impl World {
         self.held.clear();
         self.flushes.clear();
         self.dials.clear();
-        self.held_bucket_orders.iter_mut().for_each(Vec::clear);
+        self.held_bucket_requests.iter_mut().for_each(Vec::clear);
     }
 
     /// Erases the disk. The broker must not be running.
@@ -318,13 +318,14 @@ impl World {
                 false => self.events.push_back((shard, Event::Dialed { dial, conn: None })),
             },
             Effect::Verify { conn, credential, .. } => self.verify(shard, conn, &credential),
-            Effect::Disk { op, order } => {
-                if self.is_disk_held && self.is_held(shard, &order) {
-                    self.held.push_back((shard, op, order));
-                } else if self.flush_time > Nanos(0) && matches!(order, DiskOrder::Flush { .. }) {
+            Effect::Disk { op, request } => {
+                if self.is_disk_held && self.is_held(shard, &request) {
+                    self.held.push_back((shard, op, request));
+                } else if self.flush_time > Nanos(0) && matches!(request, DiskRequest::Flush { .. })
+                {
                     self.flushes.push_back((self.now.monotonic + self.flush_time, shard, op));
                 } else {
-                    self.complete(shard, op, order);
+                    self.complete(shard, op, request);
                 }
             }
             Effect::SendToShard { to, message } => {
@@ -335,9 +336,9 @@ impl World {
                 Some(held) => held.push((shard, task)),
                 None => self.run_task(shard, task),
             },
-            Effect::Bucket(pending) => match &mut self.held_bucket_orders {
+            Effect::Bucket(pending) => match &mut self.held_bucket_requests {
                 Some(held) => held.push((shard, *pending)),
-                None => self.complete_bucket_order(shard, &pending),
+                None => self.complete_bucket_request(shard, &pending),
             },
             Effect::Audit(event) => self.audit.push(*event),
             Effect::Turn => node.turn = true,
@@ -354,9 +355,9 @@ impl World {
     }
 
     /// The shard receives the result at the next [`run`](Self::run).
-    pub fn complete_bucket_order(&mut self, shard: usize, pending: &PendingOrder) {
-        let faulty = self.bucket_fault.as_mut().and_then(|fault| fault(&pending.order));
-        let result = faulty.unwrap_or_else(|| self.bucket.execute(&pending.order, self.now.wall));
+    pub fn complete_bucket_request(&mut self, shard: usize, pending: &PendingRequest) {
+        let faulty = self.bucket_fault.as_mut().and_then(|fault| fault(&pending.request));
+        let result = faulty.unwrap_or_else(|| self.bucket.execute(&pending.request, self.now.wall));
         self.events.push_back((shard, Event::Bucket { op: pending.op, result: Box::new(result) }));
     }
 

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, DiskPath, FileId, ListedFile, OpId};
+use corelog_base::io::disk::{
+    DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile, OpId,
+};
 use corelog_base::io::memory::Memory;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_testkit::SimMemory;
@@ -105,7 +107,7 @@ pub struct CowDisk {
     /// Never shrinks, because an unlinked file may still be open.
     files: Vec<CowFile>,
     handles: Vec<(FileId, usize)>,
-    started: Vec<(OpId, DiskOrder)>,
+    started: Vec<(OpId, DiskRequest)>,
 }
 
 impl CowDisk {
@@ -149,9 +151,9 @@ impl CowDisk {
         DiskDone::Done
     }
 
-    fn carry_out(&mut self, order: DiskOrder, memory: &mut SimMemory) -> DiskDone {
-        match order {
-            DiskOrder::MakeFolder { mut place } => {
+    fn carry_out(&mut self, request: DiskRequest, memory: &mut SimMemory) -> DiskDone {
+        match request {
+            DiskRequest::MakeFolder { mut place } => {
                 let folders = Arc::make_mut(&mut self.folders);
                 while !place.path.is_empty() {
                     let parent = folder_of(&place);
@@ -159,7 +161,7 @@ impl CowDisk {
                     place = parent;
                 }
             }
-            DiskOrder::List { place } => {
+            DiskRequest::List { place } => {
                 let names = self.names.iter().filter(|(name, _)| folder_of(name) == place);
                 let listed = names.map(|(name, index)| ListedFile {
                     name: name_of(name).into(),
@@ -167,15 +169,15 @@ impl CowDisk {
                 });
                 return DiskDone::Listed { files: listed.collect() };
             }
-            DiskOrder::Open { file, place } => {
+            DiskRequest::Open { file, place } => {
                 let Some(index) = self.names.get(&place).copied() else {
                     return DiskDone::Failed(DiskError::Missing);
                 };
                 self.handles.push((file, index));
                 return DiskDone::Opened { bytes: self.files[index].bytes };
             }
-            DiskOrder::Create { file, place, bytes } => return self.create(file, place, bytes),
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Create { file, place, bytes } => return self.create(file, place, bytes),
+            DiskRequest::Read { file, position, slot, len } => {
                 let index = self.handle(file);
                 let Some(blocks) = self.blocks(index, position, len) else {
                     return DiskDone::Failed(DiskError::Io);
@@ -186,7 +188,7 @@ impl CowDisk {
                 }
                 memory.deliver_read(slot, &bytes);
             }
-            DiskOrder::Write { file, position, slot, len } => {
+            DiskRequest::Write { file, position, slot, len } => {
                 let index = self.handle(file);
                 let blocks = self.blocks(index, position, len).expect("a write within its file");
                 let sources = memory.bytes(slot)[..len as usize].chunks_exact(BLOCK_BYTES);
@@ -197,16 +199,16 @@ impl CowDisk {
                 memory.unpin(slot);
                 memory.release(slot);
             }
-            DiskOrder::Zero { file, position, len } => {
+            DiskRequest::Zero { file, position, len } => {
                 let index = self.handle(file);
                 let blocks = self.blocks(index, position, len).expect("zeros within their file");
                 blocks.for_each(|number| self.files[index].zero(number));
             }
-            DiskOrder::Flush { file } => {
+            DiskRequest::Flush { file } => {
                 self.handle(file);
             }
-            DiskOrder::SyncFolder { .. } => {}
-            DiskOrder::Rename { file, to } => {
+            DiskRequest::SyncFolder { .. } => {}
+            DiskRequest::Rename { file, to } => {
                 let index = self.handle(file);
                 let from = self.names.iter().find(|(_, of)| **of == index);
                 let Some(from) = from.map(|(place, _)| place.clone()) else {
@@ -215,32 +217,32 @@ impl CowDisk {
                 self.names.remove(&from);
                 self.names.insert(to, index);
             }
-            DiskOrder::Close { file } => {
+            DiskRequest::Close { file } => {
                 self.handle(file);
                 self.handles.retain(|(id, _)| *id != file);
             }
-            DiskOrder::Remove { place } => {
+            DiskRequest::Remove { place } => {
                 self.names.remove(&place);
             }
-            DiskOrder::Space { .. } => return DiskDone::Space { free_bytes: 1 << 40 },
+            DiskRequest::Space { .. } => return DiskDone::Space { free_bytes: 1 << 40 },
         }
         DiskDone::Done
     }
 }
 
 impl Device for CowDisk {
-    fn start(&mut self, op: OpId, order: DiskOrder, memory: &mut SimMemory) {
-        if let DiskOrder::Write { slot, .. } = &order {
+    fn start(&mut self, op: OpId, request: DiskRequest, memory: &mut SimMemory) {
+        if let DiskRequest::Write { slot, .. } = &request {
             memory.pin(*slot);
         }
-        self.started.push((op, order));
+        self.started.push((op, request));
     }
 
     fn finish(&mut self, op: OpId, refused: Option<DiskError>, memory: &mut SimMemory) -> DiskDone {
         let index = self.started.iter().position(|(id, _)| *id == op).expect("an order in flight");
-        let (_, order) = self.started.remove(index);
+        let (_, request) = self.started.remove(index);
         assert!(refused.is_none(), "this disk has no faults");
-        self.carry_out(order, memory)
+        self.carry_out(request, memory)
     }
 
     fn steps(&self) -> usize {
@@ -270,12 +272,12 @@ mod tests {
         let mut memory = SimMemory::new(1);
         let mut disk = CowDisk::load(&first);
         let file = FileId(1);
-        let mut carry_out = |order| {
-            disk.start(OpId(1), order, &mut memory);
+        let mut carry_out = |request| {
+            disk.start(OpId(1), request, &mut memory);
             disk.finish(OpId(1), None, &mut memory)
         };
-        carry_out(DiskOrder::Open { file, place: name.clone() });
-        carry_out(DiskOrder::Zero { file, position: 4096, len: 4096 });
+        carry_out(DiskRequest::Open { file, place: name.clone() });
+        carry_out(DiskRequest::Zero { file, position: 4096, len: 4096 });
         let bytes = &disk.image().to_image().files[&name];
         assert_eq!((bytes[4095], bytes[4096], bytes[8191], bytes[8192]), (7, 0, 0, 7));
         assert_eq!(*first.to_image().files[&name], [7; 3 * BLOCK_BYTES]);

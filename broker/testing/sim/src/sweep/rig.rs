@@ -3,7 +3,7 @@
 //! The rig executes the log's I/O requests, either in submission order or in an order chosen by a seed, and records the
 //! events that the log reports. It makes no decisions on the log's behalf.
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -22,15 +22,15 @@ use crate::sweep::Checked;
 
 /// A disk that a rig can drive. Requests are in flight between `start` and `finish`.
 pub trait Device {
-    fn start(&mut self, op: OpId, order: DiskOrder, memory: &mut SimMemory);
+    fn start(&mut self, op: OpId, request: DiskRequest, memory: &mut SimMemory);
     fn finish(&mut self, op: OpId, refused: Option<DiskError>, memory: &mut SimMemory) -> DiskDone;
     /// How many steps were recorded so far.
     fn steps(&self) -> usize;
 }
 
 impl Device for SimDisk {
-    fn start(&mut self, op: OpId, order: DiskOrder, memory: &mut SimMemory) {
-        SimDisk::start(self, 0, op, order, memory);
+    fn start(&mut self, op: OpId, request: DiskRequest, memory: &mut SimMemory) {
+        SimDisk::start(self, 0, op, request, memory);
     }
 
     fn finish(&mut self, op: OpId, refused: Option<DiskError>, memory: &mut SimMemory) -> DiskDone {
@@ -44,7 +44,7 @@ impl Device for SimDisk {
 
 /// The kind of an I/O request, which affects the choice of the next completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OrderKind {
+pub enum RequestKind {
     Write,
     Flush,
     Other,
@@ -96,13 +96,13 @@ pub struct Rig<D> {
     pub memory: SimMemory,
     pub reported: Reported,
     pub now: Now,
-    in_flight: Vec<(OpId, OrderKind)>,
+    in_flight: Vec<(OpId, RequestKind)>,
     effects: Effects,
     ops: OpIds,
     /// If `None`, requests complete in submission order.
     shuffle: Option<Random>,
     /// The next request of this kind fails with an I/O error.
-    pub refuse: Option<OrderKind>,
+    pub refuse: Option<RequestKind>,
 }
 
 /// Number of iterations after which a log that is still busy counts as hung.
@@ -182,16 +182,16 @@ impl<D: Device> Rig<D> {
         self.listen();
         for effect in std::mem::take(&mut self.effects.list) {
             match effect {
-                Effect::Disk { op, order } => {
-                    let kind = match &order {
-                        DiskOrder::Write { .. } => OrderKind::Write,
-                        DiskOrder::Flush { .. } => OrderKind::Flush,
-                        _ => OrderKind::Other,
+                Effect::Disk { op, request } => {
+                    let kind = match &request {
+                        DiskRequest::Write { .. } => RequestKind::Write,
+                        DiskRequest::Flush { .. } => RequestKind::Flush,
+                        _ => RequestKind::Other,
                     };
-                    if let DiskOrder::Write { slot, len, .. } = &order {
+                    if let DiskRequest::Write { slot, len, .. } = &request {
                         check_padding(&self.memory.bytes(*slot)[..*len as usize]);
                     }
-                    self.disk.start(op, order, &mut self.memory);
+                    self.disk.start(op, request, &mut self.memory);
                     self.in_flight.push((op, kind));
                 }
                 Effect::Turn | Effect::Wake { .. } => {}

@@ -10,7 +10,7 @@ use crate::disk::{Files, Loose};
 use crate::sweep::Checked;
 use crate::sweep::cow::CowImage;
 use crate::sweep::life::{Life, Trial};
-use crate::sweep::rig::{OrderKind, small_config};
+use crate::sweep::rig::{RequestKind, small_config};
 
 /// A scenario. Its details depend on the seed and on its length (1 for tests, more for long runs).
 pub type Workload = fn(seed: u64, length: usize) -> Checked<Trial>;
@@ -206,15 +206,15 @@ pub fn idle(seed: u64, length: usize) -> Checked<Trial> {
 
 /// The device fails a write. Nothing is acknowledged from then on.
 pub fn write_refused(seed: u64, length: usize) -> Checked<Trial> {
-    refused(seed, length, OrderKind::Write, "write-refused")
+    refused(seed, length, RequestKind::Write, "write-refused")
 }
 
 /// The device fails an fsync, so the writes that it should have covered remain in doubt.
 pub fn flush_refused(seed: u64, length: usize) -> Checked<Trial> {
-    refused(seed, length, OrderKind::Flush, "flush-refused")
+    refused(seed, length, RequestKind::Flush, "flush-refused")
 }
 
-fn refused(seed: u64, length: usize, kind: OrderKind, name: &str) -> Checked<Trial> {
+fn refused(seed: u64, length: usize, kind: RequestKind, name: &str) -> Checked<Trial> {
     let mut life = begin(small_config(), Retention::default(), seed)?;
     write_some(&mut life, seed, 4 * length)?;
     // This scenario is not about segment preparation.

@@ -1,10 +1,10 @@
 //! The simulated connection to the bucket. It is slow, fails, flips bits, and completes requests after they have timed
 //! out.
 
-use corelog_base::io::bucket::{BucketDone, BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketDone, BucketRequest, BucketResult};
 use corelog_base::io::disk::OpId;
 use corelog_base::io::time::Wall;
-use corelog_remote_log::PendingOrder;
+use corelog_remote_log::PendingRequest;
 
 use super::bucket_damage::BucketDamage;
 use super::restores::Points;
@@ -25,7 +25,7 @@ pub(super) struct Store {
 
 #[derive(Debug)]
 pub(super) struct Request {
-    order: BucketOrder,
+    request: BucketRequest,
     /// `None` if the broker has already received a failure.
     caller: Option<Caller>,
 }
@@ -39,34 +39,37 @@ struct Caller {
 }
 
 impl World {
-    pub(super) fn bucket_order(&mut self, broker: usize, shard: usize, pending: PendingOrder) {
+    pub(super) fn bucket_request(&mut self, broker: usize, shard: usize, pending: PendingRequest) {
         let Some(life) = self.machines[broker].life() else { return };
-        let (caller, order) = (Caller { broker, life, shard, op: pending.op }, pending.order);
+        let (caller, request) = (Caller { broker, life, shard, op: pending.op }, pending.request);
         self.counts.one("bucket orders");
 
         if self.is_bucket_down() || self.draw_bucket_fault() {
             self.counts.one("bucket orders refused");
-            return self.answer_bucket_order(caller, unavailable(&order));
+            return self.answer_bucket_request(caller, unavailable(&request));
         }
         if self.draw_bucket_fault() {
             self.counts.one("bucket orders completed after their timeout");
-            self.answer_bucket_order(caller, unavailable(&order));
+            self.answer_bucket_request(caller, unavailable(&request));
             let delay = self.draw_delay(LATE_NANOS_MAX);
             return self
-                .after(delay, Action::BucketOrder(Box::new(Request { order, caller: None })));
+                .after(delay, Action::BucketRequest(Box::new(Request { request, caller: None })));
         }
 
         let delay = self.draw_delay(self.bucket_latency());
-        self.after(delay, Action::BucketOrder(Box::new(Request { order, caller: Some(caller) })));
+        self.after(
+            delay,
+            Action::BucketRequest(Box::new(Request { request, caller: Some(caller) })),
+        );
     }
 
-    pub(super) fn bucket_order_arrives(&mut self, Request { order, caller }: Request) {
-        self.line(|| format!("bucket: {order:?}"));
-        let mut result = self.store.objects.execute(&order, self.bucket_time());
+    pub(super) fn bucket_request_arrives(&mut self, Request { request, caller }: Request) {
+        self.line(|| format!("bucket: {request:?}"));
+        let mut result = self.store.objects.execute(&request, self.bucket_time());
         if result.is_ok() {
-            let checked = self.check_bucket_order(&order, caller.map(|caller| caller.broker));
+            let checked = self.check_bucket_request(&request, caller.map(|caller| caller.broker));
             self.check(checked);
-            self.damage_bucket(&order);
+            self.damage_bucket(&request);
         }
         let Some(caller) = caller else { return };
 
@@ -79,10 +82,10 @@ impl World {
             flipped[self.random.below(bytes.len() as u64) as usize] ^= 1 << self.random.below(8);
             *bytes = flipped.into();
         }
-        self.answer_bucket_order(caller, result);
+        self.answer_bucket_request(caller, result);
     }
 
-    fn answer_bucket_order(
+    fn answer_bucket_request(
         &mut self,
         Caller { broker, life, shard, op }: Caller,
         result: BucketResult,
@@ -93,18 +96,18 @@ impl World {
     }
 
     /// Checks the effect of a bucket request on the records and the restore points.
-    fn check_bucket_order(&mut self, order: &BucketOrder, broker: Option<usize>) -> Checked {
+    fn check_bucket_request(&mut self, request: &BucketRequest, broker: Option<usize>) -> Checked {
         let Commits { bucket, expired, .. } = &mut self.checks.commits;
-        match order {
+        match request {
             _ if self.checks.disks.is_damaged => Ok(()),
-            BucketOrder::Put { name, parts } if name.ends_with(".pack") => {
+            BucketRequest::Put { name, parts } if name.ends_with(".pack") => {
                 bucket.on_pack_stored(name, &parts.concat())
             }
-            BucketOrder::Create { name, .. } if name.starts_with("points/") => {
+            BucketRequest::Create { name, .. } if name.starts_with("points/") => {
                 self.on_point_stored(name, broker);
                 Ok(())
             }
-            BucketOrder::Delete { names } => {
+            BucketRequest::Delete { names } => {
                 self.counts.add("objects deleted", names.len() as u64);
                 names.iter().try_for_each(|name| bucket.on_deleted(name, expired))?;
                 self.check_kept_points()

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 
 use super::World;
 use crate::check::entries::entry_positions;
@@ -39,17 +39,17 @@ impl BucketDamage {
 
 impl World {
     /// Called after the bucket has executed a request.
-    pub(super) fn damage_bucket(&mut self, order: &BucketOrder) {
+    pub(super) fn damage_bucket(&mut self, request: &BucketRequest) {
         let Some(period) = self.plan.bucket.and_then(|plan| plan.damage_period) else { return };
         self.end_bucket_damage();
 
         let damage = &mut self.store.damage;
-        match order {
-            BucketOrder::Delete { names } => {
+        match request {
+            BucketRequest::Delete { names } => {
                 damage.written.retain(|name| !names.contains(name));
                 damage.old_versions.retain(|name, _| !names.contains(name));
             }
-            BucketOrder::Put { name, .. } | BucketOrder::Create { name, .. }
+            BucketRequest::Put { name, .. } | BucketRequest::Create { name, .. }
                 if !name.starts_with("probes/") =>
             {
                 damage.written.push(name.clone());

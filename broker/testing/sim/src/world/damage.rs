@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use corelog_base::io::disk::{DiskError, DiskOrder};
+use corelog_base::io::disk::{DiskError, DiskRequest};
 use corelog_base::limits::BLOCK_BYTES;
 
 use super::World;
@@ -56,14 +56,14 @@ impl World {
         &mut self,
         broker: usize,
         shard: usize,
-        order: &DiskOrder,
+        order: &DiskRequest,
     ) -> Option<Fault> {
         let machine = &mut self.machines[broker];
         let fits = |fault: &DiskFault| match (fault, order) {
-            (DiskFault::RefuseWrite, DiskOrder::Write { .. } | DiskOrder::Zero { .. }) => true,
-            (DiskFault::RefuseFlush, DiskOrder::Flush { .. }) => true,
-            (DiskFault::RefuseRead, DiskOrder::Read { .. }) => true,
-            (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
+            (DiskFault::RefuseWrite, DiskRequest::Write { .. } | DiskRequest::Zero { .. }) => true,
+            (DiskFault::RefuseFlush, DiskRequest::Flush { .. }) => true,
+            (DiskFault::RefuseRead, DiskRequest::Read { .. }) => true,
+            (DiskFault::Lose | DiskFault::Misdirect, DiskRequest::Write { file, position, .. }) => {
                 let file = machine.disk.open_file(shard as u16, *file);
                 *position >= HEADER_BYTES && file.is_some_and(|(place, _)| is_data(place))
             }
@@ -79,7 +79,7 @@ impl World {
             fault != DiskFault::RefuseRead || *it != fault || reads <= 2
         });
         match (fault, order) {
-            (DiskFault::Lose | DiskFault::Misdirect, DiskOrder::Write { file, position, .. }) => {
+            (DiskFault::Lose | DiskFault::Misdirect, DiskRequest::Write { file, position, .. }) => {
                 let (_, size) = machine.disk.open_file(shard as u16, *file)?;
                 self.checks.disks.is_damaged = true;
                 let blocks = 1 + self.random.below(size / BLOCK_BYTES as u64 - 1) as u32;

@@ -125,7 +125,7 @@ enum Action {
         assignment: AssignmentId,
     },
     /// A request reaches the bucket, even if its broker has exited since.
-    BucketOrder(Box<bucket::Request>),
+    BucketRequest(Box<bucket::Request>),
     Fault(FaultKind),
     /// Restores the network paths that a fault has cut.
     Heal {
@@ -328,7 +328,7 @@ impl World {
                 let role = self.clients[client].role;
                 self.with_workloads(|workloads, cx| workloads.seek_next(cx, role, assignment));
             }
-            Action::BucketOrder(request) => self.bucket_order_arrives(*request),
+            Action::BucketRequest(request) => self.bucket_request_arrives(*request),
             Action::Fault(fault) => self.on_fault(fault),
             Action::Heal { ways, heals } => self.heal_ways(&ways, heals),
             Action::Resume { broker, until } => self.resume(broker, until),

@@ -2,7 +2,7 @@
 //! compacted topics, under every kind of fault and with clocks that are off by up to a century. Measures disk usage,
 //! and checks its bound (I16).
 
-use corelog_base::io::disk::DiskOrder;
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::random::Random;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
@@ -102,8 +102,8 @@ impl Plan {
 
 impl World {
     /// Counts a write to a data lane.
-    pub(super) fn count_write(&mut self, broker: usize, shard: usize, order: &DiskOrder) {
-        if let DiskOrder::Write { file, len, position: 1.., .. } = *order
+    pub(super) fn count_write(&mut self, broker: usize, shard: usize, order: &DiskRequest) {
+        if let DiskRequest::Write { file, len, position: 1.., .. } = *order
             && let Some((place, _)) = self.machines[broker].disk.open_file(shard as u16, file)
             && place.path.starts_with("lanes/")
             && !place.path.starts_with("lanes/0/")

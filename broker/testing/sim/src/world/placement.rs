@@ -1,7 +1,7 @@
 //! Replica placement, in runs that change it: free space reports, triggers for power cuts, and the checks that space is
 //! freed and deleted topics are erased.
 
-use corelog_base::io::disk::{DirectoryId, DiskOrder, DiskPath};
+use corelog_base::io::disk::{DirectoryId, DiskPath, DiskRequest};
 use corelog_controller::State;
 use corelog_shard::event::{DirectoryMeasure, Event};
 
@@ -39,9 +39,9 @@ impl World {
             .is_some_and(|lane| shards.any(|sim| sim.shard.is_copying(lane, file.directory)))
     }
 
-    pub(super) fn moment_of_order(&self, broker: usize, order: &DiskOrder) -> Option<Moment> {
+    pub(super) fn moment_of_request(&self, broker: usize, order: &DiskRequest) -> Option<Moment> {
         match order {
-            DiskOrder::Remove { .. } => Some(Moment::Freeing),
+            DiskRequest::Remove { .. } => Some(Moment::Freeing),
             _ => {
                 let names = self.machines[broker].disk.files().names();
                 let is_armed = self.aimed.iter().any(|aimed| aimed.moment == Moment::Copying);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use corelog_base::io::disk::{DiskOrder, OpId};
+use corelog_base::io::disk::{DiskRequest, OpId};
 use corelog_shard::event::Event;
 
 use super::machine::DueCut;
@@ -44,7 +44,7 @@ impl World {
         let orders: Vec<(u16, OpId, bool)> = self.machines[broker]
             .disk
             .in_flight()
-            .map(|(shard, op, order)| (shard, op, matches!(order, DiskOrder::Flush { .. })))
+            .map(|(shard, op, request)| (shard, op, matches!(request, DiskRequest::Flush { .. })))
             .collect();
         let mut carried_out = BTreeSet::new();
         for (shard, op, is_flush) in orders {

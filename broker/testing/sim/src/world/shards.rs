@@ -1,7 +1,7 @@
 //! Steps the shards, and executes their effects.
 
 use corelog_base::io::connection::Conn;
-use corelog_base::io::disk::{DiskOrder, OpId};
+use corelog_base::io::disk::{DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_protocol::ids::ShardId;
 use corelog_shard::effect::Effect;
@@ -149,9 +149,9 @@ impl World {
                 let at = self.now + self.draw_delay(500_000);
                 self.for_broker(at, broker, shard, BrokerAction::RunTask(task));
             }
-            Effect::Bucket(pending) => self.bucket_order(broker, shard, *pending),
+            Effect::Bucket(pending) => self.bucket_request(broker, shard, *pending),
             Effect::Audit(_) => {}
-            Effect::Disk { op, order } => self.disk_order(broker, shard, op, order),
+            Effect::Disk { op, request } => self.disk_request(broker, shard, op, request),
             Effect::SendToShard { to, message } => {
                 let delay = self.draw_delay(50_000);
                 let now = self.now;
@@ -204,30 +204,30 @@ impl World {
         }
     }
 
-    fn disk_order(&mut self, broker: usize, shard: usize, op: OpId, order: DiskOrder) {
+    fn disk_request(&mut self, broker: usize, shard: usize, op: OpId, request: DiskRequest) {
         if self.plan.is_month {
-            self.count_write(broker, shard, &order);
+            self.count_write(broker, shard, &request);
         }
         if self.plan.grows {
-            self.aim(self.moment_of_order(broker, &order), broker, broker);
+            self.aim(self.moment_of_request(broker, &request), broker, broker);
         }
-        let fault = self.draw_fault(broker, shard, &order);
-        let at = self.now + self.disk_delay(broker, &order);
+        let fault = self.draw_fault(broker, shard, &request);
+        let at = self.now + self.disk_delay(broker, &request);
         let machine = &mut self.machines[broker];
         let Some(process) = &mut machine.process else { return };
-        machine.disk.start(shard as u16, op, order, &mut process.shards[shard].memory);
+        machine.disk.start(shard as u16, op, request, &mut process.shards[shard].memory);
         if let Some(hung) = &mut machine.trouble.hung {
             return hung.push((shard, op));
         }
         self.for_broker(at, broker, shard, BrokerAction::DiskDone { op, fault });
     }
 
-    fn disk_delay(&mut self, broker: usize, order: &DiskOrder) -> u64 {
-        let most = match order {
-            DiskOrder::Read { .. } | DiskOrder::Write { .. } | DiskOrder::Zero { .. } => {
+    fn disk_delay(&mut self, broker: usize, request: &DiskRequest) -> u64 {
+        let most = match request {
+            DiskRequest::Read { .. } | DiskRequest::Write { .. } | DiskRequest::Zero { .. } => {
                 self.plan.disk_latency / 2
             }
-            DiskOrder::Flush { .. } | DiskOrder::SyncFolder { .. } => self.plan.disk_latency,
+            DiskRequest::Flush { .. } | DiskRequest::SyncFolder { .. } => self.plan.disk_latency,
             _ => self.plan.disk_latency / 4,
         };
         let machine = &self.machines[broker];
@@ -279,7 +279,7 @@ impl World {
     fn note_lost(&mut self, broker: usize, shard: usize, op: OpId) {
         let machine = &self.machines[broker];
         let Some(process) = &machine.process else { return };
-        if let Some(DiskOrder::Write { slot, len, .. }) = machine.disk.order(shard as u16, op) {
+        if let Some(DiskRequest::Write { slot, len, .. }) = machine.disk.request(shard as u16, op) {
             let bytes = &process.shards[shard].memory.bytes(*slot)[..*len as usize];
             let checked = self.checks.on_durable_write(broker, &[], bytes);
             self.check(checked);

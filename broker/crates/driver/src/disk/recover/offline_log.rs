@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskOrder, FileId, ListedFile, OpId};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId, ListedFile, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
@@ -42,7 +42,7 @@ pub struct OfflineLog {
     log: Log,
     now: Now,
     memory: HeapMemory,
-    orders: VecDeque<(OpId, DiskOrder)>,
+    requests: VecDeque<(OpId, DiskRequest)>,
     ops: OpIds,
     directory: PathBuf,
     files: BTreeMap<FileId, (File, PathBuf)>,
@@ -59,7 +59,7 @@ impl OfflineLog {
             ),
             now: Now { monotonic: Monotonic(0), wall },
             memory: HeapMemory::default(),
-            orders: VecDeque::new(),
+            requests: VecDeque::new(),
             ops: OpIds::default(),
             directory: directory.to_owned(),
             files: BTreeMap::new(),
@@ -156,8 +156,8 @@ impl OfflineLog {
     }
 
     fn call<T>(&mut self, call: impl FnOnce(&mut Log, &mut Io<'_>) -> T) -> T {
-        let Self { log, now, memory, orders, ops, .. } = self;
-        call(log, &mut Io { now: *now, memory, disk_queue: orders, ops })
+        let Self { log, now, memory, requests, ops, .. } = self;
+        call(log, &mut Io { now: *now, memory, disk_queue: requests, ops })
     }
 
     /// Executes the log's I/O requests until it produces an event.
@@ -174,8 +174,8 @@ impl OfflineLog {
                 None => {}
             }
 
-            if let Some((op, order)) = self.orders.pop_front() {
-                let done = self.execute(order).unwrap_or_else(|error| failure_of(&error));
+            if let Some((op, request)) = self.requests.pop_front() {
+                let done = self.execute(request).unwrap_or_else(|error| failure_of(&error));
                 self.call(|log, io| log.on_disk(io, op, done));
             } else if self.log.wants_turn() {
                 self.call(Log::on_turn);
@@ -189,63 +189,63 @@ impl OfflineLog {
         }
     }
 
-    fn execute(&mut self, order: DiskOrder) -> io::Result<DiskDone> {
+    fn execute(&mut self, request: DiskRequest) -> io::Result<DiskDone> {
         let Self { directory, files, memory, .. } = self;
         let mut options = File::options();
         options.read(true).write(true).mode(identity::FILE_MODE);
         let open = |id| files.get(&id).map(|(file, _)| file).ok_or(io::ErrorKind::InvalidInput);
 
-        match order {
-            DiskOrder::MakeFolder { place } => {
+        match request {
+            DiskRequest::MakeFolder { place } => {
                 let path = directory.join(&*place.path);
                 identity::make_private_folder(&path)?;
                 for folder in path.ancestors().take_while(|folder| folder.starts_with(&directory)) {
                     File::open(folder)?.sync_all()?;
                 }
             }
-            DiskOrder::List { place } => return list(&directory.join(&*place.path)),
-            DiskOrder::Open { file, place } => {
+            DiskRequest::List { place } => return list(&directory.join(&*place.path)),
+            DiskRequest::Open { file, place } => {
                 let path = directory.join(&*place.path);
                 let opened = options.open(&path)?;
                 let bytes = opened.metadata()?.len();
                 files.insert(file, (opened, path));
                 return Ok(DiskDone::Opened { bytes });
             }
-            DiskOrder::Create { file, place, bytes } => {
+            DiskRequest::Create { file, place, bytes } => {
                 let path = directory.join(&*place.path);
                 let mut created = options.create_new(true).open(&path)?;
                 // The broker may reuse the file, and relies on its space being allocated.
                 io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
                 files.insert(file, (created, path));
             }
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Read { file, position, slot, len } => {
                 open(file)?.read_exact_at(&mut memory.bytes_mut(slot)[..len as usize], position)?;
             }
-            DiskOrder::Write { file, position, slot, len } => {
+            DiskRequest::Write { file, position, slot, len } => {
                 let written =
                     open(file)?.write_all_at(&memory.bytes(slot)[..len as usize], position);
                 memory.release(slot);
                 written?;
             }
-            DiskOrder::Zero { file, position, len } => {
+            DiskRequest::Zero { file, position, len } => {
                 open(file)?.write_all_at(&vec![0; len as usize], position)?;
             }
-            DiskOrder::Flush { file } => open(file)?.sync_data()?,
-            DiskOrder::SyncFolder { place } => {
+            DiskRequest::Flush { file } => open(file)?.sync_data()?,
+            DiskRequest::SyncFolder { place } => {
                 File::open(directory.join(&*place.path))?.sync_all()?
             }
-            DiskOrder::Rename { file, to } => {
+            DiskRequest::Rename { file, to } => {
                 let (_, path) = files.get_mut(&file).ok_or(io::ErrorKind::InvalidInput)?;
                 let new = directory.join(&*to.path);
                 fs::rename(&path, &new)?;
                 *path = new;
             }
-            DiskOrder::Close { file } => _ = files.remove(&file),
-            DiskOrder::Remove { place } => match fs::remove_file(directory.join(&*place.path)) {
+            DiskRequest::Close { file } => _ = files.remove(&file),
+            DiskRequest::Remove { place } => match fs::remove_file(directory.join(&*place.path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed?,
             },
-            DiskOrder::Space { .. } => {
+            DiskRequest::Space { .. } => {
                 return Ok(DiskDone::Space {
                     free_bytes: corelog_tuning::free_bytes(directory).unwrap_or(0),
                 });

@@ -212,13 +212,13 @@ impl UploadHandler<'_> {
         turn: Turn,
     ) -> Stage {
         let lane = self.common.config.lane;
-        let Some(order) = access.repair_of(lane) else { return Stage::Idle };
+        let Some(request) = access.repair_of(lane) else { return Stage::Idle };
         // The catalogs change, so an erasure has to visit them again.
         self.uploader.repacks = Repacks::default();
 
-        let plan = repair::plan(self.log, lane, &image, order, generation);
+        let plan = repair::plan(self.log, lane, &image, request, generation);
         let open = self.log.open_transactions(&image);
-        let mut written = Written { repaired: Some(order.round), ..Written::default() };
+        let mut written = Written { repaired: Some(request.round), ..Written::default() };
         let job = async move {
             if let Some(plan) = plan {
                 written.uploaded = repair::run(plan, upload, image, open).await?;

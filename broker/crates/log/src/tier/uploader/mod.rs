@@ -179,10 +179,10 @@ impl Uploader {
     /// A repair runs before any other upload, and runs again if one of those hits a new defect.
     fn is_repair_due(&self, access: &BucketAccess, lane: LaneId) -> bool {
         // The controller requests repairs in numbered rounds. Round 0 means that the next round has not begun.
-        let Some(order) = access.repair_of(lane).filter(|order| order.round != 0) else {
+        let Some(request) = access.repair_of(lane).filter(|request| request.round != 0) else {
             return false;
         };
-        self.repaired.is_none_or(|(round, _)| round != order.round)
+        self.repaired.is_none_or(|(round, _)| round != request.round)
             || self.failures.alarm().is_some()
     }
 

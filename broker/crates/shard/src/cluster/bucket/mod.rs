@@ -70,7 +70,7 @@ pub(crate) struct KeeperStatus {
 
 /// Actions that the keeper asks its shard to perform.
 #[derive(Debug, Default)]
-pub(crate) struct KeeperOrders {
+pub(crate) struct KeeperRequests {
     pub commands: Vec<Command>,
     /// Each message goes to its lane's leader.
     pub messages: Vec<(CutAddress, CutMessage)>,
@@ -81,7 +81,7 @@ struct Run<'a, 'b> {
     cx: &'a mut Cx<'b>,
     state: &'a State,
     record: &'a BucketRecord,
-    orders: &'a mut KeeperOrders,
+    requests: &'a mut KeeperRequests,
 }
 
 /// A change that is proposed every [`REPROPOSE`] until the record shows it, since a proposal may be lost.
@@ -97,15 +97,15 @@ impl Controller {
     }
 
     /// Continues the keeper's work. May be called at any time.
-    pub fn run_keeper(&mut self, cx: &mut Cx<'_>, is_stopping: bool) -> KeeperOrders {
-        let mut orders = KeeperOrders::default();
+    pub fn run_keeper(&mut self, cx: &mut Cx<'_>, is_stopping: bool) -> KeeperRequests {
+        let mut requests = KeeperRequests::default();
         let is_leading = self.is_leading() && !self.has_failed() && !is_stopping;
         let state = self.metadata.state();
 
         if let Some(record) = state.bucket() {
-            self.keeper.run(&mut Run { cx, state, record, orders: &mut orders }, is_leading);
+            self.keeper.run(&mut Run { cx, state, record, requests: &mut requests }, is_leading);
         }
-        orders
+        requests
     }
 
     /// Records a response from a lane's leader. It takes effect only at the next [`Self::run_keeper`].
@@ -189,7 +189,7 @@ impl<'a> Run<'a, '_> {
     }
 
     fn propose(&mut self, change: BucketChange) {
-        self.orders.commands.push(Command::Bucket { change });
+        self.requests.commands.push(Command::Bucket { change });
     }
 }
 

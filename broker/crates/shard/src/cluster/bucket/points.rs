@@ -340,7 +340,7 @@ impl Cut {
             let addresses =
                 self.lanes.iter().map(|&lane| CutAddress { controller, attempt, generation, lane });
             let addresses = addresses.filter(|address| !self.stored.contains_key(&address.lane));
-            run.orders.messages.extend(addresses.map(|address| (address, CutMessage::Do(step))));
+            run.requests.messages.extend(addresses.map(|address| (address, CutMessage::Do(step))));
         }
         None
     }

@@ -37,7 +37,7 @@ impl Roots {
                 generation: run.record.generation,
                 lane: lane.id,
             };
-            run.orders.messages.push((address, CutMessage::AskRoot));
+            run.requests.messages.push((address, CutMessage::AskRoot));
         }
     }
 

@@ -5,7 +5,7 @@
 //! damaged. In the latter case the promise is unknown, and the file is replaced once the replica can promise again
 //! (`lost_vote.rs`).
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest, FileId};
 use corelog_base::io::memory::Slot;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Incarnation, LaneId};
@@ -102,10 +102,10 @@ impl VoteFile {
         DiskPath { directory: self.directory, path }
     }
 
-    fn submit(&mut self, cx: &mut Cx<'_>, step: Step, order: DiskOrder) {
+    fn submit(&mut self, cx: &mut Cx<'_>, step: Step, request: DiskRequest) {
         self.step = step;
         let op = cx.ops.next(self.owner);
-        cx.effects.push(Effect::Disk { op, order });
+        cx.effects.push(Effect::Disk { op, request });
     }
 
     /// Opens the file. `on_done` then returns the vote, or reports that there is none.
@@ -114,7 +114,7 @@ impl VoteFile {
         let file = cx.ops.next_file(self.owner);
         self.file = Some(file);
         let place = self.place("vote");
-        self.submit(cx, Step::Opening, DiskOrder::Open { file, place });
+        self.submit(cx, Step::Opening, DiskRequest::Open { file, place });
     }
 
     /// Creates the file with this vote, or replaces an unreadable one.
@@ -123,13 +123,13 @@ impl VoteFile {
         self.file = Some(cx.ops.next_file(self.owner));
         self.stored = VoteRecord { number: 0, vote };
         let place = vote_folder(self.directory);
-        self.submit(cx, Step::MakingFolder, DiskOrder::MakeFolder { place });
+        self.submit(cx, Step::MakingFolder, DiskRequest::MakeFolder { place });
     }
 
     /// Closes a file whose vote is outdated. `on_done` then reports it as unreadable.
     pub fn discard(&mut self, cx: &mut Cx<'_>) {
         if let (Step::Idle, Some(file)) = (self.step, self.file) {
-            self.submit(cx, Step::ClosingUnreadable, DiskOrder::Close { file });
+            self.submit(cx, Step::ClosingUnreadable, DiskRequest::Close { file });
         }
     }
 
@@ -143,8 +143,8 @@ impl VoteFile {
 
     fn read(&mut self, cx: &mut Cx<'_>, file: FileId) {
         let slot = *self.slot.get_or_insert_with(|| cx.memory.allocate(VOTE_BYTES));
-        let order = DiskOrder::Read { file, position: 0, slot, len: VOTE_BYTES as u32 };
-        self.submit(cx, Step::Reading, order);
+        let request = DiskRequest::Read { file, position: 0, slot, len: VOTE_BYTES as u32 };
+        self.submit(cx, Step::Reading, request);
     }
 
     /// Writes a vote. The previous write must have completed.
@@ -165,7 +165,7 @@ impl VoteFile {
     fn write(&mut self, cx: &mut Cx<'_>, step: Step, slot: Slot, position: u64, len: usize) {
         // The disk request owns the slot.
         let Some(file) = self.file else { return };
-        self.submit(cx, step, DiskOrder::Write { file, position, slot, len: len as u32 });
+        self.submit(cx, step, DiskRequest::Write { file, position, slot, len: len as u32 });
     }
 
     /// Handles the completion of the in-flight disk request, and submits the next one.
@@ -193,7 +193,7 @@ impl VoteFile {
                 let stored = VoteRecord::decode(self.lane, self.incarnation, bytes);
                 cx.memory.release(slot);
                 let Some(stored) = stored.filter(|_| error.is_none()) else {
-                    self.submit(cx, Step::ClosingUnreadable, DiskOrder::Close { file });
+                    self.submit(cx, Step::ClosingUnreadable, DiskRequest::Close { file });
                     return VoteEvent::None;
                 };
                 self.stored = stored;
@@ -208,12 +208,12 @@ impl VoteFile {
             // A new file is written and fsynced under a temporary name, so that a crash leaves no half-written vote.
             (Step::MakingFolder, None) => {
                 let place = self.place("new");
-                self.submit(cx, Step::RemovingLeftover, DiskOrder::Remove { place });
+                self.submit(cx, Step::RemovingLeftover, DiskRequest::Remove { place });
             }
             (Step::RemovingLeftover, None) => {
                 let place = self.place("new");
-                let order = DiskOrder::Create { file, place, bytes: VOTE_BYTES as u64 };
-                self.submit(cx, Step::Creating, order);
+                let request = DiskRequest::Create { file, place, bytes: VOTE_BYTES as u64 };
+                self.submit(cx, Step::Creating, request);
             }
             (Step::MakingFolder | Step::Creating, Some(DiskError::Full)) => {
                 self.step = Step::AwaitingSpace;
@@ -227,15 +227,15 @@ impl VoteFile {
                 self.write(cx, Step::FillingNew, slot, 0, VOTE_BYTES);
             }
             (Step::FillingNew, None) => {
-                self.submit(cx, Step::FlushingNew, DiskOrder::Flush { file });
+                self.submit(cx, Step::FlushingNew, DiskRequest::Flush { file });
             }
             (Step::FlushingNew, None) => {
                 let to = self.place("vote");
-                self.submit(cx, Step::Renaming, DiskOrder::Rename { file, to });
+                self.submit(cx, Step::Renaming, DiskRequest::Rename { file, to });
             }
             (Step::Renaming, None) => {
                 let place = vote_folder(self.directory);
-                self.submit(cx, Step::SyncingFolder, DiskOrder::SyncFolder { place });
+                self.submit(cx, Step::SyncingFolder, DiskRequest::SyncFolder { place });
             }
             (Step::SyncingFolder, None) => {
                 self.step = Step::Idle;
@@ -244,7 +244,7 @@ impl VoteFile {
 
             // A later vote counts as stored only after its fsync.
             (Step::Writing, None) => {
-                self.submit(cx, Step::Flushing, DiskOrder::Flush { file });
+                self.submit(cx, Step::Flushing, DiskRequest::Flush { file });
             }
             (Step::Flushing, None) => {
                 self.step = Step::Idle;
@@ -286,7 +286,7 @@ impl VoteFile {
     pub fn close(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.step == Step::Idle {
             let Some(file) = self.file else { return true };
-            self.submit(cx, Step::Closing, DiskOrder::Close { file });
+            self.submit(cx, Step::Closing, DiskRequest::Close { file });
         }
         self.is_closed()
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::STEP_WORK_MAX;
@@ -114,7 +114,7 @@ impl Backlog {
 
         let bucket_bytes = Rc::clone(&self.bucket_bytes);
         self.world.bucket_fault = Some(Box::new(move |order| {
-            if let BucketOrder::Get { range: Some(range), .. } = order {
+            if let BucketRequest::Get { range: Some(range), .. } = order {
                 bucket_bytes.update(|bytes| bytes + range.len() as u64);
             }
             None

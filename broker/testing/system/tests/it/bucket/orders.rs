@@ -4,12 +4,12 @@ use std::env;
 use std::process::Command;
 
 use anyhow::Result;
-use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketOrder};
+use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketRequest};
 use corelog_object_store::Worker;
 use corelog_rig::brokers::withhold_variables;
 use corelog_rig::bucket::MinIo;
 use corelog_rig::os;
-use corelog_testkit::bucket::check_orders;
+use corelog_testkit::bucket::check_requests;
 
 use crate::support::in_folder;
 
@@ -17,7 +17,7 @@ use crate::support::in_folder;
 const URL: &str = "CORELOG_TEST_BUCKET";
 
 #[test]
-fn s3_obeys_all_orders() -> Result<()> {
+fn s3_obeys_all_requests() -> Result<()> {
     if let Ok(url) = env::var(URL) {
         check_store(&url);
         return Ok(());
@@ -36,19 +36,19 @@ fn s3_obeys_all_orders() -> Result<()> {
 fn check_store(url: &str) {
     let worker = Worker::new(Vec::new(), || {});
     let execute = |url: &str, order| worker.execute_all([(url.into(), order)]).remove(0);
-    check_orders(|order| execute(url, order));
+    check_requests(|order| execute(url, order));
 
     // S3 lists or deletes up to 1,000 objects per request.
     let names: Vec<Box<str>> = (0..1_010).map(|at| format!("many/{at}").into()).collect();
-    let put = |name: &str| BucketOrder::Put { name: name.into(), parts: vec!["records".into()] };
-    let list = || execute(url, BucketOrder::List { folder: "many".into() });
+    let put = |name: &str| BucketRequest::Put { name: name.into(), parts: vec!["records".into()] };
+    let list = || execute(url, BucketRequest::List { folder: "many".into() });
     worker.execute_all(names.iter().map(|name| (url.into(), put(name))));
     assert!(matches!(list(), Ok(BucketDone::Listed(objects)) if objects.len() == names.len()));
-    execute(url, BucketOrder::Delete { names }).unwrap();
+    execute(url, BucketRequest::Delete { names }).unwrap();
     assert_eq!(list(), Ok(BucketDone::Listed(Vec::new())));
 
-    let get = BucketOrder::Get { name: "claims/1".into(), range: None };
-    for order in [put("claims/1"), get, BucketOrder::List { folder: "claims".into() }] {
+    let get = BucketRequest::Get { name: "claims/1".into(), range: None };
+    for order in [put("claims/1"), get, BucketRequest::List { folder: "claims".into() }] {
         let error = execute("s3://corelog-has-no-such-bucket", order).unwrap_err();
         assert_eq!(error.kind, BucketErrorKind::Unavailable);
     }

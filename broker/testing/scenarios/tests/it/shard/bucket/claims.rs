@@ -1,6 +1,6 @@
 //! Attaching a bucket. Only one cluster may write to it.
 
-use corelog_base::io::bucket::{BucketError, BucketErrorKind, BucketOrder};
+use corelog_base::io::bucket::{BucketError, BucketErrorKind, BucketRequest};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_controller::LaneReplica;
@@ -30,8 +30,8 @@ fn attachment_names_the_broker_that_cannot_delete_or_that_sees_another_bucket() 
     let faults: [fn(&mut corelog_sim::scene::World); 2] = [
         |world| world.bucket = SimBucket::default(),
         |world| {
-            let fault = |order: &BucketOrder| {
-                matches!(order, BucketOrder::Delete { .. }).then(|| unavailable(order))
+            let fault = |request: &BucketRequest| {
+                matches!(request, BucketRequest::Delete { .. }).then(|| unavailable(request))
             };
             world.bucket_fault = Some(Box::new(fault));
         },
@@ -53,10 +53,10 @@ fn claim_and_point_count_although_their_answers_are_lost_or_wrong() {
     for kind in [BucketErrorKind::Unavailable, BucketErrorKind::Exists] {
         let mut scene = Scene::new();
         let bucket = scene.bucket();
-        scene.set_bucket_fault(move |order| {
-            matches!(order, BucketOrder::Create { .. }).then(|| {
-                _ = bucket.execute(order, Wall(0));
-                Err(BucketError::new(kind, order.name(), ""))
+        scene.set_bucket_fault(move |request| {
+            matches!(request, BucketRequest::Create { .. }).then(|| {
+                _ = bucket.execute(request, Wall(0));
+                Err(BucketError::new(kind, request.name(), ""))
             })
         });
 

@@ -1,6 +1,6 @@
 //! Inspections and sweeps. The bucket has the only copy of old records (I28).
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::bucket::BucketCondition;
 use corelog_protocol::message::{BucketAction, BucketOperate, Operate, Operation, TopicDelete};
@@ -174,9 +174,10 @@ fn one_sweep_removes_the_orphans_of_fifty_kills() {
     for kill in 0..50 {
         scene.produce(partition, &format!("record {kill:02}"));
         // The leader stores its pack, and is killed before it has a root.
-        scene.set_bucket_fault(|order| {
-            let is_root = matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".root"));
-            is_root.then(|| unavailable(order))
+        scene.set_bucket_fault(|request| {
+            let is_root =
+                matches!(request, BucketRequest::Put { name, .. } if name.ends_with(".root"));
+            is_root.then(|| unavailable(request))
         });
         scene.operate(BucketAction::Checkpoint);
         let leader = scene.leader(partition);
@@ -224,7 +225,7 @@ fn first_point_that_arrives_after_the_sweep_of_its_objects_is_deleted_and_is_no_
     scene.bucket().tamper(&name, None);
     scene.verify();
 
-    let late = BucketOrder::Create { name: name.clone(), content };
+    let late = BucketRequest::Create { name: name.clone(), content };
     scene.bucket().execute(&late, scene.wall()).unwrap();
     assert_eq!(scene.verify().inspections.condition, BucketCondition::Intact);
     assert_eq!(scene.bucket().content(&name), None);

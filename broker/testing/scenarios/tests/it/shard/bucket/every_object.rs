@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_protocol::batch::BatchFlags;
@@ -87,9 +87,9 @@ impl Original {
 
         let moments = Rc::new(RefCell::new(Vec::new()));
         let (seen, bucket) = (Rc::clone(&moments), scene.bucket());
-        scene.set_bucket_fault(move |order| {
-            let is_read = matches!(order, BucketOrder::Get { .. } | BucketOrder::List { .. });
-            if !is_read && !order.name().starts_with("probes/") {
+        scene.set_bucket_fault(move |request| {
+            let is_read = matches!(request, BucketRequest::Get { .. } | BucketRequest::List { .. });
+            if !is_read && !request.name().starts_with("probes/") {
                 seen.borrow_mut().push(bucket.snapshot());
             }
             None

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::time::Nanos;
 use corelog_protocol::message::{BucketAction, BucketOperate, Operate, Operation, TopicDelete};
 use corelog_restore::PointChoice;
@@ -17,8 +17,8 @@ use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 /// Long enough for a lane's housekeeping, and for several upload or inspection attempts.
 const UPKEEP: Nanos = Nanos::from_secs(70);
 
-fn is_read_of_pack(order: &BucketOrder) -> bool {
-    matches!(order, BucketOrder::Get { name, .. } if name.ends_with(".pack"))
+fn is_read_of_pack(request: &BucketRequest) -> bool {
+    matches!(request, BucketRequest::Get { name, .. } if name.ends_with(".pack"))
 }
 
 fn lose_and_repair(scene: &mut Scene, objects: &[Box<str>]) {
@@ -158,7 +158,7 @@ fn missing_pack_stops_the_eviction_also_during_a_verification() {
     }
     scene.evict(scene.partitions[1]);
     let slow = scene.objects_with("slow pack").remove(0);
-    scene.set_bucket_fault(move |order| (*order.name() == *slow).then(|| unavailable(order)));
+    scene.set_bucket_fault(move |request| (*request.name() == *slow).then(|| unavailable(request)));
     scene.operate(BucketAction::Verify);
 
     scene.objects_with("lost pack").iter().for_each(|name| scene.bucket().tamper(name, None));
@@ -193,12 +193,12 @@ fn verification_goes_on_behind_its_last_catalog_after_a_failure() {
 
     let packs = Rc::new(RefCell::new(Vec::new()));
     let seen = Rc::clone(&packs);
-    scene.set_bucket_fault(move |order| {
-        if !is_read_of_pack(order) {
+    scene.set_bucket_fault(move |request| {
+        if !is_read_of_pack(request) {
             return None;
         }
-        seen.borrow_mut().push(order.name().to_owned());
-        (seen.borrow().len() == 3).then(|| unavailable(order))
+        seen.borrow_mut().push(request.name().to_owned());
+        (seen.borrow().len() == 3).then(|| unavailable(request))
     });
     assert!(scene.verify().may_evict());
 

@@ -14,15 +14,15 @@ impl Scene {
     fn begin_outage(&mut self, is_silent: bool) {
         self.set_bucket_down(true);
         for member in &mut self.cluster.brokers {
-            member.world.held_bucket_orders = is_silent.then(Vec::new);
+            member.world.held_bucket_requests = is_silent.then(Vec::new);
         }
     }
 
     fn end_outage(&mut self) {
         self.set_bucket_down(false);
         for member in &mut self.cluster.brokers {
-            for (shard, pending) in member.world.held_bucket_orders.take().unwrap_or_default() {
-                member.world.complete_bucket_order(shard, &pending);
+            for (shard, pending) in member.world.held_bucket_requests.take().unwrap_or_default() {
+                member.world.complete_bucket_request(shard, &pending);
             }
         }
     }

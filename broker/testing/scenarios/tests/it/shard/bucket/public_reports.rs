@@ -188,7 +188,7 @@ fn new_broker_serves_evicted_offsets_as_soon_as_it_leads() {
 fn retention_that_overtakes_an_upload_leaves_an_intact_bucket() {
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];
-    scene.cluster.world(1).held_bucket_orders = Some(Vec::new());
+    scene.cluster.world(1).held_bucket_requests = Some(Vec::new());
     scene.produce(partition, "expired");
     scene.evict(partition);
     scene.configure("retention.ms", "1000");
@@ -196,10 +196,10 @@ fn retention_that_overtakes_an_upload_leaves_an_intact_bucket() {
     scene.configure("retention.ms", "-1");
 
     let world = scene.cluster.world(1);
-    let held = world.held_bucket_orders.take().unwrap();
+    let held = world.held_bucket_requests.take().unwrap();
     assert!(!held.is_empty(), "an upload is in flight");
     for (shard, pending) in held {
-        world.complete_bucket_order(shard, &pending);
+        world.complete_bucket_request(shard, &pending);
     }
     scene.produce(partition, "the next record");
     scene.evict(partition);

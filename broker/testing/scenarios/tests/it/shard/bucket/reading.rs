@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::time::Nanos;
 use corelog_kafka::KafkaError;
 use corelog_kafka::message::FetchRequest;
@@ -32,14 +32,14 @@ pub fn evicted() -> (Scene, PartitionId) {
     (scene, partition)
 }
 
-fn hold_orders(scene: &mut Scene, broker: usize) {
-    scene.cluster.world(broker).held_bucket_orders = Some(Vec::new());
+fn hold_requests(scene: &mut Scene, broker: usize) {
+    scene.cluster.world(broker).held_bucket_requests = Some(Vec::new());
 }
 
-fn release_orders(scene: &mut Scene, broker: usize) {
+fn release_requests(scene: &mut Scene, broker: usize) {
     let world = scene.cluster.world(broker);
-    for (shard, pending) in world.held_bucket_orders.take().unwrap() {
-        world.complete_bucket_order(shard, &pending);
+    for (shard, pending) in world.held_bucket_requests.take().unwrap() {
+        world.complete_bucket_request(shard, &pending);
     }
     scene.cluster.run();
 }
@@ -105,14 +105,14 @@ fn slow_upload_of_a_backlog_keeps_its_first_pack_although_all_later_ones_fail() 
     scene.produce(partition, "the first record");
     (0..3).for_each(|_| scene.evict(partition));
 
-    hold_orders(&mut scene, 1);
+    hold_requests(&mut scene, 1);
     scene.pass(Nanos::from_secs(30));
     let bucket = scene.bucket();
-    scene.set_bucket_fault(move |order| {
-        let is_refused = order.name().ends_with(".pack") && !bucket.names(".pack").is_empty();
-        is_refused.then(|| unavailable(order))
+    scene.set_bucket_fault(move |request| {
+        let is_refused = request.name().ends_with(".pack") && !bucket.names(".pack").is_empty();
+        is_refused.then(|| unavailable(request))
     });
-    release_orders(&mut scene, 1);
+    release_requests(&mut scene, 1);
     scene.pass(EVICTION);
     assert_eq!(scene.bucket().names(".catalog").len(), 1);
 }
@@ -176,8 +176,8 @@ fn both_isolation_levels_take_equal_requests() {
 
         let gets = Rc::new(Cell::new(0));
         let counted = Rc::clone(&gets);
-        scene.set_bucket_fault(move |order| {
-            counted.set(counted.get() + usize::from(matches!(order, BucketOrder::Get { .. })));
+        scene.set_bucket_fault(move |request| {
+            counted.set(counted.get() + usize::from(matches!(request, BucketRequest::Get { .. })));
             None
         });
         scene
@@ -228,9 +228,9 @@ fn live_partition_is_served_while_the_bucket_is_slow_and_the_next_fetch_gets_fif
         records(&reply).iter().filter(|(_, records)| !records.is_empty()).count()
     };
 
-    hold_orders(&mut scene, 1);
+    hold_requests(&mut scene, 1);
     assert_eq!(served(&mut scene), 1);
-    release_orders(&mut scene, 1);
+    release_requests(&mut scene, 1);
     assert_eq!((cold.len(), served(&mut scene)), (50, 51));
 }
 
@@ -243,7 +243,7 @@ fn thousand_waiting_readers_stay_within_the_budget_while_a_group_fails_over() {
     scene.stage(&mut producer, &group, partition, 1).unwrap();
     scene.commit(&mut producer);
 
-    hold_orders(&mut scene, 1);
+    hold_requests(&mut scene, 1);
     let readers: Vec<_> = (0..1_000)
         .map(|number| scene.ask(1, &fetch_of(&[(partition, number % 30)], 15_000, 1)))
         .collect();
@@ -251,7 +251,7 @@ fn thousand_waiting_readers_stay_within_the_budget_while_a_group_fails_over() {
     assert_eq!(scene.leader(group.home), 1, "the readers' broker replays the group");
     assert_eq!(scene.committed_offset(&group, partition), Some(1));
     scene.produce(partition, "live");
-    release_orders(&mut scene, 1);
+    release_requests(&mut scene, 1);
 
     let mut served = 0;
     for reader in readers {
@@ -419,7 +419,7 @@ fn silent_bucket_delays_no_live_record_of_a_session_and_the_load_wakes_it() {
     let mut full = kafka_fetch("t", cold_index, 0);
     full.topics.extend(kafka_fetch("orders", live_index, 0).topics);
 
-    hold_orders(&mut scene, 1);
+    hold_requests(&mut scene, 1);
     let client = scene.cluster.world(1).connect_kafka(0);
     let mut consumer = Consumer::open(scene.cluster.world(1), client, full);
     for offset in 0..3 {
@@ -434,7 +434,7 @@ fn silent_bucket_delays_no_live_record_of_a_session_and_the_load_wakes_it() {
     }
 
     consumer.ask(scene.cluster.world(1), &[(live_index, 3)]);
-    release_orders(&mut scene, 1);
+    release_requests(&mut scene, 1);
     let response = consumer.take(scene.cluster.world(1)).unwrap();
     assert!(matches!(contents(&response)[..], [(index, Ok(1..))] if index == cold_index));
 }

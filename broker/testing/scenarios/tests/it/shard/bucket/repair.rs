@@ -1,6 +1,6 @@
 //! The bucket loses objects permanently, or appears to. No record that still exists is abandoned.
 
-use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketOrder};
+use corelog_base::io::bucket::{BucketDone, BucketError, BucketErrorKind, BucketRequest};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketRecord, Defects};
@@ -171,18 +171,19 @@ fn reader_is_told_the_end_of_a_loss_that_spans_several_packs() {
 
 #[test]
 fn passing_wrong_answers_of_the_store_are_no_loss() {
-    let answers: [fn(&BucketOrder) -> _; 3] = [
-        |order| {
-            matches!(order, BucketOrder::List { .. }).then(|| Ok(BucketDone::Listed(Vec::new())))
+    let answers: [fn(&BucketRequest) -> _; 3] = [
+        |request| {
+            matches!(request, BucketRequest::List { .. })
+                .then(|| Ok(BucketDone::Listed(Vec::new())))
         },
-        |order| {
+        |request| {
             let is_hit =
-                matches!(order, BucketOrder::Get { name, .. } if name.contains("/0000000000"));
-            is_hit.then(|| Err(BucketError::new(BucketErrorKind::Missing, order.name(), "")))
+                matches!(request, BucketRequest::Get { name, .. } if name.contains("/0000000000"));
+            is_hit.then(|| Err(BucketError::new(BucketErrorKind::Missing, request.name(), "")))
         },
-        |order| match order {
-            BucketOrder::Get { .. } => Some(Ok(BucketDone::Read("<h1>Maintenance</h1>".into()))),
-            BucketOrder::List { .. } => Some(Ok(BucketDone::Listed(Vec::new()))),
+        |request| match request {
+            BucketRequest::Get { .. } => Some(Ok(BucketDone::Read("<h1>Maintenance</h1>".into()))),
+            BucketRequest::List { .. } => Some(Ok(BucketDone::Listed(Vec::new()))),
             _ => Some(Ok(BucketDone::Done)),
         },
     ];
@@ -206,9 +207,9 @@ fn repair_outlasts_the_loss_of_its_leader_and_of_the_controller() {
     let (mut scene, partition) = evicted();
     scene.lose_all(".catalog");
     let objects = scene.bucket().names("");
-    scene.set_bucket_fault(|order| {
-        matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".root"))
-            .then(|| unavailable(order))
+    scene.set_bucket_fault(|request| {
+        matches!(request, BucketRequest::Put { name, .. } if name.ends_with(".root"))
+            .then(|| unavailable(request))
     });
     scene.operate(BucketAction::Verify);
 
@@ -395,7 +396,7 @@ fn index_that_is_put_back_spares_the_download_of_its_packs() {
     scene.loss();
 
     scene.bucket().put_back(&versions);
-    scene.set_bucket_fault(move |order| (*order.name() == *pack).then(|| unavailable(order)));
+    scene.set_bucket_fault(move |request| (*request.name() == *pack).then(|| unavailable(request)));
     scene.operate(BucketAction::Recheck);
     scene.until_record(BucketRecord::may_evict);
     scene.set_bucket_down(false);
@@ -439,8 +440,8 @@ fn pack_that_the_store_forgets_during_its_upload_is_stored_again() {
     let mut scene = Scene::with_bucket();
     let partition = scene.partitions[1];
     let mut has_forgotten = false;
-    scene.set_bucket_fault(move |order| {
-        let is_pack = matches!(order, BucketOrder::Put { name, .. } if name.ends_with(".pack"));
+    scene.set_bucket_fault(move |request| {
+        let is_pack = matches!(request, BucketRequest::Put { name, .. } if name.ends_with(".pack"));
         (is_pack && !std::mem::replace(&mut has_forgotten, true)).then_some(Ok(BucketDone::Done))
     });
     scene.produce(partition, "the first record");

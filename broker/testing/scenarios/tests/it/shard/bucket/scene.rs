@@ -1,6 +1,6 @@
 //! Adds tiered storage to the scene that the transaction tests use.
 
-use corelog_base::io::bucket::{BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketRequest, BucketResult};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_controller::bucket::BucketRecord;
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
@@ -182,7 +182,7 @@ impl Scene {
     /// request.
     pub fn set_bucket_fault(
         &mut self,
-        fault: impl FnMut(&BucketOrder) -> Option<BucketResult> + Clone + 'static,
+        fault: impl FnMut(&BucketRequest) -> Option<BucketResult> + Clone + 'static,
     ) {
         for member in &mut self.cluster.brokers {
             member.world.bucket_fault = Some(Box::new(fault.clone()));
@@ -190,7 +190,7 @@ impl Scene {
     }
 
     pub fn set_bucket_down(&mut self, is_down: bool) {
-        self.set_bucket_fault(move |order| is_down.then(|| unavailable(order)));
+        self.set_bucket_fault(move |request| is_down.then(|| unavailable(request)));
     }
 
     pub fn wall(&self) -> Wall {

@@ -113,7 +113,7 @@ fn broker_without_the_bucket_leads_nothing_until_its_access_returns() {
     let broker = scene.cluster.metadata_leader().unwrap();
     scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "uploaded"));
 
-    scene.cluster.world(broker).bucket_fault = Some(Box::new(|order| Some(unavailable(order))));
+    scene.cluster.world(broker).bucket_fault = Some(Box::new(|request| Some(unavailable(request))));
     scene.checkpoint();
     scene.pass(HANDOVER);
     assert!(!scene.leads_anything(broker));

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use corelog_base::io::bucket::BucketOrder;
+use corelog_base::io::bucket::BucketRequest;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
 use corelog_kafka::message::{
@@ -78,8 +78,8 @@ impl Backlog {
 
         let bucket_bytes = Rc::new(Cell::new(0));
         let counted = Rc::clone(&bucket_bytes);
-        world.bucket_fault = Some(Box::new(move |order| {
-            if let BucketOrder::Get { range: Some(range), .. } = order {
+        world.bucket_fault = Some(Box::new(move |request| {
+            if let BucketRequest::Get { range: Some(range), .. } = request {
                 counted.set(counted.get() + range.len() as u64);
             }
             None
@@ -133,14 +133,16 @@ impl Backlog {
     ) -> u64 {
         self.world.is_disk_held = true;
         self.world.held_lane = self.lane();
-        self.world.held_bucket_orders = Some(Vec::new());
+        self.world.held_bucket_requests = Some(Vec::new());
         let bytes_at_first = self.read_bytes();
         begin(&mut self.world);
         end(&mut self.world);
 
-        let orders = self.world.held_bucket_orders.take().unwrap();
+        let orders = self.world.held_bucket_requests.take().unwrap();
         assert!(!orders.is_empty() || self.read_bytes() > bytes_at_first, "no read has begun");
-        orders.iter().for_each(|(shard, order)| self.world.complete_bucket_order(*shard, order));
+        orders
+            .iter()
+            .for_each(|(shard, request)| self.world.complete_bucket_request(*shard, request));
         let bytes_before = self.read_bytes();
         self.world.release_disk();
         self.world.pass(Nanos::from_secs(3));
@@ -228,12 +230,12 @@ fn loads_count_against_the_quota_although_their_fetches_take_little() {
 
         // Each fetch times out before the bucket responds, so it gets no records.
         for number in 0..100 {
-            backlog.world.held_bucket_orders = Some(Vec::new());
+            backlog.world.held_bucket_requests = Some(Vec::new());
             let fetch = fetch_of(&[(backlog.partition, 99 - number)], 10, 1);
             backlog.world.ask(client, 2, &Fetch { bytes_max: 1, ..fetch });
             backlog.world.pass(Nanos::from_millis(100));
-            for (shard, order) in backlog.world.held_bucket_orders.take().unwrap() {
-                backlog.world.complete_bucket_order(shard, &order);
+            for (shard, request) in backlog.world.held_bucket_requests.take().unwrap() {
+                backlog.world.complete_bucket_request(shard, &request);
             }
             backlog.world.run();
         }

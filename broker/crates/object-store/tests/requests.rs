@@ -6,28 +6,28 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use corelog_base::io::bucket::{BucketErrorKind, BucketOrder, BucketResult};
+use corelog_base::io::bucket::{BucketErrorKind, BucketRequest, BucketResult};
 use corelog_object_store::Worker;
-use corelog_testkit::bucket::check_orders;
+use corelog_testkit::bucket::check_requests;
 
-fn executor(url: String, data: &[&Path]) -> impl Fn(BucketOrder) -> BucketResult + use<> {
+fn executor(url: String, data: &[&Path]) -> impl Fn(BucketRequest) -> BucketResult + use<> {
     let worker = Worker::new(data.iter().map(Into::into).collect(), || {});
-    move |order| worker.execute_all([(url.as_str().into(), order)]).remove(0)
+    move |request| worker.execute_all([(url.as_str().into(), request)]).remove(0)
 }
 
 fn url_of(directory: &Path) -> String {
     format!("file://{}", directory.display())
 }
 
-fn put(name: &str) -> BucketOrder {
-    BucketOrder::Put { name: name.into(), parts: vec![Bytes::from_static(b"records")] }
+fn put(name: &str) -> BucketRequest {
+    BucketRequest::Put { name: name.into(), parts: vec![Bytes::from_static(b"records")] }
 }
 
 #[test]
-fn directory_obeys_all_orders() {
+fn directory_obeys_all_requests() {
     let top = tempfile::tempdir().unwrap();
     let root = top.path().join("new/100% of it");
-    check_orders(executor(url_of(&root).replace('%', "%25"), &[]));
+    check_requests(executor(url_of(&root).replace('%', "%25"), &[]));
 
     assert_eq!(fs::metadata(root.join("lanes")).unwrap().permissions().mode() & 0o777, 0o700);
 }
@@ -37,10 +37,11 @@ fn bare_mount_point_takes_no_object_and_has_lost_none() {
     let root = tempfile::tempdir().unwrap();
     let execute = executor(url_of(root.path()), &[]);
 
-    let get = BucketOrder::Get { name: "lanes/pack".into(), range: None };
-    for order in [put("lanes/pack"), get, BucketOrder::Delete { names: vec!["lanes/pack".into()] }]
+    let get = BucketRequest::Get { name: "lanes/pack".into(), range: None };
+    for request in
+        [put("lanes/pack"), get, BucketRequest::Delete { names: vec!["lanes/pack".into()] }]
     {
-        let error = execute(order).unwrap_err();
+        let error = execute(request).unwrap_err();
         assert_eq!(error.kind, BucketErrorKind::Unavailable);
         assert!(error.cause.contains("mounted"), "{error}");
     }
@@ -48,7 +49,7 @@ fn bare_mount_point_takes_no_object_and_has_lost_none() {
 }
 
 #[test]
-fn no_order_reaches_the_data_or_leaves_the_bucket() {
+fn no_request_reaches_the_data_or_leaves_the_bucket() {
     let top = tempfile::tempdir().unwrap();
     let data = top.path().join("data");
 
@@ -73,6 +74,6 @@ fn deletion_also_removes_the_abandoned_files_of_its_folder() {
     }
     File::create(&files[2]).unwrap();
 
-    execute(BucketOrder::Delete { names: vec!["probes/1".into()] }).unwrap();
+    execute(BucketRequest::Delete { names: vec!["probes/1".into()] }).unwrap();
     assert_eq!(files.map(|file| file.exists()), [false, true, true]);
 }

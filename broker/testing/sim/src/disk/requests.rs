@@ -1,14 +1,14 @@
 //! Executes a shard's disk requests on [`Files`].
 //!
 //! [`SimDisk::start`] accepts a request, which is then in flight until [`SimDisk::finish`] completes it, with or
-//! without a fault. Violating the contract of [`DiskOrder`] causes a panic: for example, writing past the end of a
+//! without a fault. Violating the contract of [`DiskRequest`] causes a panic: for example, writing past the end of a
 //! file, using an unaligned block, or closing a file with a request in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_base::io::disk::{
-    DirectoryId, DiskDone, DiskError, DiskOrder, DiskPath, FileId, ListedFile, OpId,
+    DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile, OpId,
 };
 use corelog_base::io::memory::Memory;
 use corelog_base::limits::BLOCK_BYTES;
@@ -31,7 +31,7 @@ pub enum Fault {
 
 #[derive(Debug)]
 struct Started {
-    order: DiskOrder,
+    request: DiskRequest,
     /// Number of the write, file fsync or folder fsync in [`Files`].
     id: u64,
 }
@@ -101,8 +101,8 @@ impl SimDisk {
     }
 
     /// The requests that have started but not finished.
-    pub fn in_flight(&self) -> impl Iterator<Item = (u16, OpId, &DiskOrder)> {
-        self.started.iter().map(|((shard, op), started)| (*shard, *op, &started.order))
+    pub fn in_flight(&self) -> impl Iterator<Item = (u16, OpId, &DiskRequest)> {
+        self.started.iter().map(|((shard, op), started)| (*shard, *op, &started.request))
     }
 
     /// Returns the writes that an in-flight fsync will make durable: file, position and content.
@@ -113,8 +113,8 @@ impl SimDisk {
     ) -> impl Iterator<Item = (InodeId, u64, &Content)> {
         let started = self.started.get(&(shard, op)).into_iter();
         started.flat_map(move |started| {
-            let file = match started.order {
-                DiskOrder::Flush { file } => self.handles[&(shard, file)],
+            let file = match started.request {
+                DiskRequest::Flush { file } => self.handles[&(shard, file)],
                 _ => InodeId(u32::MAX),
             };
             self.files
@@ -124,8 +124,8 @@ impl SimDisk {
     }
 
     /// Returns a request that has started but not finished.
-    pub fn order(&self, shard: u16, op: OpId) -> Option<&DiskOrder> {
-        self.started.get(&(shard, op)).map(|started| &started.order)
+    pub fn request(&self, shard: u16, op: OpId) -> Option<&DiskRequest> {
+        self.started.get(&(shard, op)).map(|started| &started.request)
     }
 
     /// The names of the files that a shard has open. `None` for a file that was removed.
@@ -141,17 +141,17 @@ impl SimDisk {
     }
 
     /// Starts a request and finishes it immediately.
-    pub fn apply(&mut self, shard: u16, order: DiskOrder, memory: &mut SimMemory) -> DiskDone {
+    pub fn apply(&mut self, shard: u16, request: DiskRequest, memory: &mut SimMemory) -> DiskDone {
         let op = OpId(u64::MAX);
-        self.start(shard, op, order, memory);
+        self.start(shard, op, request, memory);
         self.finish(shard, op, None, memory)
     }
 
-    pub fn start(&mut self, shard: u16, op: OpId, order: DiskOrder, memory: &mut SimMemory) {
+    pub fn start(&mut self, shard: u16, op: OpId, request: DiskRequest, memory: &mut SimMemory) {
         self.ids += 1;
         let id = self.ids;
-        match &order {
-            DiskOrder::Write { file, position, slot, len } => {
+        match &request {
+            DiskRequest::Write { file, position, slot, len } => {
                 let len = *len as usize;
                 assert!(len <= memory.capacity(*slot), "a write longer than its slot");
                 let inode = self.check(shard, *file, *position, len);
@@ -159,34 +159,34 @@ impl SimDisk {
                 memory.pin(*slot);
                 self.step(Step::WriteStart { id, inode, position: *position, content });
             }
-            DiskOrder::Zero { file, position, len } => {
+            DiskRequest::Zero { file, position, len } => {
                 let inode = self.check(shard, *file, *position, *len as usize);
                 let content = Content::Zeros(*len as usize);
                 self.step(Step::WriteStart { id, inode, position: *position, content });
             }
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Read { file, position, slot, len } => {
                 assert!(*len as usize <= memory.capacity(*slot), "a read longer than its slot");
                 let aligned = position.is_multiple_of(BLOCK_BYTES as u64)
                     && (*len as usize).is_multiple_of(BLOCK_BYTES);
                 assert!(aligned && *len > 0, "a read at {position} of {len} bytes");
                 self.inode(shard, *file);
             }
-            DiskOrder::Flush { file } => {
+            DiskRequest::Flush { file } => {
                 let inode = self.inode(shard, *file);
                 self.step(Step::FlushStart { id, inode });
             }
-            DiskOrder::SyncFolder { place } => {
+            DiskRequest::SyncFolder { place } => {
                 self.step(Step::SyncStart { id, place: place.clone() })
             }
-            DiskOrder::Close { file } => {
+            DiskRequest::Close { file } => {
                 let busy = self.started.iter().find(|((of, _), started)| {
-                    *of == shard && file_of(&started.order) == Some(*file)
+                    *of == shard && file_of(&started.request) == Some(*file)
                 });
                 assert!(busy.is_none(), "{file:?} is closed under {busy:?}");
             }
             _ => {}
         }
-        let earlier = self.started.insert((shard, op), Started { order, id });
+        let earlier = self.started.insert((shard, op), Started { request, id });
         assert!(earlier.is_none(), "{op:?} is in flight already");
     }
 
@@ -199,14 +199,15 @@ impl SimDisk {
         fault: Option<Fault>,
         memory: &mut SimMemory,
     ) -> DiskDone {
-        let Started { order, id } = self.started.remove(&(shard, op)).expect("an order in flight");
+        let Started { request, id } =
+            self.started.remove(&(shard, op)).expect("an order in flight");
         let refused = match fault {
             Some(Fault::Refuse(error)) => Some(error),
             _ => None,
         };
         let ok = refused.is_none();
-        match &order {
-            DiskOrder::Write { file, position, slot, len } => {
+        match &request {
+            DiskRequest::Write { file, position, slot, len } => {
                 memory.unpin(*slot);
                 match fault {
                     Some(Fault::Lose) => self.step(Step::WriteLost { id }),
@@ -224,35 +225,37 @@ impl SimDisk {
                 }
                 memory.release(*slot);
             }
-            DiskOrder::Zero { .. } => self.step(Step::WriteEnd { id, ok }),
-            DiskOrder::Flush { .. } => self.step(Step::FlushEnd { id, ok }),
-            DiskOrder::SyncFolder { .. } => self.step(Step::SyncEnd { id, ok }),
+            DiskRequest::Zero { .. } => self.step(Step::WriteEnd { id, ok }),
+            DiskRequest::Flush { .. } => self.step(Step::FlushEnd { id, ok }),
+            DiskRequest::SyncFolder { .. } => self.step(Step::SyncEnd { id, ok }),
             _ => {}
         }
         match refused {
             Some(error) => DiskDone::Failed(error),
-            None => self.carry_out(shard, order, memory),
+            None => self.carry_out(shard, request, memory),
         }
     }
 
     /// Kills the process that submitted the requests, while its machine keeps running. Requests in `carried_out`
     /// complete, and the other in-flight requests never happen. Writes that were not fsynced stay in the cache.
     pub fn abandon(&mut self, carried_out: &BTreeSet<(u16, OpId)>) {
-        for (key, Started { order, id }) in std::mem::take(&mut self.started) {
+        for (key, Started { request, id }) in std::mem::take(&mut self.started) {
             let is_done = carried_out.contains(&key);
-            match order {
-                DiskOrder::Write { .. } | DiskOrder::Zero { .. } if is_done => {
+            match request {
+                DiskRequest::Write { .. } | DiskRequest::Zero { .. } if is_done => {
                     self.step(Step::WriteEnd { id, ok: true })
                 }
-                DiskOrder::Write { .. } | DiskOrder::Zero { .. } => {
+                DiskRequest::Write { .. } | DiskRequest::Zero { .. } => {
                     self.step(Step::WriteLost { id })
                 }
-                DiskOrder::Flush { .. } if is_done => self.step(Step::FlushEnd { id, ok: true }),
-                DiskOrder::SyncFolder { .. } if is_done => {
+                DiskRequest::Flush { .. } if is_done => self.step(Step::FlushEnd { id, ok: true }),
+                DiskRequest::SyncFolder { .. } if is_done => {
                     self.step(Step::SyncEnd { id, ok: true })
                 }
-                DiskOrder::MakeFolder { place } if is_done => self.step(Step::MakeFolder { place }),
-                DiskOrder::Remove { place } if is_done => self.step(Step::Remove { place }),
+                DiskRequest::MakeFolder { place } if is_done => {
+                    self.step(Step::MakeFolder { place })
+                }
+                DiskRequest::Remove { place } if is_done => self.step(Step::Remove { place }),
                 _ => {}
             }
         }
@@ -262,17 +265,17 @@ impl SimDisk {
     }
 
     /// Executes the part of a request that takes effect on completion.
-    fn carry_out(&mut self, shard: u16, order: DiskOrder, memory: &mut SimMemory) -> DiskDone {
-        match order {
-            DiskOrder::MakeFolder { place } => self.step(Step::MakeFolder { place }),
-            DiskOrder::List { place } => {
+    fn carry_out(&mut self, shard: u16, request: DiskRequest, memory: &mut SimMemory) -> DiskDone {
+        match request {
+            DiskRequest::MakeFolder { place } => self.step(Step::MakeFolder { place }),
+            DiskRequest::List { place } => {
                 let listed = self.files.list(&place).map(|(place, inode)| ListedFile {
                     name: name_of(place).into(),
                     bytes: self.files.live(inode).len() as u64,
                 });
                 return DiskDone::Listed { files: listed.collect() };
             }
-            DiskOrder::Open { file, place } => {
+            DiskRequest::Open { file, place } => {
                 let Some(inode) = self.files.lookup(&place) else {
                     return DiskDone::Failed(DiskError::Missing);
                 };
@@ -280,10 +283,10 @@ impl SimDisk {
                 self.open(shard, file, inode);
                 return DiskDone::Opened { bytes: self.files.live(inode).len() as u64 };
             }
-            DiskOrder::Create { file, place, bytes } => {
+            DiskRequest::Create { file, place, bytes } => {
                 return self.create(shard, file, place, bytes);
             }
-            DiskOrder::Read { file, position, slot, len } => {
+            DiskRequest::Read { file, position, slot, len } => {
                 let inode = self.inode(shard, file);
                 if !self.files.is_readable(inode, position..position + u64::from(len)) {
                     return DiskDone::Failed(DiskError::Io);
@@ -295,7 +298,7 @@ impl SimDisk {
                     None => return DiskDone::Failed(DiskError::Io),
                 }
             }
-            DiskOrder::Rename { file, to } => {
+            DiskRequest::Rename { file, to } => {
                 let inode = self.inode(shard, file);
                 let Some(from) = self.files.name_of(inode).cloned() else {
                     return DiskDone::Failed(DiskError::Missing);
@@ -303,18 +306,18 @@ impl SimDisk {
                 assert_eq!(from.directory, to.directory, "a rename across disks");
                 self.step(Step::Rename { inode, from, to });
             }
-            DiskOrder::Close { file } => {
+            DiskRequest::Close { file } => {
                 let inode = self.handles.remove(&(shard, file)).expect("an open file");
                 self.step(Step::Close { inode });
             }
-            DiskOrder::Remove { place } => self.step(Step::Remove { place }),
-            DiskOrder::Space { directory } => {
+            DiskRequest::Remove { place } => self.step(Step::Remove { place }),
+            DiskRequest::Space { directory } => {
                 return DiskDone::Space { free_bytes: self.free_bytes(directory) };
             }
-            DiskOrder::Write { .. }
-            | DiskOrder::Zero { .. }
-            | DiskOrder::Flush { .. }
-            | DiskOrder::SyncFolder { .. } => {}
+            DiskRequest::Write { .. }
+            | DiskRequest::Zero { .. }
+            | DiskRequest::Flush { .. }
+            | DiskRequest::SyncFolder { .. } => {}
         }
         DiskDone::Done
     }
@@ -384,16 +387,16 @@ impl SimDisk {
     }
 }
 
-fn file_of(order: &DiskOrder) -> Option<FileId> {
-    match order {
-        DiskOrder::Read { file, .. }
-        | DiskOrder::Write { file, .. }
-        | DiskOrder::Zero { file, .. }
-        | DiskOrder::Flush { file }
-        | DiskOrder::Rename { file, .. }
-        | DiskOrder::Open { file, .. }
-        | DiskOrder::Create { file, .. }
-        | DiskOrder::Close { file } => Some(*file),
+fn file_of(request: &DiskRequest) -> Option<FileId> {
+    match request {
+        DiskRequest::Read { file, .. }
+        | DiskRequest::Write { file, .. }
+        | DiskRequest::Zero { file, .. }
+        | DiskRequest::Flush { file }
+        | DiskRequest::Rename { file, .. }
+        | DiskRequest::Open { file, .. }
+        | DiskRequest::Create { file, .. }
+        | DiskRequest::Close { file } => Some(*file),
         _ => None,
     }
 }
@@ -417,8 +420,8 @@ mod tests {
         fn new() -> Self {
             let mut rig = Rig { disk: SimDisk::new(), memory: SimMemory::new(1), ops: 0 };
             rig.disk.record();
-            rig.done(DiskOrder::MakeFolder { place: at("lanes") });
-            rig.done(DiskOrder::Create { file: FILE, place: at("lanes/a"), bytes: 16384 });
+            rig.done(DiskRequest::MakeFolder { place: at("lanes") });
+            rig.done(DiskRequest::Create { file: FILE, place: at("lanes/a"), bytes: 16384 });
             rig
         }
 
@@ -428,25 +431,25 @@ mod tests {
             rig
         }
 
-        fn done(&mut self, order: DiskOrder) {
-            assert_eq!(self.disk.apply(0, order, &mut self.memory), DiskDone::Done);
+        fn done(&mut self, request: DiskRequest) {
+            assert_eq!(self.disk.apply(0, request, &mut self.memory), DiskDone::Done);
         }
 
-        fn start(&mut self, order: DiskOrder) -> OpId {
+        fn start(&mut self, request: DiskRequest) -> OpId {
             self.ops += 1;
-            self.disk.start(0, OpId(self.ops), order, &mut self.memory);
+            self.disk.start(0, OpId(self.ops), request, &mut self.memory);
             OpId(self.ops)
         }
 
-        fn write(&mut self, position: u64, byte: u8) -> DiskOrder {
+        fn write(&mut self, position: u64, byte: u8) -> DiskRequest {
             let slot = self.memory.allocate(4096);
             self.memory.bytes_mut(slot).fill(byte);
-            DiskOrder::Write { file: FILE, position, slot, len: 4096 }
+            DiskRequest::Write { file: FILE, position, slot, len: 4096 }
         }
 
         fn durable_file(&mut self) {
-            self.done(DiskOrder::Flush { file: FILE });
-            self.done(DiskOrder::SyncFolder { place: at("lanes") });
+            self.done(DiskRequest::Flush { file: FILE });
+            self.done(DiskRequest::SyncFolder { place: at("lanes") });
         }
     }
 
@@ -472,7 +475,7 @@ mod tests {
         rig.done(write);
         let late_write = rig.write(4096, 8);
         let late = rig.start(late_write);
-        let flush = rig.start(DiskOrder::Flush { file: FILE });
+        let flush = rig.start(DiskRequest::Flush { file: FILE });
         rig.disk.finish(0, late, None, &mut rig.memory);
         rig.disk.finish(0, flush, None, &mut rig.memory);
         let image = rig.disk.crash(|_| false);
@@ -506,22 +509,22 @@ mod tests {
         let mut rig = Rig::durable();
         let write = rig.write(0, 7);
         rig.done(write);
-        let flush = rig.start(DiskOrder::Flush { file: FILE });
+        let flush = rig.start(DiskRequest::Flush { file: FILE });
         let refused = Some(Fault::Refuse(DiskError::Io));
         assert_eq!(
             rig.disk.finish(0, flush, refused, &mut rig.memory),
             DiskDone::Failed(DiskError::Io)
         );
-        rig.done(DiskOrder::Flush { file: FILE });
+        rig.done(DiskRequest::Flush { file: FILE });
         assert_eq!(rig.disk.crash(|_| false).files[&at("lanes/a")][0], 0);
     }
 
     #[test]
     fn names_survive_in_order_or_not_at_all() {
         let mut rig = Rig::durable();
-        rig.done(DiskOrder::Rename { file: FILE, to: at("lanes/b") });
-        rig.done(DiskOrder::Create { file: FileId(2), place: at("lanes/a"), bytes: 4096 });
-        rig.done(DiskOrder::Remove { place: at("lanes/b") });
+        rig.done(DiskRequest::Rename { file: FILE, to: at("lanes/b") });
+        rig.done(DiskRequest::Create { file: FileId(2), place: at("lanes/a"), bytes: 4096 });
+        rig.done(DiskRequest::Remove { place: at("lanes/b") });
         let names = |image: Image| {
             image.files.into_keys().map(|place| place.path.to_string()).collect::<Vec<_>>()
         };
@@ -538,7 +541,7 @@ mod tests {
             asked <= 2
         });
         assert_eq!(names(without_removal), ["lanes/a", "lanes/b"]);
-        rig.done(DiskOrder::SyncFolder { place: at("lanes") });
+        rig.done(DiskRequest::SyncFolder { place: at("lanes") });
         assert_eq!(names(rig.disk.crash(|_| false)), ["lanes/a"]);
     }
 
@@ -558,10 +561,10 @@ mod tests {
     fn a_full_directory_refuses_new_files_until_one_is_removed_and_closed() {
         let mut rig = Rig::new();
         rig.disk.set_capacity(DIRECTORY, 20_000);
-        let create = || DiskOrder::Create { file: FileId(2), place: at("lanes/b"), bytes: 8192 };
+        let create = || DiskRequest::Create { file: FileId(2), place: at("lanes/b"), bytes: 8192 };
         assert_eq!(rig.disk.apply(0, create(), &mut rig.memory), DiskDone::Failed(DiskError::Full));
-        rig.done(DiskOrder::Remove { place: at("lanes/a") });
-        rig.done(DiskOrder::Close { file: FILE });
+        rig.done(DiskRequest::Remove { place: at("lanes/a") });
+        rig.done(DiskRequest::Close { file: FILE });
         rig.done(create());
     }
 
@@ -570,10 +573,14 @@ mod tests {
         let mut rig = Rig::durable();
         rig.disk.files_mut().corrupt_block(InodeId(0), 4096);
         rig.disk = SimDisk::load(&rig.disk.crash(|_| true));
-        rig.disk.apply(0, DiskOrder::Open { file: FILE, place: at("lanes/a") }, &mut rig.memory);
+        rig.disk.apply(0, DiskRequest::Open { file: FILE, place: at("lanes/a") }, &mut rig.memory);
         let slot = rig.memory.allocate(8192);
         let read = |rig: &mut Rig, position, len| {
-            rig.disk.apply(0, DiskOrder::Read { file: FILE, position, slot, len }, &mut rig.memory)
+            rig.disk.apply(
+                0,
+                DiskRequest::Read { file: FILE, position, slot, len },
+                &mut rig.memory,
+            )
         };
         let failed = DiskDone::Failed(DiskError::Io);
         assert_eq!(read(&mut rig, 0, 8192), failed);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use corelog_base::io::disk::{DirectoryId, DiskError, DiskOrder, DiskPath, FileId, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskError, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
 use corelog_runtime::{Buffer, DirectFile};
@@ -50,11 +50,11 @@ pub struct Disks {
     named: BTreeMap<FileId, NamedFile>,
     /// Where the next path check resumes.
     next_checked: FileId,
-    queue: VecDeque<(OpId, DiskOrder)>,
+    queue: VecDeque<(OpId, DiskRequest)>,
     pacing: Pacing,
     idle_workers: Vec<Waker>,
     in_flight: usize,
-    /// Buffer of zeros for `DiskOrder::Zero`, allocated on first use.
+    /// Buffer of zeros for `DiskRequest::Zero`, allocated on first use.
     pub zeros: Option<Buffer>,
     /// The last file or folder that could not be opened or read.
     pub unreadable: Option<PathBuf>,
@@ -86,39 +86,39 @@ impl Disks {
         }
     }
 
-    pub fn push(&mut self, now: Monotonic, op: OpId, order: DiskOrder) {
-        let open = match &order {
-            DiskOrder::Read { file, .. }
-            | DiskOrder::Write { file, .. }
-            | DiskOrder::Flush { file } => self.files.get(file),
+    pub fn push(&mut self, now: Monotonic, op: OpId, request: DiskRequest) {
+        let open = match &request {
+            DiskRequest::Read { file, .. }
+            | DiskRequest::Write { file, .. }
+            | DiskRequest::Flush { file } => self.files.get(file),
             _ => None,
         };
-        let Some(open) = open else { return self.enqueue(op, order) };
-        match self.pacing.admit(now, &open.paced, op, order) {
-            Some(order) => self.enqueue(op, order),
+        let Some(open) = open else { return self.enqueue(op, request) };
+        match self.pacing.admit(now, &open.paced, op, request) {
+            Some(request) => self.enqueue(op, request),
             None => self.enqueue_paced(now),
         }
     }
 
     fn enqueue_paced(&mut self, now: Monotonic) {
-        while let Some((op, order)) = self.pacing.next_order(now) {
-            self.enqueue(op, order);
+        while let Some((op, request)) = self.pacing.next_request(now) {
+            self.enqueue(op, request);
         }
     }
 
-    fn enqueue(&mut self, op: OpId, order: DiskOrder) {
-        self.queue.push_back((op, order));
+    fn enqueue(&mut self, op: OpId, request: DiskRequest) {
+        self.queue.push_back((op, request));
         if let Some(waker) = self.idle_workers.pop() {
             waker.wake();
         }
     }
 
     /// Polls for the next request for a worker.
-    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(OpId, DiskOrder)> {
+    pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(OpId, DiskRequest)> {
         match self.queue.pop_front() {
-            Some(order) => {
+            Some(request) => {
                 self.in_flight += 1;
-                Poll::Ready(order)
+                Poll::Ready(request)
             }
             None => {
                 if !self.idle_workers.iter().any(|waker| waker.will_wake(cx.waker())) {
@@ -129,30 +129,32 @@ impl Disks {
         }
     }
 
-    pub fn finish_order(&mut self, now: Monotonic, op: OpId) {
+    pub fn finish_request(&mut self, now: Monotonic, op: OpId) {
         self.in_flight -= 1;
         self.pacing.on_done(op);
         self.enqueue_paced(now);
     }
 
     /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
-    pub fn on_failed(&mut self, order: &DiskOrder, error: DiskError) {
+    pub fn on_failed(&mut self, request: &DiskRequest, error: DiskError) {
         if error != DiskError::Io {
             return;
         }
         let of = |file| self.files.get(file).map(|open| open.path.clone()).unwrap_or_default();
-        let (action, path) = match order {
-            DiskOrder::Read { file, .. } => ("read", of(file)),
-            DiskOrder::Open { place, .. } | DiskOrder::List { place } => ("open", self.path(place)),
-            DiskOrder::Write { file, .. } | DiskOrder::Zero { file, .. } => ("write", of(file)),
-            DiskOrder::Flush { file } | DiskOrder::Close { file } => ("flush", of(file)),
-            DiskOrder::SyncFolder { place } => ("flush", self.path(place)),
-            DiskOrder::Create { place, .. } | DiskOrder::MakeFolder { place } => {
+        let (action, path) = match request {
+            DiskRequest::Read { file, .. } => ("read", of(file)),
+            DiskRequest::Open { place, .. } | DiskRequest::List { place } => {
+                ("open", self.path(place))
+            }
+            DiskRequest::Write { file, .. } | DiskRequest::Zero { file, .. } => ("write", of(file)),
+            DiskRequest::Flush { file } | DiskRequest::Close { file } => ("flush", of(file)),
+            DiskRequest::SyncFolder { place } => ("flush", self.path(place)),
+            DiskRequest::Create { place, .. } | DiskRequest::MakeFolder { place } => {
                 ("create", self.path(place))
             }
-            DiskOrder::Rename { file, .. } => ("rename", of(file)),
-            DiskOrder::Remove { place } => ("remove", self.path(place)),
-            DiskOrder::Space { directory } => ("measure", self.directory(*directory)),
+            DiskRequest::Rename { file, .. } => ("rename", of(file)),
+            DiskRequest::Remove { place } => ("remove", self.path(place)),
+            DiskRequest::Space { directory } => ("measure", self.directory(*directory)),
         };
         if let Some(left_out) = self.failure_log.pass(clock::monotonic()) {
             tracing::error!(
@@ -161,8 +163,10 @@ impl Disks {
                 path.display()
             );
         }
-        if matches!(order, DiskOrder::Read { .. } | DiskOrder::Open { .. } | DiskOrder::List { .. })
-        {
+        if matches!(
+            request,
+            DiskRequest::Read { .. } | DiskRequest::Open { .. } | DiskRequest::List { .. }
+        ) {
             self.unreadable = Some(path);
         }
     }
