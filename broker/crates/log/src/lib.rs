@@ -26,7 +26,7 @@
 //! | folder | subject |
 //! | --- | --- |
 //! | `wiring` | the methods of [`Log`]: passes calls and completions on to the other folders |
-//! | `upkeep` | lane checkpoints, which carry the leader's decisions to all replicas |
+//! | `housekeeping` | lane checkpoints, which carry the leader's decisions to all replicas |
 //! | `tier` | uploads to the bucket, eviction from the disks, and restores |
 //! | `clean` | frees the space of dead entries |
 //! | `compact` | finds superseded records |
@@ -47,6 +47,7 @@ mod clean;
 mod compact;
 mod disk_copy;
 pub mod format;
+mod housekeeping;
 mod read;
 mod recover;
 mod repair;
@@ -57,7 +58,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod tier;
-mod upkeep;
 mod wiring;
 mod write;
 
@@ -69,6 +69,7 @@ use corelog_protocol::secret::Secret;
 pub use disk_copy::CopyState;
 use disk_copy::DiskCopy;
 pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
+use housekeeping::CheckpointSchedule;
 use read::{BucketReads, Reads};
 pub use read::{ColdFetch, ColdPartition, ReadFailure, TimestampFilter};
 use recover::Recovery;
@@ -95,7 +96,6 @@ use store::manifest::ManifestFile;
 use store::segments::Segments;
 pub use tier::{CutProgress, LaneRestore, RestoreTarget, RestoredFile, TierStatus, UploadFailure};
 use tier::{Uploader, UsageCount};
-use upkeep::CheckpointSchedule;
 use write::last_segment::LastSegment;
 use write::refused::RefusedAppends;
 use write::writer::Writer;

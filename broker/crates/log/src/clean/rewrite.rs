@@ -180,7 +180,7 @@ impl Rewrite {
             run,
             stage: Stage::Measure,
             wait: Wait::Nothing,
-            source: Source::new(unread, cleanable_end, cx.tail.upkeep.clone()),
+            source: Source::new(unread, cleanable_end, cx.tail.housekeeping.clone()),
             mapped: None,
             footer_slot: None,
             unflushed_bytes: 0,

@@ -19,7 +19,7 @@ use super::live_map::LiveMap;
 use super::output::Output;
 use super::rewrite::RewriteContext;
 use super::thinning::{CostlyBatch, Thinned, Thinner};
-use crate::format::upkeep::UpkeepImage;
+use crate::format::housekeeping::HousekeepingImage;
 use crate::step::Body;
 use crate::store::segment::INDEX_ENTRY_EVERY_BYTES;
 
@@ -40,7 +40,7 @@ pub struct Source {
     /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
     cleanable_end: Lsn,
     /// The compaction offsets at the start of the rewrite.
-    committed: UpkeepImage,
+    committed: HousekeepingImage,
     /// Entries from other replicas that replace unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
     thinner: Thinner,
@@ -73,7 +73,11 @@ enum Fate {
 }
 
 impl Source {
-    pub fn new(unread: VecDeque<Range<Lsn>>, cleanable_end: Lsn, committed: UpkeepImage) -> Self {
+    pub fn new(
+        unread: VecDeque<Range<Lsn>>,
+        cleanable_end: Lsn,
+        committed: HousekeepingImage,
+    ) -> Self {
         Self {
             unread,
             pass: Pass::First { live_map: None, surviving: VecDeque::new() },

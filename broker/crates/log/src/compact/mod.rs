@@ -34,7 +34,7 @@ use roaring::RoaringTreemap;
 pub use rounds::{RoundPlanner, move_compaction_offsets};
 use scan::Scan;
 
-use crate::format::upkeep::{CompactionOffset, Tombstones, UpkeepImage};
+use crate::format::housekeeping::{CompactionOffset, HousekeepingImage, Tombstones};
 use crate::read::{ReadContext, Reads};
 use crate::step::{LogConfig, ReadId, Thinning};
 use crate::store::segment::SealedSegment;
@@ -144,7 +144,7 @@ impl Compactor {
 
     /// Returns the number up to which this replica has completed all strict compaction cycles, or `None` if no purge is
     /// waiting for it.
-    pub fn purged_round(&self, image: &UpkeepImage) -> Option<Lsn> {
+    pub fn purged_round(&self, image: &HousekeepingImage) -> Option<Lsn> {
         let is_purge = |compaction_offset: &CompactionOffset| {
             matches!(compaction_offset.tombstones, Tombstones::Purging { .. })
         };
@@ -168,7 +168,7 @@ impl Compactor {
     pub fn on_tick(
         &mut self,
         config: &LogConfig,
-        image: &UpkeepImage,
+        image: &HousekeepingImage,
         log_first: Lsn,
         now: Monotonic,
         may_scan: bool,
@@ -203,7 +203,7 @@ impl Compactor {
     /// The leader's compaction offsets, each with this replica's progress.
     fn compaction_offsets<'a>(
         &'a self,
-        image: &'a UpkeepImage,
+        image: &'a HousekeepingImage,
     ) -> impl Iterator<Item = (&'a CompactionOffset, &'a Progress)> {
         let compaction_offsets = image.compactions.iter();
         compaction_offsets.filter_map(|compaction_offset| {
@@ -215,7 +215,7 @@ impl Compactor {
     }
 
     /// Scans work per partition, but the cleaner chooses segments.
-    fn sum_by_segment(&mut self, image: &UpkeepImage) {
+    fn sum_by_segment(&mut self, image: &HousekeepingImage) {
         self.by_segment.clear();
         for compaction_offset in &image.compactions {
             let Some(progress) = self.partitions.get_mut(&PartitionId(compaction_offset.partition))
@@ -234,7 +234,7 @@ impl Compactor {
 
     /// Holds back strict rewrites while more scans are due, because a segment with 100 partitions would otherwise be
     /// rewritten 100 times. `due_round` is the oldest compaction cycle that has not been scanned yet.
-    fn gather_strict_rewrites(&mut self, image: &UpkeepImage, due_round: Option<u64>) {
+    fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_round: Option<u64>) {
         // `gathered_round` does not advance while a scan's results are waiting for their rewrite. Otherwise later
         // cycles could delay that rewrite forever.
         let are_findings_waiting =
@@ -256,7 +256,7 @@ impl Compactor {
     }
 
     /// A partition without a compaction policy is tracked for the duration of a purge.
-    fn follow_purges(&mut self, image: &UpkeepImage) {
+    fn follow_purges(&mut self, image: &HousekeepingImage) {
         for compaction_offset in &image.compactions {
             let partition = PartitionId(compaction_offset.partition);
             let policy = self.partitions.get(&partition).map(|progress| progress.policy());

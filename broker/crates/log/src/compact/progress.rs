@@ -8,7 +8,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use super::scan::{Findings, Scan, Scanned};
-use crate::format::upkeep::CompactionOffset;
+use crate::format::housekeeping::CompactionOffset;
 use crate::state::partitions::Partition;
 use crate::step::{Compaction, LogConfig, Thinning};
 use crate::store::segment::SealedSegment;

@@ -27,7 +27,7 @@ use super::Compactor;
 use super::bucket::BucketNeeds;
 use super::progress::Progress;
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::{CompactionOffset, Tombstones, UpkeepImage};
+use crate::format::housekeeping::{CompactionOffset, HousekeepingImage, Tombstones};
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{Compaction, LogConfig, Thinning};
@@ -46,12 +46,12 @@ pub struct RoundPlanner<'a> {
 impl RoundPlanner<'_> {
     /// The compaction offsets for a lane checkpoint appended now.
     pub fn next_compaction_offsets(&self, partitions: &Partitions) -> Vec<CompactionOffset> {
-        let Tail { upkeep, transactions, .. } = self.tail;
+        let Tail { housekeeping, transactions, .. } = self.tail;
         let mut ids: BTreeSet<_> = self.compactor.partitions.keys().copied().collect();
         // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the gaps
         // in its offsets for corruption.
         ids.extend(
-            upkeep
+            housekeeping
                 .compactions
                 .iter()
                 .map(|compaction_offset| PartitionId(compaction_offset.partition)),
@@ -74,7 +74,8 @@ impl RoundPlanner<'_> {
             time_max: i64::MIN,
             ..Default::default()
         };
-        let mut compaction_offset = *self.tail.upkeep.compaction(partition.id).unwrap_or(&first);
+        let mut compaction_offset =
+            *self.tail.housekeeping.compaction(partition.id).unwrap_or(&first);
 
         match self.compactor.partitions.get(&partition.id) {
             // The next cycle depends on this cycle's scan results.
@@ -258,12 +259,12 @@ pub fn move_compaction_offsets(
     compaction_offsets: Vec<CompactionOffset>,
     bucket: &BucketNeeds,
 ) {
-    let old = UpkeepImage {
-        compactions: std::mem::replace(&mut image.upkeep.compactions, compaction_offsets),
+    let old = HousekeepingImage {
+        compactions: std::mem::replace(&mut image.housekeeping.compactions, compaction_offsets),
         ..Default::default()
     };
     image.transactions.aborted.retain(|range| {
-        let stage = |compaction_offsets: &UpkeepImage| {
+        let stage = |compaction_offsets: &HousekeepingImage| {
             compaction_offsets
                 .compaction(range.partition)
                 .map(|compaction_offset| compaction_offset.tombstones)
@@ -271,7 +272,7 @@ pub fn move_compaction_offsets(
         match stage(&old) {
             // The purge is complete, so no replica has aborted records below `end`. A range is kept only if it reaches
             // `end`, or if the bucket has its records but not yet its marker.
-            Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.upkeep) => {
+            Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.housekeeping) => {
                 range.last.0 >= end || bucket.needs_range(range)
             }
             _ => true,

@@ -31,7 +31,7 @@ use roaring::RoaringTreemap;
 
 use super::digest::Digest;
 use super::keys::{KeyTable, Version};
-use crate::format::upkeep::{CompactionOffset, Tombstones};
+use crate::format::housekeeping::{CompactionOffset, Tombstones};
 use crate::read::{ReadContext, Reads};
 use crate::state::clock::corrected_time;
 use crate::step::{Pace, Priority, Read, ReadId, Thinning};
@@ -318,7 +318,7 @@ impl Scan {
         // `is_purged`: a running purge covers the batch, so the scan must continue. The batch's time is first corrected
         // for jumps of the leader's clock.
         let time = corrected_time(
-            &cx.tail.upkeep.clock_steps,
+            &cx.tail.housekeeping.clock_steps,
             header.lsn,
             header.append_time,
             cx.tail.append_time,

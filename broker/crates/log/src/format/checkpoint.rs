@@ -14,11 +14,11 @@ use corelog_protocol::checksum::{is_body_intact, seal_body};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
+use super::housekeeping::{ClockStep, HousekeepingImage, Tombstones};
 use super::owners::OwnersImage;
 use super::producers::ProducersImage;
 use super::tier::TierImage;
 use super::transactions::TransactionsImage;
-use super::upkeep::{ClockStep, Tombstones, UpkeepImage};
 use super::{EPOCH_END, POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
@@ -68,7 +68,7 @@ pub struct CheckpointImage {
     pub partitions: Vec<PartitionImage>,
     pub producers: ProducersImage,
     pub epochs: Vec<EpochImage>,
-    pub upkeep: UpkeepImage,
+    pub housekeeping: HousekeepingImage,
     #[rkyv(with = rkyv::with::Skip)]
     pub transactions: TransactionsImage,
 }
@@ -82,7 +82,7 @@ impl CheckpointImage {
             .unfinished
             .iter_mut()
             .for_each(|transaction| shift(&mut transaction.deadline.0));
-        for compaction_offset in &mut self.upkeep.compactions {
+        for compaction_offset in &mut self.housekeeping.compactions {
             shift(&mut compaction_offset.time_max);
             if let Tombstones::InGrace { since, .. } = &mut compaction_offset.tombstones {
                 // `since` is when the grace period of these tombstones began. A backward jump may merely undo a forward
@@ -94,7 +94,7 @@ impl CheckpointImage {
     }
 }
 
-/// Upper bound on the body size in bytes, excluding [`UpkeepImage::list_bytes`], the transactions and the owners.
+/// Upper bound on the body size in bytes, excluding [`HousekeepingImage::list_bytes`], the transactions and the owners.
 pub const fn bytes_bound(partitions: usize, producers: usize, epochs: usize) -> usize {
     CHECKPOINT_FIXED_BYTES
         + CHECKPOINT_PARTITION_BYTES * partitions
@@ -113,7 +113,7 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
     };
     // The oldest version that can hold the state is written, so that older brokers can still read
     // it.
-    if let Some(tier) = &image.upkeep.tier {
+    if let Some(tier) = &image.housekeeping.tier {
         body.extend_from_slice(&VERSION_WITH_TIER.to_le_bytes());
         put_section(&mut body, &image.transactions.encode());
         put_section(&mut body, &owners.encode());
@@ -175,12 +175,12 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     let mut image = rkyv::from_bytes::<CheckpointImage, rancor::Error>(&bytes).ok()?;
     image.transactions = transactions.with_owners(&owners.transactions);
     image.producers.owners = owners.producers;
-    image.upkeep.tier = tier;
+    image.housekeeping.tier = tier;
 
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.is_possible()
         && are_possible(&image.epochs)
-        && image.upkeep.is_possible();
+        && image.housekeeping.is_possible();
     is_possible.then_some(image)
 }
 
@@ -189,8 +189,8 @@ mod tests {
     use corelog_protocol::ids::{PartitionId, ProducerId};
 
     use super::*;
+    use crate::format::housekeeping::CompactionOffset;
     use crate::format::producers::{KnownBatch, Pair};
-    use crate::format::upkeep::CompactionOffset;
 
     #[test]
     fn jump_back_of_the_clock_does_not_shorten_the_grace_of_tombstones() {
@@ -199,11 +199,14 @@ mod tests {
             ..Default::default()
         };
         let mut image = CheckpointImage::default();
-        image.upkeep.compactions = vec![in_grace(90), in_grace(500)];
+        image.housekeeping.compactions = vec![in_grace(90), in_grace(500)];
 
         image.shift_times(ClockStep { lsn: 1, time: 100, jump_ms: -400 });
-        let shifted =
-            image.upkeep.compactions.iter().map(|compaction_offset| compaction_offset.tombstones);
+        let shifted = image
+            .housekeeping
+            .compactions
+            .iter()
+            .map(|compaction_offset| compaction_offset.tombstones);
         assert!(shifted.eq([90, 100].map(|since| in_grace(since).tombstones)));
     }
 

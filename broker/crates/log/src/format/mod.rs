@@ -17,6 +17,7 @@ pub mod checkpoint;
 pub mod epoch_start;
 pub mod footer;
 pub mod header_repair;
+pub mod housekeeping;
 pub mod log_start;
 pub mod manifest;
 pub mod name;
@@ -26,7 +27,6 @@ pub mod producers;
 pub mod segment_header;
 pub mod tier;
 pub mod transactions;
-pub mod upkeep;
 pub mod write_group_header;
 
 use corelog_protocol::entry::EntryHeader;

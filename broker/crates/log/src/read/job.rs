@@ -435,7 +435,7 @@ impl Reads {
                 }
             }
             Finding::Time { offset, lsn, append_time } => {
-                let steps = &cx.tail.upkeep.clock_steps;
+                let steps = &cx.tail.housekeeping.clock_steps;
                 let append_time = Some(corrected_time(steps, lsn, append_time, cx.io.now.wall.0));
                 self.finish_lookup(cx, at, Lookup::Found(Some(Located { offset, append_time })));
             }

@@ -349,7 +349,7 @@ impl Reads {
         time: i64,
     ) -> Lookup {
         let partition = &cx.partitions.list[at as usize];
-        let steps = &cx.tail.upkeep.clock_steps;
+        let steps = &cx.tail.housekeeping.clock_steps;
         let from = clock::first_lsn_at(steps, time);
         let Some((segment, selection)) =
             locate_time(cx.segments, partition, start.max(partition.disk_start()), time, from)

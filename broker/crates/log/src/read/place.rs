@@ -59,7 +59,7 @@ pub fn locate_want(
     bytes_max: u32,
 ) -> Result<(ReadableSegment, Want), Range<Offset>> {
     // Compaction leaves gaps in the offsets below the compaction offset. Any other missing offset means corruption.
-    let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition.id));
+    let compacted_end = Offset(cx.tail.housekeeping.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
     let Stored { segment, offsets, bytes, index_entry_count } =

@@ -19,8 +19,8 @@ use super::decide::{Accepted, RecoveryDecision};
 use super::scan::Item;
 use crate::format::checkpoint::PartitionImage;
 use crate::format::footer::SegmentIndex;
+use crate::format::housekeeping::HousekeepingImage;
 use crate::format::producers::KnownBatch;
-use crate::format::upkeep::UpkeepImage;
 use crate::format::{POSITION_MAX, checkpoint, epoch_start, log_start};
 use crate::state::epochs::Epochs;
 use crate::state::is_replayed_to_shard;
@@ -46,7 +46,7 @@ pub struct LogReplay {
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
     time_last: i64,
-    pub upkeep: UpkeepImage,
+    pub housekeeping: HousekeepingImage,
     /// Corruption does not reset these, because forgetting an abort would expose its records.
     pub transactions: Transactions,
     corrupt_ranges: u64,
@@ -137,7 +137,7 @@ impl LogReplay {
             has_missed: false,
             replays: Vec::new(),
             time_last: 0,
-            upkeep: UpkeepImage::default(),
+            housekeeping: HousekeepingImage::default(),
             transactions: Transactions::default(),
             corrupt_ranges: 0,
             offset_floor: 0,
@@ -280,7 +280,7 @@ impl LogReplay {
             self.producers.load(&image.producers);
             self.transactions.load(&image.transactions);
             self.segment.has_checkpoint = true;
-            self.upkeep.clone_from(&image.upkeep);
+            self.housekeeping.clone_from(&image.housekeeping);
             apply_states(partitions, &image.partitions);
         }
 

@@ -41,9 +41,9 @@ use fold::LogReplay;
 use scan::{Item, SegmentScanner};
 
 use crate::format::footer::{SegmentIndex, Trailer};
+use crate::format::housekeeping::HousekeepingImage;
 use crate::format::manifest::Manifest;
 use crate::format::segment_header::SegmentHeader;
-use crate::format::upkeep::UpkeepImage;
 use crate::format::{WRITE_GROUPS_START, blocks, name};
 use crate::state::epochs::Epochs;
 use crate::state::partitions::Partitions;
@@ -180,7 +180,7 @@ pub struct Recovered {
     pub epoch: Epoch,
     pub epochs: Epochs,
     pub append_time: i64,
-    pub upkeep: UpkeepImage,
+    pub housekeeping: HousekeepingImage,
     pub transactions: Transactions,
     pub producers: Producers,
     pub sealed: Vec<SealedSegment>,

@@ -163,10 +163,10 @@ impl Recovery {
             epochs,
             append_time,
             producers,
-            upkeep: self
+            housekeeping: self
                 .snapshot
                 .as_ref()
-                .map_or(&self.replay.upkeep, |snapshot| snapshot.upkeep())
+                .map_or(&self.replay.housekeeping, |snapshot| snapshot.housekeeping())
                 .clone(),
             transactions: std::mem::take(&mut self.replay.transactions),
             sealed: voided.chain(std::mem::take(&mut self.sealed)).collect(),

@@ -271,7 +271,9 @@ impl Damage {
             // Below the latest lane checkpoint, each replica may have cleaned the entry
             // differently, so the same bytes may exist nowhere. The cleaner takes over, and
             // rewrites the segment with another replica's version.
-            Outcome::GivenUp(from) if self.has_cleaner && from < tail.upkeep.cleanable_end() => {
+            Outcome::GivenUp(from)
+                if self.has_cleaner && from < tail.housekeeping.cleanable_end() =>
+            {
                 self.corrupt.retain(|lsn, _| *lsn >= from || !corrupt.contains(lsn));
                 self.corrupt.insert(from, Corruption::Repairable);
                 self.needs_rewrite = Some((from, cx.io.now.monotonic));

@@ -36,7 +36,7 @@ impl BucketExpiry {
         if self.search.is_some() || now.monotonic < self.due_at {
             return;
         }
-        self.due_at = now.monotonic + access.upkeep_every;
+        self.due_at = now.monotonic + access.housekeeping_every;
 
         // The lane's time differs from the wall clock until a jump of that clock is recorded. The
         // earlier of the two is used, so that no record looks older than it is. Nothing expires by
@@ -49,7 +49,7 @@ impl BucketExpiry {
         }
         let Some(index) = bucket_reads.index(config, tail, now.monotonic) else { return };
 
-        let steps = tail.upkeep.clock_steps.clone();
+        let steps = tail.housekeeping.clock_steps.clone();
         self.search = Some(Job::new(async move {
             let is_older = |lsns, append_time, age_ms| {
                 is_clock_confirmed

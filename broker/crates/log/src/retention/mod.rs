@@ -20,7 +20,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::format::footer::{IndexEntry, SegmentIndex};
-use crate::format::upkeep::ClockStep;
+use crate::format::housekeeping::ClockStep;
 use crate::format::{blocks, footer};
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};

@@ -17,7 +17,7 @@ use std::ops::Range;
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
 
-use crate::format::upkeep::ClockStep;
+use crate::format::housekeeping::ClockStep;
 
 /// Largest difference between the wall clock and the expected time that counts as drift rather than a jump, in ms.
 const DRIFT_MS_MAX: u64 = 2_000;

@@ -145,7 +145,8 @@ impl Partition {
     #[inline]
     pub fn corrupt_end(&self, offset: Offset, tail: &Tail) -> Option<Offset> {
         let corrupt = self.corrupt.as_ref()?;
-        let end = corrupt.end.min(tail.upkeep.tier.as_ref()?.partition(self.id).remote_log_end);
+        let end =
+            corrupt.end.min(tail.housekeeping.tier.as_ref()?.partition(self.id).remote_log_end);
         (corrupt.start.max(self.log_start)..end).contains(&offset).then_some(end)
     }
 

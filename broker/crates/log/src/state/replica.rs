@@ -156,7 +156,8 @@ impl ReplicaState {
 
     /// Whether the decisions in the latest lane checkpoint are final.
     pub fn is_checkpoint_committed(&self, config: &LogConfig, tail: &Tail) -> bool {
-        self.certain_end(config, tail).is_some_and(|end| end >= Lsn(tail.upkeep.checkpoint_end))
+        self.certain_end(config, tail)
+            .is_some_and(|end| end >= Lsn(tail.housekeeping.checkpoint_end))
     }
 
     /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
@@ -165,7 +166,7 @@ impl ReplicaState {
             return Lsn(0);
         }
         // A follower with a full disk may know of a later committed checkpoint than it could copy.
-        tail.upkeep.cleanable_end().max(self.adopted_end)
+        tail.housekeeping.cleanable_end().max(self.adopted_end)
     }
 
     pub fn adopt_cleanable_end(&mut self, end: Lsn) {

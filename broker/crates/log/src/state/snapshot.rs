@@ -15,7 +15,7 @@ use super::partitions::Partitions;
 use super::producers::Producers;
 use super::transactions::Transactions;
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::UpkeepImage;
+use crate::format::housekeeping::HousekeepingImage;
 use crate::format::{checkpoint, is_possible};
 
 /// A lane's state just before entry `first`: partitions, producers, transactions and epochs.
@@ -52,8 +52,8 @@ impl LaneSnapshot {
         self.image.epochs.last().map_or(Epoch(0), |last| Epoch(last.epoch))
     }
 
-    pub(crate) fn upkeep(&self) -> &UpkeepImage {
-        &self.image.upkeep
+    pub(crate) fn housekeeping(&self) -> &HousekeepingImage {
+        &self.image.housekeeping
     }
 
     /// Installs the snapshot as the lane's state.

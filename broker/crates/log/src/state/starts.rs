@@ -74,7 +74,7 @@ impl PendingStarts {
     /// Adopts the local starts from the latest lane checkpoint. Reads follow them immediately, since the checkpoint's
     /// root is already stored. The cleaner waits until the entry at `lsn` is committed.
     pub fn announce_local_starts(&mut self, partitions: &mut Partitions, tail: &Tail, lsn: Lsn) {
-        let Some(image) = &tail.upkeep.tier else { return };
+        let Some(image) = &tail.housekeeping.tier else { return };
 
         for (id, listed) in &image.partitions {
             let Some(at) = partitions.find(*id) else { continue };

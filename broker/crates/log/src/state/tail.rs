@@ -9,7 +9,7 @@ use super::partitions::Partitions;
 use super::producers::Producers;
 use super::transactions::Transactions;
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::UpkeepImage;
+use crate::format::housekeeping::HousekeepingImage;
 
 pub struct Tail {
     /// LSN of the next entry.
@@ -24,7 +24,7 @@ pub struct Tail {
     pub append_time: i64,
     pub clock: LaneClock,
     /// The decisions in the latest lane checkpoint, which may not be committed yet.
-    pub upkeep: UpkeepImage,
+    pub housekeeping: HousekeepingImage,
     /// The transactions as of the last entry, which may not be committed yet.
     pub transactions: Transactions,
 }
@@ -38,7 +38,7 @@ impl Tail {
             epochs: Epochs::default(),
             append_time: 0,
             clock: LaneClock::default(),
-            upkeep: UpkeepImage::default(),
+            housekeeping: HousekeepingImage::default(),
             transactions: Transactions::default(),
         }
     }
@@ -51,7 +51,7 @@ impl Tail {
 
     /// Returns the lane's time, in ms since the Unix epoch. See [`LaneClock::read`].
     pub fn read_clock(&mut self, now: Now) -> i64 {
-        self.clock.read(now, self.append_time, &self.upkeep.clock_steps)
+        self.clock.read(now, self.append_time, &self.housekeeping.clock_steps)
     }
 
     /// The lane's state just before its next entry.
@@ -64,7 +64,7 @@ impl Tail {
             partitions: partitions.states(),
             producers: producers.image(),
             epochs: self.epochs.images(),
-            upkeep: self.upkeep.clone(),
+            housekeeping: self.housekeeping.clone(),
             transactions: self.transactions.image(),
         }
     }

@@ -86,7 +86,7 @@ pub struct BucketAccess {
     /// Rate limit for uploading old records. New records are not throttled.
     pub bytes_per_second: u64,
     /// Interval at which the leader looks for expired records and dead objects in the bucket.
-    pub upkeep_every: Nanos,
+    pub housekeeping_every: Nanos,
 }
 
 /// The controller's request that some lanes repair their roots.

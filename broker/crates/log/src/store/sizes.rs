@@ -25,7 +25,7 @@ pub struct SegmentSizes<'a> {
     partitions: usize,
     producers: usize,
     epochs: usize,
-    upkeep_bytes: usize,
+    housekeeping_bytes: usize,
 }
 
 impl<'a> SegmentSizes<'a> {
@@ -43,7 +43,9 @@ impl<'a> SegmentSizes<'a> {
             partitions,
             producers,
             epochs: tail.epochs.len(),
-            upkeep_bytes: tail.upkeep.list_bytes() + tail.transactions.image_bytes() + owner_bytes,
+            housekeeping_bytes: tail.housekeeping.list_bytes()
+                + tail.transactions.image_bytes()
+                + owner_bytes,
         }
     }
 
@@ -62,7 +64,7 @@ impl<'a> SegmentSizes<'a> {
     /// Upper bound on the size of a checkpoint's body, with headroom for a few more partitions and epochs.
     pub fn checkpoint_bytes(&self) -> usize {
         checkpoint::bytes_bound(self.partitions + 16, self.producers, self.epochs + 16)
-            + self.upkeep_bytes
+            + self.housekeeping_bytes
     }
 
     /// Size of a segment for one entry of `bytes` and the log's own entries.

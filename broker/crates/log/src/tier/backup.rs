@@ -17,8 +17,8 @@ use corelog_remote_log::{
     rebuild_backup,
 };
 
+use crate::format::housekeeping::HousekeepingImage;
 use crate::format::tier::TierImage;
-use crate::format::upkeep::UpkeepImage;
 use crate::state::epochs::Epochs;
 
 /// A catalog of the backup, or the id of an unreadable one with the reason.
@@ -49,7 +49,7 @@ pub async fn load_catalogs(
     bucket: &Bucket,
     folder: LaneFolder,
     tier: &TierImage,
-    upkeep: &UpkeepImage,
+    housekeeping: &HousekeepingImage,
 ) -> Result<Vec<Listed>, BucketError> {
     let listed = match load_listed(bucket, folder, tier).await {
         Ok(listed) if listed.iter().all(Result::is_ok) => return Ok(listed),
@@ -72,8 +72,9 @@ pub async fn load_catalogs(
     // values may be gone.
     let mut listed = listed?;
     listed.dedup_by(|next, one| next.is_err() && one.is_err());
-    let tombstone_end =
-        |partition| Offset(upkeep.compaction(partition).map_or(0, |point| point.tombstone_end));
+    let tombstone_end = |partition| {
+        Offset(housekeeping.compaction(partition).map_or(0, |point| point.tombstone_end))
+    };
     for at in (0..listed.len()).rev() {
         if listed[at].is_ok() {
             continue;

@@ -34,7 +34,8 @@ pub fn next_tier_image(
     time: i64,
     now: Monotonic,
 ) -> NextImage {
-    let Some(mut image) = uploader.proposed().or(log.tail.upkeep.tier.as_ref()).cloned() else {
+    let Some(mut image) = uploader.proposed().or(log.tail.housekeeping.tier.as_ref()).cloned()
+    else {
         return NextImage::default();
     };
 

@@ -37,7 +37,7 @@ pub fn plan(
         // The lane forgets an aborted transaction once its records are evicted or compacted away,
         // but never before its marker is uploaded. So the list in `aborted` is complete for the
         // markers from `aborted_from` on.
-        let compacted_end = Offset(log.tail.upkeep.compacted_end(partition.id));
+        let compacted_end = Offset(log.tail.housekeeping.compacted_end(partition.id));
         let needed = Needed {
             log_start: partition.log_start,
             local_start: listed.local_start,

@@ -28,9 +28,9 @@ use corelog_remote_log::{Bucket, LaneFolder, ObjectKind};
 use super::backup::{self, Listed, Stretch};
 use crate::clean::Output;
 use crate::format::checkpoint::{CheckpointImage, PartitionImage};
+use crate::format::housekeeping::Tombstones;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::tier::TierImage;
-use crate::format::upkeep::Tombstones;
 use crate::format::{checkpoint, footer, name};
 use crate::state::clock::is_downtime;
 use crate::state::epochs::Epochs;
@@ -103,7 +103,7 @@ impl LaneRestore {
         state.partitions.sort_by_key(|partition| partition.partition);
 
         // The remote log is not copied, so all of it counts as evicted.
-        let tier = state.upkeep.tier.take().filter(|tier| tier.root == Some(point.root));
+        let tier = state.housekeeping.tier.take().filter(|tier| tier.root == Some(point.root));
         let mut tier = Arc::unwrap_or_clone(tier.ok_or_else(damaged)?);
         for listed in tier.partitions.values_mut() {
             listed.local_start = listed.remote_log_end;
@@ -122,8 +122,11 @@ impl LaneRestore {
         // ordinary downtime, use the current time, so that an offset jump does not expire before the new records.
         // Otherwise the lane will record a clock jump, which keeps an entry with the restore point's time from aging.
         let pause_ms = target.now.0.saturating_sub(target.time.0);
-        let append_time =
-            if is_downtime(pause_ms, &state.upkeep.clock_steps) { target.now } else { target.time };
+        let append_time = if is_downtime(pause_ms, &state.housekeeping.clock_steps) {
+            target.now
+        } else {
+            target.time
+        };
 
         Ok(Self {
             append_time,
@@ -132,7 +135,7 @@ impl LaneRestore {
             target,
             first_lsn,
             next_lsn: tier.uploaded_end,
-            catalogs: backup::load_catalogs(bucket, folder, &tier, &state.upkeep).await?,
+            catalogs: backup::load_catalogs(bucket, folder, &tier, &state.housekeeping).await?,
             copied_ends: BTreeMap::new(),
             copied_end: first_lsn,
             losses: Vec::new(),
@@ -320,11 +323,11 @@ impl LaneRestore {
     /// Returns the last segment, which ends with the lane checkpoint.
     pub fn finish(mut self, memory: &mut dyn Memory) -> RestoredFile {
         let mut state = std::mem::take(&mut self.state);
-        state.upkeep.checkpoint_end = self.next_lsn.0 + 1;
-        state.upkeep.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
+        state.housekeeping.checkpoint_end = self.next_lsn.0 + 1;
+        state.housekeeping.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
 
         // The backup has brought back values that the lane had purged, so their tombstones must outlive them again.
-        for point in &mut state.upkeep.compactions {
+        for point in &mut state.housekeeping.compactions {
             point.tombstone_end = 0;
             point.tombstones = Tombstones::None;
         }

@@ -382,7 +382,7 @@ impl Scan {
     ) {
         // A copy from before compaction may have a value whose tombstone is gone by now.
         let has_tombstones = |header: &EntryHeader| {
-            let point = cx.tail.upkeep.compaction(header.partition);
+            let point = cx.tail.housekeeping.compaction(header.partition);
             let is_only_expired = cx
                 .partitions
                 .get(header.partition)
@@ -430,7 +430,7 @@ impl Scan {
         // mistake them for a lost pack.
         let follows_gap = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
-            && header.base_offset.0 <= cx.tail.upkeep.compacted_end(partition);
+            && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
         let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         if follows_gap && may_repair && self.remote_log.open.end_of(partition).is_none() {
             self.image.add_gap(partition, remote_log_end..header.base_offset);
@@ -525,7 +525,7 @@ impl Scan {
             };
 
             // A restore begins with the lane's state at the cut, which must name the new root.
-            state.upkeep.tier = Some(Arc::clone(&image));
+            state.housekeeping.tier = Some(Arc::clone(&image));
             let state = upload.put_state(checkpoint::encode(&state)).await?;
             let point =
                 LanePoint { folder: image.folder(lane), root, state, erased: image.backup.erased };

@@ -36,7 +36,7 @@ pub struct LogView<'a> {
 impl<'a> LogView<'a> {
     /// The tiering state in the latest lane checkpoint. Returns `None` if the lane has never had a bucket.
     pub fn image(&self) -> Option<&'a TierImage> {
-        self.tail.upkeep.tier.as_deref()
+        self.tail.housekeeping.tier.as_deref()
     }
 
     /// The epoch in which this replica is the leader and accepts appends.

@@ -72,7 +72,7 @@ impl Log {
 
     /// Returns `None` if the lane has never had a bucket.
     pub fn tier_status(&self) -> Option<TierStatus> {
-        let image = self.tail.upkeep.tier.as_ref()?;
+        let image = self.tail.housekeeping.tier.as_ref()?;
         let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
 
         Some(TierStatus {
@@ -87,7 +87,7 @@ impl Log {
 
     /// The bytes of each partition in the bucket, up to a minute old. `None` while they are being counted.
     pub fn bucket_usage(&mut self, now: Monotonic) -> Option<Rc<Usage>> {
-        self.bucket_usage.request(&self.common.config, self.tail.upkeep.tier.as_deref(), now)
+        self.bucket_usage.request(&self.common.config, self.tail.housekeeping.tier.as_deref(), now)
     }
 
     /// The leader's report to the controller.
@@ -98,7 +98,8 @@ impl Log {
     /// Called when a read finds these offsets lost. Returns true if the remote log may have them, in which case it
     /// serves the next read.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, lost: Range<Offset>) -> bool {
-        let (Some(image), Some(at)) = (&self.tail.upkeep.tier, self.partitions.find(partition))
+        let (Some(image), Some(at)) =
+            (&self.tail.housekeeping.tier, self.partitions.find(partition))
         else {
             return false;
         };

@@ -199,7 +199,7 @@ impl Log {
             Some(self.writer.deadline()),
             self.manifest.deadline(),
             self.segments.preparer.backoff_until(),
-            (has_data && is_kept_up).then(|| self.upkeep_deadline()),
+            (has_data && is_kept_up).then(|| self.housekeeping_deadline()),
             scrub.filter(|_| self.lifecycle.is_running()),
             self.uploader.deadline(),
             self.bucket_reads.deadline(),
@@ -265,7 +265,7 @@ impl Log {
         let Self { segments, common, writer, tail, .. } = self;
         segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
 
-        self.advance_upkeep(io);
+        self.advance_housekeeping(io);
         if self.writer.is_padding_due(&self.common, io.now.monotonic) {
             self.appender().write_padding(io);
         }

@@ -12,6 +12,7 @@ mod append;
 mod bucket;
 mod disk_copy;
 mod events;
+mod housekeeping;
 mod lane_log;
 mod manifest;
 mod memory;
@@ -24,14 +25,13 @@ mod status;
 mod stop;
 mod tick;
 mod transactions;
-mod upkeep;
 
 use crate::Log;
 use crate::clean::{CleanContext, Cleaner};
+use crate::housekeeping::CheckpointHandler;
 use crate::step::Io;
 use crate::store::sizes::SegmentSizes;
 use crate::tier::{LogView, UploadHandler};
-use crate::upkeep::CheckpointHandler;
 use crate::write::Appender;
 
 impl Log {

@@ -311,7 +311,7 @@ impl Log {
         {
             scan.on_read(&mut cx, answer, pieces);
         }
-        if cx.tail.upkeep.tier.is_some() {
+        if cx.tail.housekeeping.tier.is_some() {
             refuse_if_evicted(&mut cx, read);
         }
 
@@ -342,7 +342,7 @@ impl Log {
         (partition, partition_at): (PartitionId, u32),
         offset: Offset,
     ) -> bool {
-        self.tail.upkeep.tier.is_some() && {
+        self.tail.housekeeping.tier.is_some() && {
             let at = self.partitions.find_existing(partition, partition_at);
             at.is_some_and(|at| {
                 self.partitions.list[at as usize].is_read_from_bucket(offset, &self.tail)

@@ -114,7 +114,7 @@ impl Log {
             epoch: recovered.epoch,
             epochs: recovered.epochs,
             append_time: recovered.append_time,
-            upkeep: recovered.upkeep,
+            housekeeping: recovered.housekeeping,
             transactions: recovered.transactions,
             ..Tail::new()
         };

@@ -12,18 +12,18 @@ use corelog_protocol::entry::EntryKind;
 
 use crate::Log;
 use crate::format::log_start;
+use crate::housekeeping::Proposal;
 use crate::retention::LaneTime;
 use crate::step::{AppendError, Io, NO_PARTITION};
-use crate::upkeep::Proposal;
 use crate::write::append::EntrySpec;
 
 impl Log {
-    pub(super) fn upkeep_deadline(&self) -> Monotonic {
+    pub(super) fn housekeeping_deadline(&self) -> Monotonic {
         let jobs = self.cleaner.deadline().into_iter().chain(self.compactor.deadline());
         jobs.fold(self.ticks.next_at(), Monotonic::min)
     }
 
-    pub(super) fn advance_upkeep(&mut self, io: &mut Io<'_>) {
+    pub(super) fn advance_housekeeping(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         if now >= self.ticks.next_at() {
             self.ticks.restart(&self.common.config, now);
@@ -62,7 +62,7 @@ impl Log {
             let may_scan = is_committed && !cleaner.is_paused();
             compactor.on_tick(
                 config,
-                &tail.upkeep,
+                &tail.housekeeping,
                 segments.first_lsn(),
                 io.now.monotonic,
                 may_scan,
@@ -93,7 +93,7 @@ impl Log {
         let Self { retention, common, segments, partitions, tail, .. } = self;
         // The lane's time stays ahead of the wall clock until a backward jump is recorded. The other brokers confirm
         // only the wall clock, so retention uses the earlier of the two.
-        let time = LaneTime { now: time.min(io.now.wall.0), steps: &tail.upkeep.clock_steps };
+        let time = LaneTime { now: time.min(io.now.wall.0), steps: &tail.housekeeping.clock_steps };
         retention.find_expired(common, io, segments, partitions, time);
         let Some(starts) = retention.due(&self.starts) else { return Ok(()) };
 

@@ -24,7 +24,7 @@ use crate::step::work::cost;
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;
 /// Number of retention intervals between searches for expired records in the bucket. Each search costs bucket requests.
-const UPKEEP_TICKS: u64 = 60;
+const HOUSEKEEPING_TICKS: u64 = 60;
 /// A larger read waits for a time slice, in which it is split among its readers and checksummed.
 const PROMPT_READ_BYTES_MAX: usize = 64 << 10;
 
@@ -46,7 +46,7 @@ fn read_bytes(result: &BucketResult) -> usize {
 /// The lanes' access to the bucket, according to the view. Returns `None` until the cluster has claimed a bucket.
 pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
     let record = cx.view.state().bucket().filter(|record| record.generation > 0)?;
-    let upkeep_every = Nanos(cx.config.retention_every.0.saturating_mul(UPKEEP_TICKS));
+    let housekeeping_every = Nanos(cx.config.retention_every.0.saturating_mul(HOUSEKEEPING_TICKS));
     let is_upgraded = cx.view.state().settings().version >= CLUSTER_VERSION_0_5;
     let repair = record.inspections.condition.defects().map(|defects| RepairRequest {
         round: defects.round,
@@ -65,7 +65,8 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
         local_age_ms: record.settings.local_retention_ms,
         pack_bytes: pack_bytes(cx),
         bytes_per_second: cx.view.state().settings().copy_bytes_per_second,
-        upkeep_every: upkeep_every.min(Nanos::from_millis(record.settings.point_interval_ms)),
+        housekeeping_every: housekeeping_every
+            .min(Nanos::from_millis(record.settings.point_interval_ms)),
     })
 }
 

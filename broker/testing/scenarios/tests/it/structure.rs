@@ -27,7 +27,7 @@ const LOG_FOLDERS: [&str; 15] = [
     "compact",
     "clean",
     "tier",
-    "upkeep",
+    "housekeeping",
     "wiring",
 ];
 

@@ -61,7 +61,7 @@ impl Content {
                 content.starts.extend(log_start::decode(body).into_iter().flatten())
             }
             (EntryKind::LaneCheckpoint, _) => {
-                let tier = checkpoint::decode(body).and_then(|image| image.upkeep.tier);
+                let tier = checkpoint::decode(body).and_then(|image| image.housekeeping.tier);
                 let listed = tier.iter().flat_map(|tier| &tier.partitions);
                 content.local_starts.extend(listed.map(|(id, listed)| (*id, listed.local_start)));
             }

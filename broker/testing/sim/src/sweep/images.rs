@@ -3,9 +3,9 @@
 
 use corelog_log::format::checkpoint::{self, CheckpointImage, EpochImage, PartitionImage};
 use corelog_log::format::footer::{self, IndexEntry, IndexPartition, SegmentIndex, Trailer};
+use corelog_log::format::housekeeping::{ClockStep, CompactionOffset, HousekeepingImage};
 use corelog_log::format::producers::{ForgottenImage, KnownBatch, Pair, ProducersImage};
 use corelog_log::format::segment_header::SegmentHeader;
-use corelog_log::format::upkeep::{ClockStep, CompactionOffset, UpkeepImage};
 use corelog_log::format::write_group_header::WriteGroupHeader;
 use corelog_log::format::{log_start, pages};
 use corelog_protocol::checksum::crc32c;
@@ -156,7 +156,7 @@ pub fn samples() -> [Vec<u8>; 3] {
             partitions: states,
             producers,
             epochs,
-            upkeep: UpkeepImage {
+            housekeeping: HousekeepingImage {
                 checkpoint_end: 3,
                 clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
                 compactions: vec![CompactionOffset::default()],

@@ -100,7 +100,7 @@ impl BucketReads {
     /// Returns the remote log index for the latest root, or `None` if the log has no bucket.
     pub fn index(&mut self, config: &LogConfig, tail: &Tail, now: Monotonic) -> Option<Index> {
         let bucket = config.bucket.as_ref()?.bucket.clone();
-        let image = tail.upkeep.tier.as_ref()?;
+        let image = tail.housekeeping.tier.as_ref()?;
         let (folder, root) = (image.folder(config.lane), image.root?);
 
         let index = match &self.index {

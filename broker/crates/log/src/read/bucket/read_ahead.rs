@@ -195,7 +195,7 @@ impl BucketReads {
         cx.common.counters.reads_bucket += 1;
 
         let was_begun = matches!(chunk.progress, Progress::Begun | Progress::Probed);
-        let compacted_end = Offset(cx.tail.upkeep.compacted_end(partition));
+        let compacted_end = Offset(cx.tail.housekeeping.compacted_end(partition));
         let read = chunk.serve(cx.io.memory, offset, bytes_max as usize, compacted_end, pieces);
         let has_read_through = was_begun && chunk.progress == Progress::Finished;
         chunk.is_read_on |= has_read_through

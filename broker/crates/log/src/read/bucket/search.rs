@@ -79,7 +79,7 @@ impl BucketReads {
         start: Offset,
         time: i64,
     ) -> Lookup {
-        let from = first_lsn_at(&cx.tail.upkeep.clock_steps, time);
+        let from = first_lsn_at(&cx.tail.housekeeping.clock_steps, time);
         self.search_bucket(cx, at, start, Goal::AppendTime { time, from })
     }
 
@@ -109,7 +109,7 @@ impl BucketReads {
         }
 
         // A lookup of a recent time must not wait for the bucket (I29).
-        let image = cx.tail.upkeep.tier.as_ref();
+        let image = cx.tail.housekeeping.tier.as_ref();
         let evicted = image.and_then(|image| image.partition(partition.id).evicted_times);
         // `evicted` has the latest times of all evicted batches. If the goal is later, none of them
         // matches, and `Found(None)` sends the caller on to the segments.
@@ -142,7 +142,7 @@ impl BucketReads {
         };
 
         let Some(answer) = answer else { return Lookup::Failed };
-        let steps = &cx.tail.upkeep.clock_steps;
+        let steps = &cx.tail.housekeeping.clock_steps;
         let corrected = |(lsn, time)| corrected_time(steps, lsn, time, cx.io.now.wall.0);
         Lookup::Found(
             answer.map(|(offset, batch)| Located { offset, append_time: batch.map(corrected) }),

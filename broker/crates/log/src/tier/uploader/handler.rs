@@ -345,7 +345,7 @@ impl UploadHandler<'_> {
         let is_nearly_full = 4 * tail.transactions.item_count() >= 3 * config.transaction_items_max;
         // The lane tracks a limited number of transactions and aborted ranges. `purged_round` is
         // `Some` while a purge, which frees some of them, is waiting to end.
-        if is_slow && is_nearly_full && compactor.purged_round(&tail.upkeep).is_some() {
+        if is_slow && is_nearly_full && compactor.purged_round(&tail.housekeeping).is_some() {
             self.cancel_read();
             self.uploader.stage = self.give_up(now);
             self.uploader.look_at = now + patience;

@@ -77,7 +77,9 @@ impl RestorePoint {
         partitions: &Partitions,
         producers: &Producers,
     ) -> bool {
-        let (Step::Preparing, Some(image)) = (&self.step, &tail.upkeep.tier) else { return false };
+        let (Step::Preparing, Some(image)) = (&self.step, &tail.housekeeping.tier) else {
+            return false;
+        };
 
         // Remember each segment with entries that are not uploaded. A rewrite changes the segment's nonce, so
         // `on_scanned` can detect whether the cleaner got there first.

@@ -53,7 +53,7 @@ impl Repacks {
 
     /// Plans the next unit of work. `erasure` is the number of an erasure that is waiting for the bucket.
     pub fn begin(&mut self, access: &BucketAccess, erasure: Option<u64>, now: Monotonic) -> Repack {
-        self.due_at = now + access.upkeep_every;
+        self.due_at = now + access.housekeeping_every;
         if erasure != self.erasure.map(|known| known.number) {
             self.erasure = erasure.map(|number| RemoteLogErasure { number, is_done: false });
             self.next_catalog = 0;

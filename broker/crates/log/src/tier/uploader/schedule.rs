@@ -61,7 +61,7 @@ impl Schedule<'_> {
         // previous leader. `cleanable_end` is 0 until then. It is also 0 if no entry precedes that checkpoint, which
         // `checkpoint_end > 1` rules out.
         let LogView { tail, replica, .. } = self.log;
-        if replica.cleanable_end(config, tail) == Lsn(0) && tail.upkeep.checkpoint_end > 1 {
+        if replica.cleanable_end(config, tail) == Lsn(0) && tail.housekeeping.checkpoint_end > 1 {
             return None;
         }
 

@@ -47,7 +47,9 @@ fn removable_tombstones(files: &Files, partition: PartitionId) -> Vec<u64> {
         .flat_map(|commit| Entries::new(&commit[WRITE_GROUP_HEADER_BYTES..]).map_while(Result::ok));
     let checkpoints = all.filter(|(header, _)| header.kind == EntryKind::LaneCheckpoint);
     let images = checkpoints.map(|(_, body)| checkpoint::decode(body).unwrap());
-    images.filter_map(|image| Some(image.upkeep.compaction(partition)?.tombstone_end)).collect()
+    images
+        .filter_map(|image| Some(image.housekeeping.compaction(partition)?.tombstone_end))
+        .collect()
 }
 
 fn clean(scene: &mut Scene, partition: PartitionId) {

@@ -12,11 +12,11 @@ use super::reading::evicted;
 use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 
 /// Long enough for a lane to check for dead objects.
-const UPKEEP: Nanos = Nanos::from_secs(70);
+const HOUSEKEEPING: Nanos = Nanos::from_secs(70);
 
 fn delete_topic(scene: &mut Scene) {
     scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
-    scene.pass(UPKEEP);
+    scene.pass(HOUSEKEEPING);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn erasure_ends_only_when_the_bucket_has_lost_the_records_too() {
     let is_erasing = |scene: &Scene| {
         scene.cluster.shard(0).view().state().lanes().iter().any(|lane| lane.erasure.is_some())
     };
-    scene.pass(UPKEEP);
+    scene.pass(HOUSEKEEPING);
     assert!(is_erasing(&scene));
 
     scene.checkpoint();

@@ -15,7 +15,7 @@ use super::reading::evicted;
 use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 
 /// Long enough for a lane's housekeeping, and for several upload or inspection attempts.
-const UPKEEP: Nanos = Nanos::from_secs(70);
+const HOUSEKEEPING: Nanos = Nanos::from_secs(70);
 
 fn is_read_of_pack(request: &BucketRequest) -> bool {
     matches!(request, BucketRequest::Get { name, .. } if name.ends_with(".pack"))
@@ -44,7 +44,7 @@ fn passing_error_of_the_disk_costs_a_single_copy_no_record() {
         .map(|(path, bytes)| (path.clone(), std::mem::take(bytes)))
         .unwrap();
     scene.set_bucket_down(false);
-    scene.pass(UPKEEP);
+    scene.pass(HOUSEKEEPING);
     assert_eq!(scene.objects_with("the only copy"), []);
     scene.cluster.world(0).files.insert(path, bytes);
 
@@ -65,7 +65,7 @@ fn daily_renewal_keeps_a_record_that_only_the_backup_has_intact() {
     assert!(scene.cluster.world(0).corrupt(b"other=ke") > 0);
 
     scene.cluster.world(0).now.wall.0 += 25 * HOUR_MS as i64;
-    scene.pass(Nanos(2 * UPKEEP.0));
+    scene.pass(Nanos(2 * HOUSEKEEPING.0));
     scene.checkpoint();
     assert_eq!(scene.drill().values(partition), ["k=old", "other=kept", "new=value"]);
 }
@@ -141,7 +141,7 @@ fn erasure_finds_the_first_upload_of_a_record_that_was_uploaded_again() {
     scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
     let operation = Operation::Erase { lanes: Vec::new() };
     scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
-    scene.pass(UPKEEP);
+    scene.pass(HOUSEKEEPING);
     scene.checkpoint();
     scene.verify();
     assert_eq!(scene.objects_with("a secret"), []);

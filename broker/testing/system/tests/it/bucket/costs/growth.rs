@@ -62,7 +62,7 @@ fn measure(setup: &Setup<'_>, local_bytes: usize, history_bytes: usize) -> Resul
     let read = counter(&brokers.addresses(), "log_recovery_read_bytes")?;
     let process = brokers.process(0).context("the broker has ended")?;
     let files = std::fs::read_dir(format!("/proc/{process}/fd"))?.count();
-    println!("the first upkeep after the start has downloaded {downloaded} bytes");
+    println!("the first housekeeping after the start has downloaded {downloaded} bytes");
     Ok([brokers.resident_bytes(0) as f64, files as f64, read as f64])
 }
 

@@ -46,7 +46,7 @@ impl Log {
     /// A serving leader's log starts, for [`Self::adopt_log_starts`]. With a bucket, they are followed by its local
     /// starts.
     pub fn committed_log_starts(&self) -> Vec<u8> {
-        starts::encode_committed(&self.partitions, self.tail.upkeep.tier.is_some())
+        starts::encode_committed(&self.partitions, self.tail.housekeeping.tier.is_some())
     }
 
     /// Applies a leader's committed log starts and [`Self::cleanable_end`] ahead of their entries. A restart may forget
@@ -90,13 +90,13 @@ impl Log {
     }
 
     pub fn has_compaction(&self) -> bool {
-        self.compactor.has_partitions() || !self.tail.upkeep.compactions.is_empty()
+        self.compactor.has_partitions() || !self.tail.housekeeping.compactions.is_empty()
     }
 
     /// The compaction cycle up to which deleted values have been removed from this disk. A cycle is identified by the
     /// end LSN of its lane checkpoint. Returns `None` if no tombstone depends on the result.
     pub fn purged_round(&self) -> Option<Lsn> {
-        self.compactor.purged_round(&self.tail.upkeep)
+        self.compactor.purged_round(&self.tail.housekeeping)
     }
 
     /// Tells a leader the lowest [`Self::purged_round`] of its followers, learners included.

@@ -11,7 +11,7 @@ use super::CheckpointSchedule;
 use super::proposal::Proposal;
 use crate::format::checkpoint;
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::ClockStep;
+use crate::format::housekeeping::ClockStep;
 use crate::state::clock;
 use crate::state::clock::LaneClock;
 use crate::state::starts::PendingStarts;
@@ -62,10 +62,10 @@ impl CheckpointHandler<'_> {
 
         // A clock step matters as long as older records exist, and records in a bucket are older than the first
         // segment.
-        if image.upkeep.tier.is_none() {
-            image.upkeep.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
+        if image.housekeeping.tier.is_none() {
+            image.housekeeping.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
         }
-        clock::push_step(&mut image.upkeep.clock_steps, step);
+        clock::push_step(&mut image.housekeeping.clock_steps, step);
         // The append sets the lane's clock to the wall time. If the log has no space, the clock is unchanged, and the
         // old time is returned.
         self.append(io, image, Some(step));
@@ -92,7 +92,7 @@ impl CheckpointHandler<'_> {
         mut image: CheckpointImage,
         step: Option<ClockStep>,
     ) -> Option<Lsn> {
-        image.upkeep.checkpoint_end = self.appender.tail.next_lsn.0 + 1;
+        image.housekeeping.checkpoint_end = self.appender.tail.next_lsn.0 + 1;
         let body = checkpoint::encode(&image);
 
         // Make space before the clock jumps, because a roll writes a local checkpoint, which must still have the old
@@ -151,7 +151,7 @@ impl CheckpointHandler<'_> {
         // A checkpoint that ends a purge (the removal of aborted records from all replicas) omits
         // their aborted ranges. Loading its transactions drops those ranges here too.
         tail.transactions.load(&image.transactions);
-        tail.upkeep = image.upkeep;
+        tail.housekeeping = image.housekeeping;
         self.starts.announce_local_starts(partitions, tail, lsn);
     }
 }

@@ -12,7 +12,7 @@ use super::POSITION_MAX;
 use super::tier::TierImage;
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
-pub struct UpkeepImage {
+pub struct HousekeepingImage {
     /// The LSN after the latest lane checkpoint, or 0 if there is none.
     pub checkpoint_end: u64,
     /// Oldest first.
@@ -65,7 +65,7 @@ pub enum Tombstones {
     InGrace { end: u64, since: i64 },
 }
 
-impl UpkeepImage {
+impl HousekeepingImage {
     /// LSN of the latest lane checkpoint. It covers all entries below it, so only those may be replaced by gaps.
     pub fn cleanable_end(&self) -> Lsn {
         Lsn(self.checkpoint_end.saturating_sub(1))

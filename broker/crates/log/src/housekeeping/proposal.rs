@@ -8,7 +8,7 @@ use corelog_base::io::time::Monotonic;
 
 use crate::compact::{BucketNeeds, RoundPlanner, move_compaction_offsets};
 use crate::format::checkpoint::CheckpointImage;
-use crate::format::upkeep::CompactionOffset;
+use crate::format::housekeeping::CompactionOffset;
 use crate::state::clock::IDLE_MS_MAX;
 use crate::step::Common;
 use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
@@ -55,7 +55,7 @@ impl Proposal {
 
     /// Whether the lane checkpoint would decide something, or let a cleaner go further.
     pub fn is_needed(&self, log: LogView<'_>, uploader: &Uploader) -> bool {
-        let last = &log.tail.upkeep;
+        let last = &log.tail.housekeeping;
         if self.compaction_offsets != last.compactions || self.bucket.image != last.tier {
             return true;
         }
@@ -82,6 +82,6 @@ impl Proposal {
 
     pub(super) fn apply_to(self, image: &mut CheckpointImage) {
         move_compaction_offsets(image, self.compaction_offsets, &self.bucket);
-        image.upkeep.tier = self.bucket.image;
+        image.housekeeping.tier = self.bucket.image;
     }
 }
