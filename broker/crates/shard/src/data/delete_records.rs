@@ -76,7 +76,7 @@ impl DeletionHandler<'_> {
 
     /// Returns the index of the partition's lane, if its log can accept the request.
     fn check(&self, cx: &Cx<'_>, request: DeleteRecords) -> Result<LaneIndex, Refusal> {
-        if self.groups.is_home(request.partition) {
+        if self.groups.is_coordinator_partition(request.partition) {
             return Err(INTERNAL_TOPIC);
         }
         let found = self.partitions.get(request.partition);

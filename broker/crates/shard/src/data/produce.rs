@@ -464,7 +464,7 @@ impl ProduceHandler<'_> {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
         }
-        if self.groups.is_home(new.produce.partition) {
+        if self.groups.is_coordinator_partition(new.produce.partition) {
             return Err(NotAppended::Refused(INTERNAL_TOPIC));
         }
         if self.lanes[lane].is_refusing_batches() {

@@ -82,7 +82,7 @@ impl StateMachine for Coordinator {
 pub(crate) struct Coordinators {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
-    homes: BTreeMap<PartitionId, Home>,
+    coordinator_partitions: BTreeMap<PartitionId, CoordinatorPartition>,
     /// Whether any coordinator partition is loading, has pending records or replies, or has changed in this step.
     is_busy: bool,
     tick_at: Monotonic,
@@ -93,7 +93,7 @@ pub(crate) struct Coordinators {
 }
 
 #[derive(Debug)]
-struct Home {
+struct CoordinatorPartition {
     host: Host<Coordinator>,
     parked: VecDeque<Parked>,
     /// The high watermark at the last run, or `None` if a request or a message has arrived since.
@@ -123,7 +123,7 @@ impl Coordinators {
     }
 
     /// The coordinator partition with this number. Returns `None` until the internal topic exists.
-    pub fn home(&self, number: u32) -> Option<PartitionId> {
+    pub fn coordinator_partition(&self, number: u32) -> Option<PartitionId> {
         self.partitions.get(number as usize).copied()
     }
 
@@ -145,8 +145,12 @@ impl Coordinators {
 
     /// Keeps the coordinator partitions in this lane from appending before this time.
     pub fn hold_journals(&mut self, lane: LaneIndex, until: Monotonic) {
-        for home in self.homes.values_mut().filter(|home| home.host.leadership().lane == lane) {
-            home.held_until = until;
+        for coordinator_partition in self
+            .coordinator_partitions
+            .values_mut()
+            .filter(|coordinator_partition| coordinator_partition.host.leadership().lane == lane)
+        {
+            coordinator_partition.held_until = until;
         }
     }
 
@@ -157,11 +161,16 @@ impl Coordinators {
 
     pub fn each_counter(&self, cx: &Cx<'_>, mut visit: impl FnMut(&str, u64)) {
         let sum = |count: fn(&Coordinator) -> usize| {
-            self.homes.values().map(|home| count(home.host.machine()) as u64).sum()
+            self.coordinator_partitions
+                .values()
+                .map(|coordinator_partition| count(coordinator_partition.host.machine()) as u64)
+                .sum()
         };
         visit("transactional_ids", sum(Coordinator::id_count));
         visit("transactions_unfinished", sum(Coordinator::unfinished_count));
-        let began = self.homes.values().filter_map(|home| home.host.machine().oldest_began_at());
+        let began = self.coordinator_partitions.values().filter_map(|coordinator_partition| {
+            coordinator_partition.host.machine().oldest_began_at()
+        });
         let age_ms = began.min().map_or(0, |oldest| cx.now.wall.0.saturating_sub(oldest.0));
         visit("transactions_oldest_us", u64::try_from(age_ms.saturating_mul(1_000)).unwrap_or(0));
         visit("transactions_committed", self.counts.committed);
@@ -179,17 +188,19 @@ impl Coordinators {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(home) = self.homes.get_mut(&partition) {
-            home.host.on_read(cx, lane, id, read, &pieces);
+        if let Some(coordinator_partition) = self.coordinator_partitions.get_mut(&partition) {
+            coordinator_partition.host.on_read(cx, lane, id, read, &pieces);
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
     /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
-        self.homes
-            .values_mut()
-            .find_map(|Home { host, .. }| host.take_damage(now).then(|| host.leadership().lane))
+        self.coordinator_partitions.values_mut().find_map(
+            |CoordinatorPartition { host, .. }| {
+                host.take_damage(now).then(|| host.leadership().lane)
+            },
+        )
     }
 }
 
@@ -229,7 +240,7 @@ impl CoordinatorsHandler<'_> {
         request: &TransactionList,
     ) {
         let result = self.load(cx, request.home).map(|partition| {
-            let coordinator = self.coordinators.homes[&partition].host.machine();
+            let coordinator = self.coordinators.coordinator_partitions[&partition].host.machine();
             TransactionReply::List(coordinator.list(Rights::new(subject, cx.view.state()), request))
                 .into()
         });
@@ -251,21 +262,25 @@ impl CoordinatorsHandler<'_> {
 
     /// Returns the coordinator partition with this number, if this shard leads it and has replayed it.
     fn load(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
-        let partition = self.coordinators.home(number).ok_or(NOT_LEADER)?;
+        let partition = self.coordinators.coordinator_partition(number).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
-        let home = self.coordinators.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let coordinator_partition =
+            self.coordinators.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
         // Replay a short state immediately, so that the first request does not have to be retried.
-        home.continue_load(cx, self.lanes);
-        home.seen_end = None;
+        coordinator_partition.continue_load(cx, self.lanes);
+        coordinator_partition.seen_end = None;
         self.coordinators.is_busy = true;
-        if home.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
+        if coordinator_partition.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
     }
 
     /// Like [`Self::load`], but for a request that adds to the journal.
     fn admit(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
         let partition = self.load(cx, number)?;
-        let serving =
-            self.coordinators.homes.get_mut(&partition).and_then(|home| home.host.serving());
+        let serving = self
+            .coordinators
+            .coordinator_partitions
+            .get_mut(&partition)
+            .and_then(|coordinator_partition| coordinator_partition.host.serving());
         let Serving { journal, appender, .. } = serving.ok_or(LOADING)?;
         appender
             .refusal(journal)
@@ -279,8 +294,8 @@ impl CoordinatorsHandler<'_> {
         let result = self.change(cx, partition, |coordinator, context| {
             coordinator.handle(context, &parked.request, parked.charge.account())
         });
-        let home = self.coordinators.homes.get_mut(&partition);
-        let (Some(result), Some(home)) = (result, home) else {
+        let coordinator_partition = self.coordinators.coordinator_partitions.get_mut(&partition);
+        let (Some(result), Some(coordinator_partition)) = (result, coordinator_partition) else {
             return self.connections.refuse(cx, caller, NOT_LEADER);
         };
 
@@ -288,7 +303,7 @@ impl CoordinatorsHandler<'_> {
         let result = match result {
             Ok(Answer::Later) if cx.now.monotonic < parked.until && has_room => {
                 parked.charge.set(PARKED_BYTES);
-                return home.parked.push_back(parked);
+                return coordinator_partition.parked.push_back(parked);
             }
             Ok(Answer::Later) => return self.connections.refuse(cx, caller, STILL_ENDING),
             Ok(Answer::Now(changed)) => {
@@ -303,7 +318,7 @@ impl CoordinatorsHandler<'_> {
         };
 
         let Serving { journal, replies, .. } =
-            home.host.serving().expect("it has just handled the request");
+            coordinator_partition.host.serving().expect("it has just handled the request");
         replies.hold(
             cx,
             journal.end(),
@@ -320,8 +335,8 @@ impl CoordinatorsHandler<'_> {
         partition: PartitionId,
         change: impl FnOnce(&mut Coordinator, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let Coordinators { homes, counts, .. } = &mut *self.coordinators;
-        let host = &mut homes.get_mut(&partition)?.host;
+        let Coordinators { coordinator_partitions, counts, .. } = &mut *self.coordinators;
+        let host = &mut coordinator_partitions.get_mut(&partition)?.host;
         let committed_end = host.committed_end(&self.lanes[host.leadership().lane]);
         let Serving { machine, journal, .. } = host.serving()?;
         let mut context = Context {
@@ -353,36 +368,53 @@ impl CoordinatorsHandler<'_> {
 
         for number in 0..self.coordinators.partitions.len() {
             let partition = self.coordinators.partitions[number];
-            let is_due = |home: &Home| {
-                home.seen_end.is_none() || home.host.is_busy() || home.awaits_commit(self.lanes)
+            let is_due = |coordinator_partition: &CoordinatorPartition| {
+                coordinator_partition.seen_end.is_none()
+                    || coordinator_partition.host.is_busy()
+                    || coordinator_partition.awaits_commit(self.lanes)
             };
-            if is_tick || self.coordinators.homes.get(&partition).is_some_and(is_due) {
-                self.advance_home(cx, partition, is_tick, out);
+            if is_tick
+                || self.coordinators.coordinator_partitions.get(&partition).is_some_and(is_due)
+            {
+                self.advance_coordinator_partition(cx, partition, is_tick, out);
             }
         }
 
-        let Coordinators { homes, is_busy, tick_at, held_bytes, .. } = &mut *self.coordinators;
-        *is_busy = homes.values().any(|home| home.host.is_busy() || home.awaits_commit(self.lanes));
-        if *is_busy || homes.values().any(|home| home.host.machine().is_active()) {
+        let Coordinators { coordinator_partitions, is_busy, tick_at, held_bytes, .. } =
+            &mut *self.coordinators;
+        *is_busy = coordinator_partitions.values().any(|coordinator_partition| {
+            coordinator_partition.host.is_busy() || coordinator_partition.awaits_commit(self.lanes)
+        });
+        if *is_busy
+            || coordinator_partitions
+                .values()
+                .any(|coordinator_partition| coordinator_partition.host.machine().is_active())
+        {
             *tick_at = (*tick_at).min(now + TICK);
         }
-        *tick_at = homes
+        *tick_at = coordinator_partitions
             .values()
-            .flat_map(|home| {
-                [home.host.next_deadline(now), Some(home.held_until).filter(|at| *at > now)]
+            .flat_map(|coordinator_partition| {
+                [
+                    coordinator_partition.host.next_deadline(now),
+                    Some(coordinator_partition.held_until).filter(|at| *at > now),
+                ]
             })
             .flatten()
             .fold(*tick_at, Monotonic::min);
 
-        let bytes = homes
+        let bytes = coordinator_partitions
             .values()
-            .map(|home| home.host.machine().bytes() + home.parked.len() * PARKED_BYTES)
+            .map(|coordinator_partition| {
+                coordinator_partition.host.machine().bytes()
+                    + coordinator_partition.parked.len() * PARKED_BYTES
+            })
             .sum();
         cx.hold(bytes);
         cx.release(std::mem::replace(held_bytes, bytes));
     }
 
-    fn advance_home(
+    fn advance_coordinator_partition(
         &mut self,
         cx: &mut Cx<'_>,
         partition: PartitionId,
@@ -392,19 +424,25 @@ impl CoordinatorsHandler<'_> {
         self.follow_leadership(cx, partition);
         let is_wall_trusted =
             self.coordinators.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed;
-        let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
-        home.continue_load(cx, self.lanes);
+        let Some(coordinator_partition) =
+            self.coordinators.coordinator_partitions.get_mut(&partition)
+        else {
+            return;
+        };
+        coordinator_partition.continue_load(cx, self.lanes);
 
         // Only a commit, a tick or a request (which clears `seen_end`) can unblock parked requests and messages.
-        let lane = home.host.leadership().lane;
-        let committed_end = Some(home.host.committed_end(&self.lanes[lane]));
-        if std::mem::replace(&mut home.seen_end, committed_end) != committed_end || is_tick {
+        let lane = coordinator_partition.host.leadership().lane;
+        let committed_end = Some(coordinator_partition.host.committed_end(&self.lanes[lane]));
+        if std::mem::replace(&mut coordinator_partition.seen_end, committed_end) != committed_end
+            || is_tick
+        {
             // Timeouts and expiry wait while the log refuses appends.
-            let is_writable = home
+            let is_writable = coordinator_partition
                 .host
                 .serving()
                 .is_some_and(|serving| serving.appender.refusal(serving.journal).is_none());
-            for parked in std::mem::take(&mut home.parked) {
+            for parked in std::mem::take(&mut coordinator_partition.parked) {
                 self.execute(cx, partition, parked);
             }
             self.change(cx, partition, |coordinator, context| {
@@ -415,19 +453,23 @@ impl CoordinatorsHandler<'_> {
             });
         }
 
-        let Some(home) = self.coordinators.homes.get_mut(&partition) else { return };
-        if cx.now.monotonic < home.held_until {
-            home.host.send_replies(cx, self.connections, &self.lanes[lane]);
+        let Some(coordinator_partition) =
+            self.coordinators.coordinator_partitions.get_mut(&partition)
+        else {
+            return;
+        };
+        if cx.now.monotonic < coordinator_partition.held_until {
+            coordinator_partition.host.send_replies(cx, self.connections, &self.lanes[lane]);
         } else {
-            home.host.advance(cx, self.connections, &mut self.lanes[lane]);
+            coordinator_partition.host.advance(cx, self.connections, &mut self.lanes[lane]);
         }
     }
 
     /// Cancels the waiting requests of these callers. Their changes stay in the journal.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        for home in self.coordinators.homes.values_mut() {
-            home.host.cancel(cx, self.connections, callers);
-            home.parked.retain(|parked| {
+        for coordinator_partition in self.coordinators.coordinator_partitions.values_mut() {
+            coordinator_partition.host.cancel(cx, self.connections, callers);
+            coordinator_partition.parked.retain(|parked| {
                 if callers.contains(parked.caller) {
                     self.connections.refuse(cx, parked.caller, CANCELED);
                 }
@@ -438,32 +480,43 @@ impl CoordinatorsHandler<'_> {
 
     /// Called at shutdown. Closes all coordinator partitions and fails their waiting requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
-        for home in std::mem::take(&mut self.coordinators.homes).into_values() {
-            home.close(cx, self.connections);
+        for coordinator_partition in
+            std::mem::take(&mut self.coordinators.coordinator_partitions).into_values()
+        {
+            coordinator_partition.close(cx, self.connections);
         }
     }
 
     /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
-        let homes = &mut self.coordinators.homes;
-        if homes.get(&partition).map(|home| home.host.leadership()) == leadership {
+        let coordinator_partitions = &mut self.coordinators.coordinator_partitions;
+        if coordinator_partitions
+            .get(&partition)
+            .map(|coordinator_partition| coordinator_partition.host.leadership())
+            == leadership
+        {
             return;
         }
-        if let Some(ended) = homes.remove(&partition) {
+        if let Some(ended) = coordinator_partitions.remove(&partition) {
             ended.close(cx, self.connections);
         }
         if let Some(leadership) = leadership {
             let host = Host::new(partition, leadership, ReadOwner::Transactions(partition));
-            homes.insert(
+            coordinator_partitions.insert(
                 partition,
-                Home { host, parked: VecDeque::new(), seen_end: None, held_until: Monotonic(0) },
+                CoordinatorPartition {
+                    host,
+                    parked: VecDeque::new(),
+                    seen_end: None,
+                    held_until: Monotonic(0),
+                },
             );
         }
     }
 }
 
-impl Home {
+impl CoordinatorPartition {
     fn continue_load(&mut self, cx: &mut Cx<'_>, lanes: &mut Lanes) {
         let lane = &mut lanes[self.host.leadership().lane];
         if self.host.continue_replay(cx, lane).is_some()

@@ -189,19 +189,28 @@ impl Parts {
                 queries.iter().filter_map(|query| led(query.partition)).collect()
             }
             Request::DeleteRecords(deletion) => led(deletion.partition).into_iter().collect(),
-            Request::Group(request) if !is_of_member(request) => {
-                self.groups.home(request.home()).and_then(led).into_iter().collect()
-            }
-            Request::KafkaGroup(request) if !request.is_of_member() => {
-                self.groups.home(request.home()).and_then(led).into_iter().collect()
-            }
+            Request::Group(request) if !is_of_member(request) => self
+                .groups
+                .coordinator_partition(request.home())
+                .and_then(led)
+                .into_iter()
+                .collect(),
+            Request::KafkaGroup(request) if !request.is_of_member() => self
+                .groups
+                .coordinator_partition(request.home())
+                .and_then(led)
+                .into_iter()
+                .collect(),
             Request::Queue(request) if !is_of_worker(request) => {
                 led(request.partition()).into_iter().collect()
             }
             Request::Transaction(request) => match &**request {
-                TransactionRequest::List(list) => {
-                    self.coordinators.home(list.home).and_then(led).into_iter().collect()
-                }
+                TransactionRequest::List(list) => self
+                    .coordinators
+                    .coordinator_partition(list.home)
+                    .and_then(led)
+                    .into_iter()
+                    .collect(),
                 TransactionRequest::Producers(producers) => {
                     led(producers.partition).into_iter().collect()
                 }

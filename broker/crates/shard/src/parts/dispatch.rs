@@ -206,10 +206,16 @@ impl Parts {
             }
             // Members and workers look up the metadata again after `NotLeader`, whatever the reason was.
             Request::Group(request) => self
-                .route_to_owner(cx, self.groups.home(request.home()).ok_or(NOT_LEADER)?)
+                .route_to_owner(
+                    cx,
+                    self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?,
+                )
                 .or(Err(NOT_LEADER)),
             Request::KafkaGroup(request) => self
-                .route_to_owner(cx, self.groups.home(request.home()).ok_or(NOT_LEADER)?)
+                .route_to_owner(
+                    cx,
+                    self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?,
+                )
                 .or(Err(NOT_LEADER)),
             Request::Queue(request) => {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))

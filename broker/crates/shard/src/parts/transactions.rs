@@ -60,13 +60,12 @@ impl Parts {
         let partition = match request {
             TransactionRequest::Producers(producers) => Some(producers.partition),
             TransactionRequest::Coordinate(request) => {
-                self.coordinators.home(transaction_home(&request.id))
+                self.coordinators.coordinator_partition(transaction_home(&request.id))
             }
-            TransactionRequest::List(list) => self.coordinators.home(list.home),
-            TransactionRequest::Write(write) => write
-                .partitions()
-                .next()
-                .or_else(|| self.groups.home(group_home(&write.offsets.as_ref()?.group))),
+            TransactionRequest::List(list) => self.coordinators.coordinator_partition(list.home),
+            TransactionRequest::Write(write) => write.partitions().next().or_else(|| {
+                self.groups.coordinator_partition(group_home(&write.offsets.as_ref()?.group))
+            }),
         };
         partition.ok_or(NOT_LEADER)
     }
@@ -142,8 +141,12 @@ impl Parts {
         let lane = match message.addressee() {
             Addressee::Lane(lane) => Some(lane),
             Addressee::Coordinator(producer) => {
-                let home = self.coordinators.home(producer_home(producer));
-                home.and_then(|home| cx.view.locate(home, cx.config.layout()))
+                let coordinator_partition =
+                    self.coordinators.coordinator_partition(producer_home(producer));
+                coordinator_partition
+                    .and_then(|coordinator_partition| {
+                        cx.view.locate(coordinator_partition, cx.config.layout())
+                    })
                     .map(|location| location.assignment.lane)
             }
         };

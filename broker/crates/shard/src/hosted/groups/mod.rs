@@ -3,14 +3,15 @@
 //!
 //! The coordinator partitions are those of the internal topic `__groups`. A partition's host is created as soon as the
 //! shard becomes its leader, because sessions must expire even if no request arrives. This file runs the hosts, and
-//! `home` executes requests.
+//! `coordinator_partition` executes requests.
 
-mod home;
+mod coordinator_partition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use coordinator_partition::{CoordinatorPartition, Parked};
 use corelog_api::kafka_group::KafkaGroupRequest;
 use corelog_api::refusal::{CANCELED, NOT_LEADER, RECOVERING};
 use corelog_api::{Caller, Callers, Refusal, Reply, Subject};
@@ -26,7 +27,6 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     GROUPS_TOPIC, GroupReply, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC,
 };
-use home::{Home, Parked};
 
 use super::connection_of;
 use super::host::{Leadership, Serving};
@@ -51,15 +51,15 @@ pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
     /// The partition ids of `__transactions`, which are likewise closed to clients.
-    transaction_homes: Option<RangeInclusive<PartitionId>>,
-    homes: BTreeMap<PartitionId, Home>,
+    transaction_coordinator_partitions: Option<RangeInclusive<PartitionId>>,
+    coordinator_partitions: BTreeMap<PartitionId, CoordinatorPartition>,
     parked: Parked,
     /// Whether any coordinator partition is loading, or has pending records or replies. If not, a step has nothing to
     /// do here.
     is_busy: bool,
     tick_at: Monotonic,
     /// Number of the first coordinator partition that the last step had no time for. The next step starts there.
-    deferred_home: Option<usize>,
+    deferred_coordinator_partition: Option<usize>,
     /// When a replay or a deferred coordinator partition has to continue, if that is before the next tick.
     continue_at: Option<Monotonic>,
     /// Total time by which ticks were late. Session timers do not advance while the process is paused.
@@ -91,11 +91,12 @@ impl Groups {
 
     /// Picks up the coordinator partitions once the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
-        if self.transaction_homes.is_none()
+        if self.transaction_coordinator_partitions.is_none()
             && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
         {
             let ids = || topic.partitions().map(|(id, _)| id);
-            self.transaction_homes = ids().min().zip(ids().max()).map(|(first, last)| first..=last);
+            self.transaction_coordinator_partitions =
+                ids().min().zip(ids().max()).map(|(first, last)| first..=last);
         }
         if self.partitions.is_empty()
             && let Some(topic) = view.topic(GROUPS_TOPIC)
@@ -106,16 +107,19 @@ impl Groups {
     }
 
     /// The coordinator partition with this number. Returns `None` until the internal topic exists.
-    pub fn home(&self, number: u32) -> Option<PartitionId> {
+    pub fn coordinator_partition(&self, number: u32) -> Option<PartitionId> {
         self.partitions.get(number as usize).copied()
     }
 
     /// Whether this is a coordinator partition for groups or for transactional ids. The partition ids of each kind are
     /// consecutive.
     #[inline]
-    pub fn is_home(&self, partition: PartitionId) -> bool {
+    pub fn is_coordinator_partition(&self, partition: PartitionId) -> bool {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
-            || self.transaction_homes.as_ref().is_some_and(|homes| homes.contains(&partition))
+            || self
+                .transaction_coordinator_partitions
+                .as_ref()
+                .is_some_and(|coordinator_partitions| coordinator_partitions.contains(&partition))
     }
 
     /// When the groups need their next step. `None` as long as the cluster has never had a group.
@@ -137,14 +141,22 @@ impl Groups {
         let view = Arc::clone(cx.view);
         let context = self.context(cx, &view);
 
-        let waiting = self.homes.iter().filter(|(_, home)| home.machine().has_waiting());
+        let waiting = self
+            .coordinator_partitions
+            .iter()
+            .filter(|(_, coordinator_partition)| coordinator_partition.machine().has_waiting());
         let next = waiting.map(|(id, _)| *id).min_by_key(|id| (*id <= self.last_served, *id));
         if let Some(id) = next
-            && let Some(home) = self.homes.get_mut(&id).and_then(Home::serving)
+            && let Some(coordinator_partition) =
+                self.coordinator_partitions.get_mut(&id).and_then(CoordinatorPartition::serving)
         {
-            home.machine.continue_waiting(&context, home.journal, |account, units| {
-                cx.work.charge_account(cx.now.monotonic, account, units);
-            });
+            coordinator_partition.machine.continue_waiting(
+                &context,
+                coordinator_partition.journal,
+                |account, units| {
+                    cx.work.charge_account(cx.now.monotonic, account, units);
+                },
+            );
             self.last_served = id;
             cx.counters.group_slices += 1;
             // This makes the end of the step account for the memory that the groups have allocated.
@@ -153,7 +165,11 @@ impl Groups {
 
         self.count_work(cx);
         self.budget.refill();
-        self.budget.set_backlog(self.homes.values().any(|home| home.machine().has_waiting()));
+        self.budget.set_backlog(
+            self.coordinator_partitions
+                .values()
+                .any(|coordinator_partition| coordinator_partition.machine().has_waiting()),
+        );
     }
 
     /// Accounts for the pattern matching and assignment work that a request caused.
@@ -177,7 +193,11 @@ impl Groups {
 
     pub fn usage(&self) -> Usage {
         let mut sum = Usage::default();
-        for usage in self.homes.values().map(|home| home.machine().usage()) {
+        for usage in self
+            .coordinator_partitions
+            .values()
+            .map(|coordinator_partition| coordinator_partition.machine().usage())
+        {
             sum.groups += usage.groups;
             sum.members += usage.members;
             sum.bytes += usage.bytes;
@@ -187,9 +207,15 @@ impl Groups {
 
     /// Reports the groups after the name `after` in the coordinator partition with this number, if this shard
     /// coordinates them.
-    pub fn report(&self, cx: &Cx<'_>, home: u32, after: &str, count_max: usize) -> GroupsReport {
+    pub fn report(
+        &self,
+        cx: &Cx<'_>,
+        coordinator_partition: u32,
+        after: &str,
+        count_max: usize,
+    ) -> GroupsReport {
         let mut report = GroupsReport::default();
-        let Some(coordinator) = self.coordinator(home) else { return report };
+        let Some(coordinator) = self.coordinator(coordinator_partition) else { return report };
         let context = self.context(cx, cx.view);
 
         for (summary, problems) in coordinator.reports_after(&context, after).take(count_max) {
@@ -211,7 +237,10 @@ impl Groups {
 
     /// The coordinator for the coordinator partition with this number, once it has been replayed.
     fn coordinator(&self, number: u32) -> Option<&Coordinator> {
-        self.homes.get(&self.home(number)?).filter(|home| home.is_replayed()).map(Home::machine)
+        self.coordinator_partitions
+            .get(&self.coordinator_partition(number)?)
+            .filter(|coordinator_partition| coordinator_partition.is_replayed())
+            .map(CoordinatorPartition::machine)
     }
 
     /// Called when a disk read for a loading coordinator partition completes.
@@ -224,16 +253,18 @@ impl Groups {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(home) = self.homes.get_mut(&partition) {
-            home.on_read(cx, lane, id, read, &pieces);
+        if let Some(coordinator_partition) = self.coordinator_partitions.get_mut(&partition) {
+            coordinator_partition.on_read(cx, lane, id, read, &pieces);
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
     /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
-        let mut homes = self.homes.values_mut();
-        homes.find_map(|home| home.take_damage(now).then(|| home.leadership().lane))
+        let mut coordinator_partitions = self.coordinator_partitions.values_mut();
+        coordinator_partitions.find_map(|coordinator_partition| {
+            coordinator_partition.take_damage(now).then(|| coordinator_partition.leadership().lane)
+        })
     }
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
@@ -314,7 +345,7 @@ impl GroupsHandler<'_> {
         subject: &Subject,
         request: GroupRequest,
     ) -> Result<Option<GroupReply>, Refusal> {
-        let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
+        let partition = self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = Context {
@@ -322,13 +353,20 @@ impl GroupsHandler<'_> {
             subject,
             ..self.groups.context(cx, &view)
         };
-        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let coordinator_partition =
+            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
         if matches!(request, GroupRequest::Heartbeat(_)) {
             self.groups.member_connections.extend(context.connection);
         }
-        let result = home::execute(home, cx, &context, caller, request);
-        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
-        self.groups.is_busy |= home.is_busy();
+        let result =
+            coordinator_partition::execute(coordinator_partition, cx, &context, caller, request);
+        coordinator_partition::hold_answers(
+            coordinator_partition,
+            &mut self.groups.parked,
+            cx,
+            self.connections,
+        );
+        self.groups.is_busy |= coordinator_partition.is_busy();
         result
     }
 
@@ -355,15 +393,27 @@ impl GroupsHandler<'_> {
         subject: &Subject,
         request: KafkaGroupRequest,
     ) -> Result<Option<Reply>, Refusal> {
-        let partition = self.groups.home(request.home()).ok_or(NOT_LEADER)?;
+        let partition = self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = Context { subject, ..self.groups.context(cx, &view) };
-        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
-        let result =
-            home::execute_kafka(home, &mut self.groups.parked, cx, &context, caller, request);
-        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
-        self.groups.is_busy |= home.is_busy();
+        let coordinator_partition =
+            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let result = coordinator_partition::execute_kafka(
+            coordinator_partition,
+            &mut self.groups.parked,
+            cx,
+            &context,
+            caller,
+            request,
+        );
+        coordinator_partition::hold_answers(
+            coordinator_partition,
+            &mut self.groups.parked,
+            cx,
+            self.connections,
+        );
+        self.groups.is_busy |= coordinator_partition.is_busy();
         result
     }
 
@@ -381,21 +431,31 @@ impl GroupsHandler<'_> {
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = Context { subject, ..self.groups.context(cx, &view) };
-        let home = self.groups.homes.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let coordinator_partition =
+            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
         self.groups.is_busy = true;
-        let lane = &mut self.lanes[home.leadership().lane];
-        home::continue_load(home, cx, lane, &context);
+        let lane = &mut self.lanes[coordinator_partition.leadership().lane];
+        coordinator_partition::continue_load(coordinator_partition, cx, lane, &context);
         let Serving { machine: coordinator, journal, appender, .. } =
-            home.serving().ok_or(RECOVERING)?;
+            coordinator_partition.serving().ok_or(RECOVERING)?;
         if !is_required
-            && let Some(refusal) =
-                home::journal_refusal(coordinator, journal, appender, &subject.account())
+            && let Some(refusal) = coordinator_partition::journal_refusal(
+                coordinator,
+                journal,
+                appender,
+                &subject.account(),
+            )
         {
             return Err(refusal);
         }
         let result = change(coordinator, &context, journal).map(|()| journal.end());
-        home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
-        home.advance(cx, self.connections, lane);
+        coordinator_partition::hold_answers(
+            coordinator_partition,
+            &mut self.groups.parked,
+            cx,
+            self.connections,
+        );
+        coordinator_partition.advance(cx, self.connections, lane);
         self.groups.count_work(cx);
         result.map_err(|error| Refusal::new(error.code, error.message))
     }
@@ -403,7 +463,9 @@ impl GroupsHandler<'_> {
     /// Cancels the waiting requests of these callers. Their changes stay in the journal, and a member whose request was
     /// parked still counts as joined.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        self.groups.homes.values_mut().for_each(|home| home.cancel(cx, self.connections, callers));
+        self.groups.coordinator_partitions.values_mut().for_each(|coordinator_partition| {
+            coordinator_partition.cancel(cx, self.connections, callers)
+        });
         // A rebalance may last for days, and the shard that forwarded a request keeps it until it gets a result.
         while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
             self.groups.parked.remove(&caller);
@@ -413,8 +475,15 @@ impl GroupsHandler<'_> {
 
     /// Called at shutdown. Closes all coordinator partitions, and fails their held replies and parked requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
-        for home in std::mem::take(&mut self.groups.homes).into_values() {
-            home::close(home, &mut self.groups.parked, cx, self.connections);
+        for coordinator_partition in
+            std::mem::take(&mut self.groups.coordinator_partitions).into_values()
+        {
+            coordinator_partition::close(
+                coordinator_partition,
+                &mut self.groups.parked,
+                cx,
+                self.connections,
+            );
         }
     }
 
@@ -449,33 +518,51 @@ impl GroupsHandler<'_> {
         };
 
         // Only a tick visits idle coordinator partitions, so that they cost nothing in an ordinary step.
-        let first = self.groups.deferred_home.take().unwrap_or(0);
+        let first = self.groups.deferred_coordinator_partition.take().unwrap_or(0);
         let mut step_bytes = 0;
         for number in (first..self.groups.partitions.len()).chain(0..first) {
             let partition = self.groups.partitions[number];
-            if !is_tick && !self.groups.homes.get(&partition).is_some_and(Home::is_busy) {
+            if !is_tick
+                && !self
+                    .groups
+                    .coordinator_partitions
+                    .get(&partition)
+                    .is_some_and(CoordinatorPartition::is_busy)
+            {
                 continue;
             }
             self.follow_leadership(cx, partition);
-            let Some(home) = self.groups.homes.get_mut(&partition) else { continue };
-            if is_tick && let Some(Serving { machine: coordinator, journal, .. }) = home.serving() {
+            let Some(coordinator_partition) =
+                self.groups.coordinator_partitions.get_mut(&partition)
+            else {
+                continue;
+            };
+            if is_tick
+                && let Some(Serving { machine: coordinator, journal, .. }) =
+                    coordinator_partition.serving()
+            {
                 if !closed.is_empty() {
                     coordinator.on_connections_closed(&context, &closed);
                 }
                 coordinator.sweep(&context, journal);
             }
 
-            home::hold_answers(home, &mut self.groups.parked, cx, self.connections);
+            coordinator_partition::hold_answers(
+                coordinator_partition,
+                &mut self.groups.parked,
+                cx,
+                self.connections,
+            );
             if step_bytes >= STEP_BYTES {
-                self.groups.deferred_home.get_or_insert(number);
+                self.groups.deferred_coordinator_partition.get_or_insert(number);
                 continue;
             }
 
-            let lane = &mut self.lanes[home.leadership().lane];
-            let bytes_before = home.processed_bytes();
-            home::continue_load(home, cx, lane, &context);
-            home.advance(cx, self.connections, lane);
-            step_bytes += home.processed_bytes().saturating_sub(bytes_before);
+            let lane = &mut self.lanes[coordinator_partition.leadership().lane];
+            let bytes_before = coordinator_partition.processed_bytes();
+            coordinator_partition::continue_load(coordinator_partition, cx, lane, &context);
+            coordinator_partition.advance(cx, self.connections, lane);
+            step_bytes += coordinator_partition.processed_bytes().saturating_sub(bytes_before);
         }
         self.groups.count_work(cx);
 
@@ -484,15 +571,23 @@ impl GroupsHandler<'_> {
             self.groups.budget.refill();
         }
 
-        let homes = self.groups.homes.values();
-        let is_deferred = self.groups.deferred_home.is_some();
-        let deadlines = homes.filter_map(|home| home.next_deadline(cx.now.monotonic));
+        let coordinator_partitions = self.groups.coordinator_partitions.values();
+        let is_deferred = self.groups.deferred_coordinator_partition.is_some();
+        let deadlines = coordinator_partitions.filter_map(|coordinator_partition| {
+            coordinator_partition.next_deadline(cx.now.monotonic)
+        });
         self.groups.continue_at = deadlines.chain(is_deferred.then_some(cx.now.monotonic)).min();
-        self.groups.is_busy = is_deferred || self.groups.homes.values().any(Home::is_busy);
+        self.groups.is_busy = is_deferred
+            || self.groups.coordinator_partitions.values().any(CoordinatorPartition::is_busy);
 
         // After a failover or with a smaller budget, there can be more groups than the ledger has capacity for. The
         // excess must not block the shard's requests, which include those that delete groups.
-        let backlog_bytes: usize = self.groups.homes.values().map(Home::backlog_bytes).sum();
+        let backlog_bytes: usize = self
+            .groups
+            .coordinator_partitions
+            .values()
+            .map(CoordinatorPartition::backlog_bytes)
+            .sum();
         let bytes = self.groups.usage().bytes.min(cx.ledgers.stored.capacity()) + backlog_bytes;
         cx.hold(bytes);
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
@@ -501,15 +596,20 @@ impl GroupsHandler<'_> {
     /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
-        let homes = &mut self.groups.homes;
-        if homes.get(&partition).map(Home::leadership) == leadership {
+        let coordinator_partitions = &mut self.groups.coordinator_partitions;
+        if coordinator_partitions.get(&partition).map(CoordinatorPartition::leadership)
+            == leadership
+        {
             return;
         }
-        if let Some(ended) = homes.remove(&partition) {
-            home::close(ended, &mut self.groups.parked, cx, self.connections);
+        if let Some(ended) = coordinator_partitions.remove(&partition) {
+            coordinator_partition::close(ended, &mut self.groups.parked, cx, self.connections);
         }
         if let Some(leadership) = leadership {
-            homes.insert(partition, Home::new(partition, leadership, ReadOwner::Groups(partition)));
+            coordinator_partitions.insert(
+                partition,
+                CoordinatorPartition::new(partition, leadership, ReadOwner::Groups(partition)),
+            );
         }
     }
 }

@@ -334,7 +334,7 @@ impl QueuesHandler<'_> {
     ) -> Result<(), Refusal> {
         let partition = request.partition();
         let now = cx.now.monotonic;
-        if self.groups.is_home(partition) {
+        if self.groups.is_coordinator_partition(partition) {
             return Err(INTERNAL_TOPIC);
         }
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;

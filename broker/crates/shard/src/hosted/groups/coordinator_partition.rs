@@ -31,7 +31,7 @@ const NOT_COMMITTED: Refusal = Refusal::new(
     "the coordinator could not commit the group's state: the request may or may not take effect",
 );
 
-pub type Home = Host<Coordinator>;
+pub type CoordinatorPartition = Host<Coordinator>;
 
 /// The callers of the parked requests that still need a result. A coordinator's reply to any other caller is dropped.
 pub type Parked = BTreeSet<Caller>;
@@ -64,10 +64,15 @@ impl StateMachine for Coordinator {
 }
 
 /// Continues replaying a coordinator partition. When the replay completes, starts the sessions of all members.
-pub fn continue_load(home: &mut Home, cx: &mut Cx<'_>, lane: &mut Lane, context: &Context<'_>) {
-    let Some(replayed) = home.continue_replay(cx, lane) else { return };
+pub fn continue_load(
+    coordinator_partition: &mut CoordinatorPartition,
+    cx: &mut Cx<'_>,
+    lane: &mut Lane,
+    context: &Context<'_>,
+) {
+    let Some(replayed) = coordinator_partition.continue_replay(cx, lane) else { return };
     let Serving { machine: coordinator, journal, .. } =
-        home.serving().expect("the replay is complete");
+        coordinator_partition.serving().expect("the replay is complete");
     cx.counters.group_loads += 1;
     // A deposed leader renews sessions until it notices that it has lost its quorum.
     let deposed = Nanos(lane.leader().map_or(0, |_| QUORUM_LOST_AFTER_NS));
@@ -91,14 +96,14 @@ pub fn journal_refusal(
 
 /// Executes a request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute(
-    home: &mut Home,
+    coordinator_partition: &mut CoordinatorPartition,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
     caller: Caller,
     request: GroupRequest,
 ) -> Result<Option<GroupReply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
-        home.serving().ok_or(LOADING)?;
+        coordinator_partition.serving().ok_or(LOADING)?;
     let account = context.subject.account();
     let renewed_epoch = epoch_of_plain_heartbeat(&request);
     let mut context = context.clone();
@@ -131,7 +136,7 @@ pub fn execute(
 
 /// Executes a Kafka protocol request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute_kafka(
-    home: &mut Home,
+    coordinator_partition: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
@@ -139,10 +144,18 @@ pub fn execute_kafka(
     request: KafkaGroupRequest,
 ) -> Result<Option<Reply>, Refusal> {
     if let KafkaGroupRequest::Classic { group, request } = request {
-        return execute_classic(home, parked, cx, context, caller, &group, request);
+        return execute_classic(
+            coordinator_partition,
+            parked,
+            cx,
+            context,
+            caller,
+            &group,
+            request,
+        );
     }
     let Serving { machine: coordinator, journal, appender, replies } =
-        home.serving().ok_or(LOADING)?;
+        coordinator_partition.serving().ok_or(LOADING)?;
     let account = context.subject.account();
 
     // The epoch of a member that is staying in the group, and whether its heartbeat carries values that must be
@@ -191,7 +204,7 @@ pub fn execute_kafka(
 
 /// Also returns `None` if the coordinator has parked the request.
 fn execute_classic(
-    home: &mut Home,
+    coordinator_partition: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
@@ -200,7 +213,7 @@ fn execute_classic(
     request: ClassicRequest,
 ) -> Result<Option<Reply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
-        home.serving().ok_or(LOADING)?;
+        coordinator_partition.serving().ok_or(LOADING)?;
     let account = context.subject.account();
     // Members keep their sessions while the log refuses the journal, and while memory is short.
     let is_heartbeat = matches!(request, ClassicRequest::Heartbeat(_));
@@ -231,12 +244,14 @@ fn execute_classic(
 /// Holds the replies to parked requests until they are committed. Must be called after every call that may change a
 /// group.
 pub fn hold_answers(
-    home: &mut Home,
+    coordinator_partition: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     connections: &mut Connections,
 ) {
-    let Some(Serving { machine: coordinator, journal, replies, .. }) = home.serving() else {
+    let Some(Serving { machine: coordinator, journal, replies, .. }) =
+        coordinator_partition.serving()
+    else {
         return;
     };
     for Answer { caller, reply } in coordinator.take_answers() {
@@ -252,8 +267,13 @@ pub fn hold_answers(
 
 /// Closes a coordinator partition. Its held replies fail, and members with a parked request have to find the next
 /// coordinator.
-pub fn close(home: Home, parked: &mut Parked, cx: &mut Cx<'_>, connections: &mut Connections) {
-    for caller in home.close(cx, connections).into_parked() {
+pub fn close(
+    coordinator_partition: CoordinatorPartition,
+    parked: &mut Parked,
+    cx: &mut Cx<'_>,
+    connections: &mut Connections,
+) {
+    for caller in coordinator_partition.close(cx, connections).into_parked() {
         if parked.remove(&caller) {
             connections.refuse(cx, caller, NOT_LEADER);
         }
