@@ -1,5 +1,5 @@
 //! The actions that a [`super::Replica`] asks its shard to perform. The shard executes them in
-//! `shard/src/parts/replication.rs`.
+//! `shard/src/state/replication.rs`.
 
 use corelog_base::lane_log::Resume;
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};

@@ -5,7 +5,7 @@
 //! promises is durable.
 //!
 //! Read `message.rs` first, then [`Replica`] in `member.rs`, then `leader.rs`. The protocol and its rules are in
-//! `model/README.md`. `shard/src/parts/replication.rs` executes the replica's actions.
+//! `model/README.md`. `shard/src/state/replication.rs` executes the replica's actions.
 
 #![forbid(unsafe_code)]
 

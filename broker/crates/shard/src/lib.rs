@@ -15,7 +15,7 @@
 //! A shard never opens a file or socket, never reads a clock, and never draws a random number that it was not given.
 //! The driver and the simulator deliver events and carry out effects. This crate must not depend on either of them.
 //!
-//! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `Parts`. Each has
+//! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `ShardState`. Each has
 //! private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just these,
 //! such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration,
 //! metadata, counters.
@@ -24,7 +24,7 @@
 //!
 //! | folder | subject |
 //! | --- | --- |
-//! | `parts` | the wiring, which routes events; `parts/dispatch.rs` is the single entry point for requests |
+//! | `state` | the wiring, which routes events; `state/dispatch.rs` is the single entry point for requests |
 //! | `admin` | requests about topics, counters and disk space |
 //! | `cluster` | the controller: metadata changes, on shard 0 |
 //! | `data` | produce and its acknowledgments, fetch, offsets, deletion of records |
@@ -48,8 +48,8 @@ mod data;
 mod hosted;
 mod lanes;
 mod observe;
-mod parts;
 mod route;
+mod state;
 mod step;
 mod wire;
 
@@ -62,8 +62,8 @@ use corelog_base::io::time::Now;
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
 
-use crate::parts::Parts;
-pub use crate::parts::test_access;
+use crate::state::ShardState;
+pub use crate::state::test_access;
 pub use crate::step::config::{FirstAdmin, KafkaSettings, SecurityConfig, ShardConfig};
 use crate::step::context::{Common, Cx};
 pub use crate::step::counters::ShardCounters;
@@ -77,7 +77,7 @@ pub use crate::step::{admission, config, counters, effect, event, message};
 /// One core's part of a broker: its components, and the state that they have in common.
 pub struct Shard {
     common: Common,
-    parts: Parts,
+    state: ShardState,
 }
 
 impl Shard {
@@ -87,14 +87,14 @@ impl Shard {
         if let Err(reason) = config.check() {
             panic!("{reason}");
         }
-        Self { common: Common::new(config, random), parts: Parts::default() }
+        Self { common: Common::new(config, random), state: ShardState::default() }
     }
 
     /// Handles one event and appends the resulting effects to `effects`.
     pub fn step(&mut self, now: Now, event: Event, memory: &mut dyn Memory, effects: &mut Effects) {
-        let (parts, cx) = &mut self.split(now, memory, effects);
+        let (state, cx) = &mut self.split(now, memory, effects);
         cx.counters.steps += 1;
-        parts.step(cx, event);
+        state.step(cx, event);
     }
 
     fn split<'a>(
@@ -102,8 +102,8 @@ impl Shard {
         now: Now,
         memory: &'a mut dyn Memory,
         effects: &'a mut Effects,
-    ) -> (&'a mut Parts, Cx<'a>) {
-        (&mut self.parts, self.common.lend(now, memory, effects))
+    ) -> (&'a mut ShardState, Cx<'a>) {
+        (&mut self.state, self.common.lend(now, memory, effects))
     }
 
     pub fn config(&self) -> &ShardConfig {
@@ -125,46 +125,46 @@ impl Shard {
 
     /// Counters of each lane that has a replica here.
     pub fn lane_counters(&self) -> impl Iterator<Item = (LaneId, &corelog_log::LogCounters)> {
-        self.parts.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
+        self.state.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
     }
 
     /// The log settings of each lane that has a replica here.
     pub fn log_configs(&self) -> impl Iterator<Item = &corelog_log::LogConfig> {
-        self.parts.lanes().iter().map(|lane| lane.log().config())
+        self.state.lanes().iter().map(|lane| lane.log().config())
     }
 
     /// Number of established links to shards of other brokers.
     pub fn peer_links_up(&self) -> u64 {
-        self.parts.links().links_up()
+        self.state.links().links_up()
     }
 
     /// Whether this broker leads the metadata's Raft group. Always false on shards other than 0.
     pub fn is_leading_metadata(&self) -> bool {
-        self.parts.is_leading_metadata()
+        self.state.is_leading_metadata()
     }
 
     /// Readable end of a lane's log. `None` for lanes with a single replica, and for lanes without a replica here.
     pub fn lane_position(&self, lane: LaneId) -> Option<corelog_protocol::ids::Position> {
-        let lane = &self.parts.lanes()[self.parts.lanes().index_of(lane)?];
+        let lane = &self.state.lanes()[self.state.lanes().index_of(lane)?];
         lane.is_replicated().then(|| lane.log().readable_end())
     }
 
     /// Whether no lane here has known damage that could hide acknowledged entries.
     pub fn are_logs_intact(&self) -> bool {
-        self.parts.lanes().iter().all(|lane| lane.log().unreadable_end().is_none())
+        self.state.lanes().iter().all(|lane| lane.log().unreadable_end().is_none())
     }
 
     /// The commit index of each data lane, as far as this shard knows.
     pub fn committed_ends(
         &self,
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {
-        let data = self.parts.lanes().iter().filter(|lane| lane.id() != LaneId::METADATA);
+        let data = self.state.lanes().iter().filter(|lane| lane.id() != LaneId::METADATA);
         data.map(|lane| (lane.id(), lane.log().committed_end()))
     }
 
     /// Whether no request is in flight.
     pub fn is_idle(&self) -> bool {
-        self.parts.is_idle() && self.held_bytes() == self.parts.bucket_bytes()
+        self.state.is_idle() && self.held_bytes() == self.state.bucket_bytes()
     }
 }
 
@@ -172,8 +172,8 @@ impl std::fmt::Debug for Shard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Shard")
             .field("shard", &self.config().shard)
-            .field("lanes", self.parts.lanes())
-            .field("sessions", &self.parts.connections().sessions().count())
+            .field("lanes", self.state.lanes())
+            .field("sessions", &self.state.connections().sessions().count())
             .finish_non_exhaustive()
     }
 }

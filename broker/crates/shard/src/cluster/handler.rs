@@ -1,5 +1,5 @@
 //! Handles requests to the controller, and connects the controller to lane 0's log. Anything that changes the shards'
-//! view is left to the caller, which calls `Parts::process_group_work` after any method that gives the Raft group work.
+//! view is left to the caller, which calls `ShardState::process_group_work` after any method that gives the Raft group work.
 
 use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING, UPGRADE_REQUIRED};
 use corelog_api::{Caller, Refusal, Reply};

@@ -12,7 +12,7 @@
 //! - [`standings`] compares this broker's clock and bucket access with the other brokers'.
 //! - [`handler`] connects the controller to clients and to lane 0's log, which stores the Raft group's records. `peers`
 //!   connects it to other brokers.
-//! - `steps` has what the controller does at startup, on each tick and at shutdown. `parts/controller.rs` calls these
+//! - `steps` has what the controller does at startup, on each tick and at shutdown. `state/controller.rs` calls these
 //!   steps, and passes new views to the shards.
 //!
 //! `corelog_controller` decides what the cluster needs.

@@ -8,7 +8,7 @@ use crate::purity::{code_of, sources};
 
 /// The folders of the shard, lowest first. Each may import only from those before it.
 const SHARD_FOLDERS: [&str; 10] =
-    ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "parts"];
+    ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "state"];
 /// The names that a folder may import from the crate root. All except `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
@@ -148,7 +148,7 @@ fn folders_of_the_shard_import_only_from_lower_folders() {
         let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
         for name in root_names(&code(&text), depth) {
             let is_allowed = match name.as_str() {
-                "Shard" => SHARD_FOLDERS[rank] == "parts",
+                "Shard" => SHARD_FOLDERS[rank] == "state",
                 name => SHARD_ROOT_NAMES.contains(&name) || SHARD_FOLDERS[..=rank].contains(&name),
             };
             if !is_allowed {
@@ -200,8 +200,8 @@ fn folders_of_the_engine_import_only_from_lower_folders() {
 #[test]
 fn scan_finds_imports_in_every_spelling() {
     let code =
-        "use crate::data::x;\nuse crate::{Cx,\n parts};\nsuper::super::admin::f(); use super::own;";
-    assert_eq!(root_names(code, 2), ["data", "Cx", "parts", "admin"]);
+        "use crate::data::x;\nuse crate::{Cx,\n state};\nsuper::super::admin::f(); use super::own;";
+    assert_eq!(root_names(code, 2), ["data", "Cx", "state", "admin"]);
 }
 
 #[test]

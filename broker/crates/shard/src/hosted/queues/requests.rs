@@ -116,7 +116,7 @@ impl PartitionQueuesHandler<'_> {
             Err(_) => true,
         };
         // A deposed leader may have missed the creation of the queue or a lease, so a refusal waits for a commit.
-        // For operators' requests, `parts/confirm.rs` has already confirmed the leadership.
+        // For operators' requests, `state/confirm.rs` has already confirmed the leadership.
         if finds_nothing {
             self.context.write_barrier();
         }

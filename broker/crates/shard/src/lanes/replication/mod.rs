@@ -13,7 +13,7 @@
 //! | `repair` | exchange unreadable entries with other replicas |
 //! | `reopen` | truncate a log, or recover it a second time |
 //!
-//! `parts/replication.rs` connects them with the rest of the shard. A single-replica lane has no `ReplicaContext`, and
+//! `state/replication.rs` connects them with the rest of the shard. A single-replica lane has no `ReplicaContext`, and
 //! bypasses all of this.
 
 mod context;

@@ -2,11 +2,11 @@
 
 use corelog_protocol::ids::Lsn;
 
-use super::Parts;
+use super::ShardState;
 use crate::lanes::replication::Reopen;
 use crate::{Cx, LaneIndex};
 
-impl Parts {
+impl ShardState {
     /// Called when an entry that was durable can no longer be read.
     pub(super) fn on_damaged(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, lsn: Lsn, sequence: u64) {
         tracing::error!(

@@ -6,14 +6,14 @@ use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_coordinator::group::ConnectionId;
 
-use super::Parts;
+use super::ShardState;
 use crate::lanes::waiting::{Awaited, Source};
 use crate::step::offload::TaskOwner;
 use crate::step::work::cost;
 use crate::wire::{Closed, Flow, Input, NextFrame, ReaderId, Throttled, Unparsed, Wait};
 use crate::{Cx, LaneIndex};
 
-impl Parts {
+impl ShardState {
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let reader = ReaderId { shard: cx.config.shard, conn };
         match self.intake.on_closed(cx, &mut self.connections, &mut self.links, conn) {

@@ -1,5 +1,5 @@
 //! Connects the replicated lanes with the rest of the shard. Feeds every input to the lane's replica
-//! ([`Parts::with_replica`]), and executes the replica's actions immediately. Actions affect producer acknowledgments,
+//! ([`ShardState::with_replica`]), and executes the replica's actions immediately. Actions affect producer acknowledgments,
 //! consumer long polls, and reports to the controller.
 
 use corelog_api::Refusal;
@@ -12,7 +12,7 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Lsn, ShardId};
 use corelog_replica::{Action, LaneMessage, LaneReport, Replica};
 
-use super::Parts;
+use super::ShardState;
 use crate::lanes::LaneCursor;
 use crate::lanes::lane::ReadOwner;
 use crate::lanes::replication::{
@@ -29,7 +29,7 @@ const LEADER_CHANGED: Refusal = Refusal::new(
 );
 
 /// Inputs for the replicas.
-impl Parts {
+impl ShardState {
     /// Called when a disk request for a vote file completes.
     pub(super) fn on_vote_disk(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, done: DiskDone) {
         match self.lanes[lane].on_vote_disk(cx, done) {
@@ -374,7 +374,7 @@ impl Parts {
 }
 
 /// Actions from the replicas.
-impl Parts {
+impl ShardState {
     /// Executes the replica's actions. Then sends any due acknowledgment and entries for followers, and completes the
     /// long polls on a lane that this follower no longer serves, so that their consumers go to the leader.
     pub(super) fn execute_actions(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {

@@ -18,7 +18,7 @@ use corelog_protocol::message::SlowRequests;
 use corelog_remote_log::BucketCounts;
 use corelog_replica::Traffic;
 
-use super::Parts;
+use super::ShardState;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
@@ -37,11 +37,11 @@ impl Shard {
     /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
     pub fn observe(&mut self, now: Now, memory: &mut dyn Memory, depth: Depth) -> Observation {
         let mut effects = Effects::default();
-        let (parts, cx) = &mut self.split(now, memory, &mut effects);
-        let core = parts.recorder.core_total();
+        let (state, cx) = &mut self.split(now, memory, &mut effects);
+        let core = state.recorder.core_total();
         let mut observation = Observation {
-            cluster: parts.cluster_facts(cx),
-            traffic: parts.partitions.take_traffic(),
+            cluster: state.cluster_facts(cx),
+            traffic: state.partitions.take_traffic(),
             totals: Totals {
                 work: ShardTotals {
                     busy_us: core.busy.0 / 1_000,
@@ -49,24 +49,24 @@ impl Shard {
                     records_in: cx.counters.records_in,
                     bytes_in: cx.counters.batch_bytes_in,
                     bytes_out: cx.counters.fetch_bytes_out,
-                    produce_buckets: parts.recorder.produce_buckets(),
+                    produce_buckets: state.recorder.produce_buckets(),
                 },
                 connections_refused: cx.counters.connections_refused,
                 repairs: cx.counters.repairs,
                 forwarded_produces: cx.counters.produces_adopted,
             },
             resources: cx.resource_uses(),
-            bucket: parts.bucket_report(cx),
-            slowest: parts.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
+            bucket: state.bucket_report(cx),
+            slowest: state.recorder.slowest(cx, &SLOWEST_OF_LATE).requests.into_iter().next(),
             ..Observation::default()
         };
-        for lane in parts.lanes.indexes() {
-            if parts.lanes.is_removed(lane) {
+        for lane in state.lanes.indexes() {
+            if state.lanes.is_removed(lane) {
                 continue;
             }
-            observe_lane(&mut parts.lanes[lane], cx.config.broker, now, &mut observation);
+            observe_lane(&mut state.lanes[lane], cx.config.broker, now, &mut observation);
         }
-        if parts.controller.as_ref().is_some_and(|controller| controller.has_failed())
+        if state.controller.as_ref().is_some_and(|controller| controller.has_failed())
             && !cx.view.is_self_removed()
         {
             observation.faults.push(Fault::LogFailed {
@@ -75,10 +75,10 @@ impl Shard {
             });
         }
         if cx.view.access().disk_quotas().next().is_some() {
-            observation.grown_partitions = parts.grown_partitions(&observation.traffic);
+            observation.grown_partitions = state.grown_partitions(&observation.traffic);
         }
         if let Depth::Inventory { groups_max } = depth {
-            let mut inventory = parts.take_inventory(cx, groups_max);
+            let mut inventory = state.take_inventory(cx, groups_max);
             inventory.accounts = cx.account_uses("", BTreeSet::new());
             observation.inventory = Some(inventory);
         }
@@ -88,8 +88,8 @@ impl Shard {
     /// Returns the counters for a status reply.
     pub fn status(&mut self, now: Now, memory: &mut dyn Memory) -> Vec<(String, u64)> {
         let mut effects = Effects::default();
-        let (parts, cx) = &self.split(now, memory, &mut effects);
-        let status = parts.counters().status(cx, "");
+        let (state, cx) = &self.split(now, memory, &mut effects);
+        let status = state.counters().status(cx, "");
         status
             .names
             .into_iter()
@@ -98,7 +98,7 @@ impl Shard {
     }
 }
 
-impl Parts {
+impl ShardState {
     /// Live bytes of the partitions that have received records.
     fn grown_partitions(&self, traffic: &[(PartitionId, Traffic)]) -> Vec<(PartitionId, u64)> {
         let size_of = |partition| {

@@ -4,11 +4,11 @@ use corelog_api::refusal::NOT_LEADER;
 use corelog_api::{Caller, Denied, DenyReason, Invalid, Refusal, Request};
 use corelog_protocol::ErrorCode;
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::route::unknown_partition;
 
-impl Parts {
+impl ShardState {
     /// Refuses a request. A multi-partition request is answered per partition, so its allowed partitions are still
     /// served.
     #[cold]

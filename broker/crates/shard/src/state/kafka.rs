@@ -2,12 +2,12 @@
 
 use corelog_api::{Caller, Request};
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::step::work::cost;
 use crate::wire::{Flow, KafkaBatch, Unparsed};
 
-impl Parts {
+impl ShardState {
     /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number of bytes
     /// consumed.
     #[inline(never)]

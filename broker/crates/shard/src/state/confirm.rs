@@ -20,7 +20,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{FetchPartition, GroupRequest, QueueRequest};
 use corelog_replica::ConfirmationTicket;
 
-use super::Parts;
+use super::ShardState;
 use crate::admin::freshness;
 use crate::admin::unconfirmed::{Tickets, UnconfirmedRequest};
 use crate::wire::loans;
@@ -34,7 +34,7 @@ const LEADERSHIP_UNCONFIRMED: Refusal = Refusal {
     ..NOT_LEADER
 };
 
-impl Parts {
+impl ShardState {
     /// Executes a non-produce request, either immediately or once this broker's state is confirmed to be current.
     #[inline(never)]
     pub(super) fn execute_when_confirmed(

@@ -7,7 +7,7 @@ use corelog_base::io::memory::Piece;
 use corelog_log::{LoadId, LogEvent, LogFailure, Read, ReadId, RecoveryReport};
 use corelog_protocol::ids::LaneId;
 
-use super::Parts;
+use super::ShardState;
 use crate::cluster::Controller;
 use crate::data::fetch::DamagedRead;
 use crate::lanes::LaneCursor;
@@ -18,7 +18,7 @@ use crate::step::turns::Demand;
 use crate::step::work::cost;
 use crate::{Cx, LaneIndex};
 
-impl Parts {
+impl ShardState {
     pub(super) fn finish_step(&mut self, cx: &mut Cx<'_>) {
         if self.intake.is_reviewing() {
             self.intake.continue_review(cx, &mut self.connections);

@@ -4,7 +4,7 @@ use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subj
 use corelog_controller::Change;
 use corelog_protocol::message::{AdminAnswer, AdminCall};
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
@@ -25,7 +25,7 @@ impl From<AdminAnswer> for Next {
     }
 }
 
-impl Parts {
+impl ShardState {
     #[inline(never)]
     pub(super) fn execute_admin(
         &mut self,

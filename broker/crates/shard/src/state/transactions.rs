@@ -9,7 +9,7 @@ use corelog_api::{Caller, Refusal, Subject};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{group_home, producer_home, transaction_home};
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::data::transactions::ParticipantHandler;
 use crate::hosted::transactions::CoordinatorsHandler;
@@ -18,7 +18,7 @@ use crate::step::message::ShardMessage;
 /// Rounds of shard-local messages that one step handles. Between two commits, each message needs at most one reply.
 const ROUNDS_MAX: usize = 4;
 
-impl Parts {
+impl ShardState {
     pub(super) fn coordinators(&mut self) -> CoordinatorsHandler<'_> {
         let Self { coordinators, connections, lanes, partitions, .. } = self;
         CoordinatorsHandler { coordinators, connections, lanes, partitions }

@@ -13,7 +13,7 @@ use corelog_log::{BucketAccess, RepairRequest};
 use corelog_protocol::ids::{BrokerId, ShardId};
 use corelog_remote_log::cut::{CutAddress, CutMessage};
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::cluster::Proposer;
 use crate::step::effect::Effect;
@@ -74,7 +74,7 @@ fn pack_bytes(cx: &Cx<'_>) -> usize {
     PACK_BYTES_MAX.min(cx.config.memory_bytes / 16).min(cx.config.log.segment_bytes as usize)
 }
 
-impl Parts {
+impl ShardState {
     pub(super) fn on_bucket_result(&mut self, cx: &mut Cx<'_>, op: OpId, result: BucketResult) {
         if result.as_ref().is_err_and(|error| error.kind != BucketErrorKind::Exists) {
             self.on_bucket_failed(cx);

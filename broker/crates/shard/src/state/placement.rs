@@ -16,7 +16,7 @@ use corelog_log::Log;
 use corelog_protocol::ids::{LaneId, ShardId};
 use corelog_replica::{DiskUsage, ErasureProgress, LaneReport, ReplicaUsage};
 
-use super::Parts;
+use super::ShardState;
 use super::bucket::bucket_access;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
@@ -65,7 +65,7 @@ fn is_busy(record: &LaneRecord) -> bool {
     record.target_replicas.is_some() || record.disk_move.is_some() || record.erasure.is_some()
 }
 
-impl Parts {
+impl ShardState {
     /// Takes the next steps towards the placement in the view.
     pub(super) fn place_lanes(&mut self, cx: &mut Cx<'_>) {
         if !self.lifecycle.is_started() || self.lifecycle.is_stopping() || !may_open_lanes(cx) {

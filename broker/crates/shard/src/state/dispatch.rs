@@ -1,4 +1,4 @@
-//! The single entry point: every request goes through [`Parts::dispatch`], whether a client sent it or another shard
+//! The single entry point: every request goes through [`ShardState::dispatch`], whether a client sent it or another shard
 //! forwarded it.
 //!
 //! ```text
@@ -22,7 +22,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::AdminCall;
 
-use super::Parts;
+use super::ShardState;
 use super::denial::refusal_of;
 use crate::Cx;
 use crate::admin::{access, freshness, space};
@@ -39,7 +39,7 @@ enum Route {
     Split,
 }
 
-impl Parts {
+impl ShardState {
     /// Handles a request. Unless the result is `Flow::Wait`, the caller gets exactly one reply, now or later.
     ///
     /// This function and its steps are inlined into the receive loop, because every batch goes through them.

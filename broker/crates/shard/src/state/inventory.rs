@@ -12,7 +12,7 @@ use corelog_health::report::Fault;
 use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::{GROUP_HOMES, GroupState};
 
-use super::Parts;
+use super::ShardState;
 use crate::data::transactions;
 use crate::step::effect::Effects;
 use crate::{Cx, LaneIndex, Shard};
@@ -64,7 +64,7 @@ impl Shard {
     }
 }
 
-impl Parts {
+impl ShardState {
     /// Returns the inventory, after collecting any slices that were not prepared in advance.
     pub(super) fn take_inventory(&mut self, cx: &Cx<'_>, groups_max: usize) -> Inventory {
         while !self.collect_slice(cx, groups_max) {}

@@ -1,4 +1,4 @@
-//! The wiring: [`Parts`] holds all owners of a shard's state, and passes each event to the owners that it concerns.
+//! The wiring: [`ShardState`] holds all owners of a shard's state, and passes each event to the owners that it concerns.
 //!
 //! Only this folder sees all owners. It makes few decisions itself, and mostly calls them in the right order.
 //!
@@ -85,7 +85,7 @@ use crate::{Cx, LaneIndex};
 
 /// The owners of a shard's state. Passes each event to its handler.
 #[derive(Default)]
-pub(crate) struct Parts {
+pub(crate) struct ShardState {
     lifecycle: Lifecycle,
     intake: Intake,
     connections: Connections,
@@ -130,7 +130,7 @@ pub(crate) struct Parts {
     turn_order: TurnOrder,
 }
 
-impl Parts {
+impl ShardState {
     #[inline]
     fn receiver(&mut self) -> Receiver<'_> {
         self.intake.receiver(&mut self.connections)

@@ -10,11 +10,11 @@ use corelog_protocol::message::ErrorReply;
 use corelog_protocol::peer::{PeerClaim, PeerIdentity, PeerRelation};
 use corelog_remote_log::cut::CutMessage;
 
-use super::Parts;
+use super::ShardState;
 use crate::wire::{LinkInput, PeerMessage, PeerShard};
 use crate::{Cx, cluster};
 
-impl Parts {
+impl ShardState {
     /// Recomputes the links if the view has changed, and dials those that are due. A standalone broker has no links.
     pub(super) fn dial_due_links(&mut self, cx: &mut Cx<'_>) {
         if !cx.config.is_clustered() || !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {

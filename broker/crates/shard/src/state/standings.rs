@@ -2,13 +2,13 @@
 
 use corelog_protocol::ids::{BrokerId, ShardId};
 
-use super::Parts;
+use super::ShardState;
 use crate::Cx;
 use crate::cluster::standings::Standing;
 use crate::step::fitness::Fitness;
 use crate::step::message::ShardMessage;
 
-impl Parts {
+impl ShardState {
     /// Handles a peer's standing or health report.
     pub(super) fn on_peer_health(&mut self, cx: &mut Cx<'_>, from: BrokerId, message: &[u8]) {
         match Standing::decode(message) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{LaneId, ShardId};
 
-use super::Parts;
+use super::ShardState;
 use super::bucket::bucket_access;
 use crate::Cx;
 use crate::cluster::Controller;
@@ -25,7 +25,7 @@ use crate::step::effect::Effect;
 use crate::step::lifecycle::{StopStage, leads_lanes};
 use crate::step::message::ShardMessage;
 
-impl Parts {
+impl ShardState {
     pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
         self.lifecycle.on_start(cx.now.monotonic);
         if cx.config.shard == ShardId(0) {

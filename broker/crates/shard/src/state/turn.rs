@@ -6,7 +6,7 @@
 
 use corelog_base::io::time::Monotonic;
 
-use super::Parts;
+use super::ShardState;
 use super::waiters::each_waiter;
 use crate::Cx;
 use crate::step::turns::Demand;
@@ -31,7 +31,7 @@ impl TurnOrder {
     }
 }
 
-impl Parts {
+impl ShardState {
     pub(super) fn on_turn(&mut self, cx: &mut Cx<'_>) {
         cx.counters.turns += 1;
         self.timers.on_turn();

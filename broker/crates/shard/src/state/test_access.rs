@@ -30,7 +30,7 @@ pub enum Intervention<'a> {
 impl Shard {
     /// The other brokers that are waiting with empty data directories, as the health check sees them.
     pub fn waiting_claims(&self, now: Monotonic) -> Vec<(BrokerId, AdmissionWait)> {
-        self.parts
+        self.state
             .controller
             .as_ref()
             .map(|controller| controller.waiting_claims(now))
@@ -48,16 +48,16 @@ impl Shard {
         memory: &mut dyn Memory,
         effects: &mut Effects,
     ) -> bool {
-        let (parts, cx) = &mut self.split(now, memory, effects);
-        let lane_of = |partition| parts.partitions.get(partition).expect("served").lane();
+        let (state, cx) = &mut self.split(now, memory, effects);
+        let lane_of = |partition| state.partitions.get(partition).expect("served").lane();
         let mut is_sent = true;
         match intervention {
             Intervention::FailRecovery(partition) => {
-                parts.lanes[lane_of(partition)].fail_recovery();
+                state.lanes[lane_of(partition)].fail_recovery();
             }
             Intervention::ReportRoom(partition) => {
                 // The step is not finished, so that the test can deliver the turn itself.
-                parts.lanes[lane_of(partition)].clear_busy();
+                state.lanes[lane_of(partition)].clear_busy();
                 return true;
             }
             Intervention::SendLaneMessage { to, control, payload } => {
@@ -66,7 +66,7 @@ impl Shard {
                 let pieces =
                     [Piece::new(slot, 0, half), Piece::new(slot, half, payload.len() - half)];
                 let pieces = if payload.is_empty() { &[] } else { &pieces[..] };
-                is_sent = parts.links.sender(&mut parts.connections).send_lane_message(
+                is_sent = state.links.sender(&mut state.connections).send_lane_message(
                     cx,
                     to,
                     ShardId(0),
@@ -77,17 +77,17 @@ impl Shard {
             }
             Intervention::ReceiveLaneMessage { from, control, payload } => {
                 let piece = cx.memory.copy_in(payload);
-                parts.on_lane_message(cx, from, ShardId(0), control, piece);
+                state.on_lane_message(cx, from, ShardId(0), control, piece);
                 cx.memory.release(piece.slot);
             }
         }
-        parts.finish_step(cx);
+        state.finish_step(cx);
         is_sent
     }
 
     /// Length of a partition's long poll list, including entries for long polls that have finished.
     pub fn fetch_waiter_count(&self, partition: PartitionId) -> usize {
-        self.parts.partitions.get(partition).expect("served").waiter_count()
+        self.state.partitions.get(partition).expect("served").waiter_count()
     }
 
     /// The connections waiting for space in the partition's lane, in queue order.
@@ -102,18 +102,18 @@ impl Shard {
 
     /// Number of segments of a lane's replica here.
     pub fn segment_count(&self, lane: LaneId) -> usize {
-        let index = self.parts.lanes.index_of(lane).expect("a replica is here");
-        self.parts.lanes[index].log().segment_count()
+        let index = self.state.lanes.index_of(lane).expect("a replica is here");
+        self.state.lanes[index].log().segment_count()
     }
 
     /// Whether a lane is refused, or still being re-copied, because it has lost a file.
     pub fn has_lost_file(&self) -> bool {
-        self.parts.lanes.iter().any(|lane| lane.log().lost_file().is_some())
+        self.state.lanes.iter().any(|lane| lane.log().lost_file().is_some())
     }
 
     /// Whether this lane's files in this directory are a copy in progress rather than a log.
     pub fn is_copying(&self, lane: LaneId, to: DirectoryId) -> bool {
-        self.parts.lanes.iter().any(|it| it.id() == lane && it.copy_target() == Some(to))
+        self.state.lanes.iter().any(|it| it.id() == lane && it.copy_target() == Some(to))
     }
 
     /// Heap bytes that count against the memory budget.
@@ -128,27 +128,27 @@ impl Shard {
 
     /// The account that pays for the memory of a connection.
     pub fn borrower(&self, conn: Conn) -> Option<&Account> {
-        loans::borrower(self.parts.connections.sessions(), conn)
+        loans::borrower(self.state.connections.sessions(), conn)
     }
 
     /// Like [`Self::is_idle`], but for a shard whose groups have members or offsets, which outlive all connections.
     pub fn is_idle_but_for_groups(&self) -> bool {
-        self.parts.is_idle()
+        self.state.is_idle()
             && self.held_bytes()
-                == self.parts.groups.held_bytes() + self.parts.coordinators.held_bytes()
+                == self.state.groups.held_bytes() + self.state.coordinators.held_bytes()
     }
 
     /// Whether a queue stays in memory so that the health check can report its problem, such as lost jobs.
     pub fn has_queue_problems(&self) -> bool {
-        self.parts.queues.has_problems()
+        self.state.queues.has_problems()
     }
 
     /// Whether a link to this broker is established.
     pub fn is_linked_to(&self, broker: BrokerId) -> bool {
-        self.parts.links.brokers_up().contains(&broker)
+        self.state.links.brokers_up().contains(&broker)
     }
 
     fn lane_of(&self, partition: PartitionId) -> &Lane {
-        &self.parts.lanes[self.parts.partitions.get(partition).expect("served").lane()]
+        &self.state.lanes[self.state.partitions.get(partition).expect("served").lane()]
     }
 }

@@ -11,7 +11,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
 use corelog_replica::LaneReport;
 
-use super::Parts;
+use super::ShardState;
 use crate::cluster::{Controller, ControllerHandler, NotProposed, Progress, Proposer, Received};
 use crate::step::message::ShardMessage;
 use crate::{Cx, LaneIndex};
@@ -19,7 +19,7 @@ use crate::{Cx, LaneIndex};
 const NOT_SHARD_ZERO: Refusal =
     Refusal::new(ErrorCode::NotLeader, "only shard 0 has the controller");
 
-impl Parts {
+impl ShardState {
     /// Handles a request to change the metadata.
     pub(super) fn on_change(&mut self, cx: &mut Cx<'_>, caller: Caller, change: Change) {
         match self.controller() {
