@@ -46,7 +46,7 @@ pub use process::{audit, fatal, log_queue, monitor};
 pub mod restore {
     pub use corelog_remote_log::point::{ListedPoint, PointId};
     pub use corelog_restore::{
-        DEFECTS_MAX, Gaps, Mended, Mode, PointChoice, Progress, Restored, describe_defects,
+        DEFECTS_MAX, Mended, Mode, OffsetJumps, PointChoice, Progress, Restored, describe_defects,
     };
 
     pub use crate::disk::restore::{REPORT_FILE, Restore, list_points};

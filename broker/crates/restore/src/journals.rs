@@ -26,7 +26,7 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
-use crate::{Gaps, NewBatch, RestoreError};
+use crate::{NewBatch, OffsetJumps, RestoreError};
 
 /// Maximum size of an appended batch. Large enough for the longest record.
 const BATCH_BYTES_MAX: usize = 32 << 10;
@@ -44,7 +44,7 @@ pub struct Mended {
 pub struct Journals<'a> {
     metadata: &'a State,
     partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-    gaps: Gaps,
+    offset_jumps: OffsetJumps,
     now: Wall,
     stored: Ledger,
     /// The replayed coordinator of each journal partition in the lane that is being copied.
@@ -60,12 +60,22 @@ impl<'a> Journals<'a> {
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-        gaps: Gaps,
+        offset_jumps: OffsetJumps,
         now: Wall,
     ) -> Self {
         let (groups, transactions, unreadable, mended) = Default::default();
         let stored = Ledger::new(u32::MAX as usize);
-        Self { metadata, partitions, gaps, now, stored, groups, transactions, unreadable, mended }
+        Self {
+            metadata,
+            partitions,
+            offset_jumps,
+            now,
+            stored,
+            groups,
+            transactions,
+            unreadable,
+            mended,
+        }
     }
 
     /// Must be given a lane's batches in log order. Accepts any batch.
@@ -115,9 +125,9 @@ impl<'a> Journals<'a> {
         let end_of = |partition| {
             self.partitions.get(&partition).map_or(Offset(0), |bounds| bounds.next_offset)
         };
-        let gap_of = |partition| {
+        let offset_jump_of = |partition| {
             let end = self.partitions.get(&partition)?.next_offset;
-            Some(end..end.advance(self.gaps.offsets_in(self.metadata.topic_of(partition)?)))
+            Some(end..end.advance(self.offset_jumps.offsets_in(self.metadata.topic_of(partition)?)))
         };
 
         let mut batches = Vec::new();
@@ -125,7 +135,7 @@ impl<'a> Journals<'a> {
             let mut journal = Journal::default();
             journal.start_at(end_of(partition));
             self.mended.offsets_cut_back +=
-                home.mend_restored(self.metadata, self.now, &mut journal, gap_of);
+                home.mend_restored(self.metadata, self.now, &mut journal, offset_jump_of);
             append(&mut batches, partition, end_of(partition), journal, self.now);
         }
 

@@ -7,16 +7,16 @@
 //! driver runs it for `corelogd restore`, and the simulator for its checks.
 //!
 //! `choice.rs` finds the restore point, and `journals.rs` explains what the restore changes in groups and transactions.
-//! `gaps.rs` keeps offsets from being used twice. `corelogd recover` uses these last two as well.
+//! `offset_jumps.rs` keeps offsets from being used twice. `corelogd recover` uses these last two as well.
 //! `log/src/tier/restore.rs` lays out the segments.
 
 #![forbid(unsafe_code)]
 
 mod choice;
 mod error;
-mod gaps;
 mod journals;
 mod memory;
+mod offset_jumps;
 
 use std::collections::BTreeMap;
 
@@ -38,9 +38,9 @@ use corelog_remote_log::inspection::{Defect, find_defects};
 use corelog_remote_log::point::PointId;
 use corelog_remote_log::{Bucket, last_writer};
 pub use error::{DEFECTS_MAX, RestoreError, describe_defects};
-pub use gaps::{Gaps, NewBatch};
 pub use journals::{Journals, Mended};
 pub use memory::HeapMemory;
+pub use offset_jumps::{NewBatch, OffsetJumps};
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -142,7 +142,7 @@ pub struct Restored {
     /// The partitions at the restore point, without their offset jumps.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,
     pub mended: Mended,
-    pub gaps: Gaps,
+    pub offset_jumps: OffsetJumps,
     /// The later restore points that were unusable, newest first.
     pub passed_over: Vec<(PointId, BucketError)>,
     /// The objects that are missing or damaged, with their lost records. Packs in the remote log are only looked up,
@@ -257,11 +257,12 @@ async fn copy_point(
 
     // Each generation since the restore point may belong to another restore, whose new offsets clients have seen too.
     let claimed = generation.filter(|_| !request.reuses_offsets);
-    let gaps = Gaps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
+    let offset_jumps =
+        OffsetJumps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
 
-    let mut journals = Journals::new(&metadata, &partitions, gaps, request.now);
-    let gaps_of = |lane| gaps.batches(&metadata, lane);
-    let losses = copy_lanes(chosen.lanes, request, &mut journals, gaps_of, output).await?;
+    let mut journals = Journals::new(&metadata, &partitions, offset_jumps, request.now);
+    let offset_jumps_of = |lane| offset_jumps.batches(&metadata, lane);
+    let losses = copy_lanes(chosen.lanes, request, &mut journals, offset_jumps_of, output).await?;
     let mended = journals.mended();
 
     // The copy phase knows exactly which of an object's records are lost.
@@ -273,7 +274,7 @@ async fn copy_point(
     }
 
     let passed_over = chosen.passed_over;
-    Ok(Restored { point, time, metadata, partitions, mended, gaps, passed_over, defects })
+    Ok(Restored { point, time, metadata, partitions, mended, offset_jumps, passed_over, defects })
 }
 
 /// Returns the claimed generation.
@@ -333,7 +334,7 @@ async fn copy_lanes(
     lanes: Vec<LaneRestore>,
     request: &Request,
     journals: &mut Journals<'_>,
-    gaps_of: impl Fn(LaneId) -> Vec<NewBatch>,
+    offset_jumps_of: impl Fn(LaneId) -> Vec<NewBatch>,
     output: &mut impl Output,
 ) -> Result<Vec<Defect>, RestoreError> {
     let lane_count = lanes.len();
@@ -357,7 +358,7 @@ async fn copy_lanes(
         lane.copy(&mut memory, on_batch, on_file).await?;
 
         losses.extend_from_slice(lane.losses());
-        for batch in gaps_of(lane.lane()).into_iter().chain(journals.mend()?) {
+        for batch in offset_jumps_of(lane.lane()).into_iter().chain(journals.mend()?) {
             lane.append(batch.partition, batch.offsets, batch.body);
         }
         output.write(directory, lane.finish(&mut memory)).map_err(RestoreError::Write)?;

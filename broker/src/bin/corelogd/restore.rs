@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use corelog_base::io::time::Wall;
 use corelog_broker::StartError;
 use corelog_broker::restore::{
-    DEFECTS_MAX, Gaps, Mended, Mode, PointChoice, Progress, REPORT_FILE, Restore, Restored,
+    DEFECTS_MAX, Mended, Mode, OffsetJumps, PointChoice, Progress, REPORT_FILE, Restore, Restored,
     describe_defects, list_points,
 };
 use corelog_controller::topic::{Topic, is_internal_name};
@@ -141,7 +141,7 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
         ));
     }
 
-    lines.push(mending_report(restored.mended, restored.gaps));
+    lines.push(mending_report(restored.mended, restored.offset_jumps));
     if let Some((newest, cause)) = restored.passed_over.first() {
         let count = restored.passed_over.len();
         lines.push(format!(
@@ -160,7 +160,7 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
 }
 
 /// Describes the changes made by a restore or a recovery that affect the old cluster's clients.
-pub fn mending_report(mended: Mended, gaps: Gaps) -> String {
+pub fn mending_report(mended: Mended, gaps: OffsetJumps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
     let offsets = match gaps.offsets() {
         0 => "New records get the next offsets, which lost records may have had.".into(),

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use corelog_controller::State;
 use corelog_protocol::ids::ClusterId;
 use corelog_remote_log::Bucket;
-use corelog_restore::{Gaps, Mended, newest_point};
+use corelog_restore::{Mended, OffsetJumps, newest_point};
 use plan::Plan;
 pub use survey::Survey;
 use survivors::Survivor;
@@ -59,7 +59,7 @@ pub const METADATA_FILE: &str = "recovery.metadata";
 pub struct Recovery {
     survivors: Survivors,
     plan: Plan,
-    gaps: Gaps,
+    gaps: OffsetJumps,
 }
 
 /// A broker of the new cluster.
@@ -86,15 +86,15 @@ impl Recovery {
             survivors.adopt(&surveys)?;
         }
         let plan = Plan::new(surveys)?;
-        Ok(Self { survivors, gaps: Gaps::new(plan.metadata(), 1), plan })
+        Ok(Self { survivors, gaps: OffsetJumps::new(plan.metadata(), 1), plan })
     }
 
     /// Lets new records reuse the offsets of lost ones.
     pub fn reuse_offsets(&mut self) {
-        self.gaps = Gaps::new(self.plan.metadata(), 0);
+        self.gaps = OffsetJumps::new(self.plan.metadata(), 0);
     }
 
-    pub fn gaps(&self) -> Gaps {
+    pub fn gaps(&self) -> OffsetJumps {
         self.gaps
     }
 

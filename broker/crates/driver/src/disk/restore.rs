@@ -248,7 +248,7 @@ fn full_report(restored: &Restored) -> String {
     for topic in restored.metadata.topics().values() {
         for (index, (id, _)) in topic.partitions().enumerate() {
             let end = restored.partitions.get(&id).map_or(0, |bounds| bounds.next_offset.0);
-            let first_new = end + restored.gaps.offsets_in(topic);
+            let first_new = end + restored.offset_jumps.offsets_in(topic);
             text += &format!("{} {index} {end} {first_new}\n", topic.name);
         }
     }

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_write_group_is_a_gap_below_the_durable_end_and_ends_the_log_above_it() {
+    fn missing_write_group_is_a_missing_range_below_the_durable_end_and_ends_the_log_above_it() {
         let hole = [write_group(0, 0..2, 0), write_group(0, 4..5, 4)];
         let decision = decide(&[PLAIN], &hole);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(5), 2));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_durable_tail_is_a_gap_and_its_lsns_are_not_reused() {
+    fn lost_durable_tail_is_a_missing_range_and_its_lsns_are_not_reused() {
         let later = HeaderBounds { supersedes: Some(Lsn(9)), durable_end: Lsn(9) };
         let decision = decide(&[PLAIN, later], &[write_group(0, 0..4, 0)]);
         assert_eq!((decision.next_lsn, decision.entries_corrupt), (Lsn(9), 5));

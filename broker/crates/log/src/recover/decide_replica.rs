@@ -45,7 +45,7 @@ struct Scan<'a> {
     /// The LSN after the last write group above the first missing range.
     end_of_unreadable: Option<Lsn>,
     /// The segment with the missing range, if the missing entries were durable.
-    gap_segment: Option<usize>,
+    missing_range_segment: Option<usize>,
     /// The previous write group's segment, and the number expected for the next write group in that segment.
     expected_segment: usize,
     expected_number: u64,
@@ -66,7 +66,7 @@ impl<'a> Scan<'a> {
                 .unwrap_or_default(),
             epoch: 0,
             end_of_unreadable: None,
-            gap_segment: None,
+            missing_range_segment: None,
             expected_segment: 0,
             expected_number: 0,
         }
@@ -107,7 +107,7 @@ impl<'a> Scan<'a> {
             // A stale write group, whose LSNs have already been seen.
             return;
         }
-        if self.truncate_if_behind_gap(segment, write_group, end_lsn) {
+        if self.truncate_if_behind_missing_range(segment, write_group, end_lsn) {
             return;
         }
 
@@ -128,7 +128,7 @@ impl<'a> Scan<'a> {
     }
 
     /// If the write group does not continue the accepted entries, truncates it and returns true.
-    fn truncate_if_behind_gap(
+    fn truncate_if_behind_missing_range(
         &mut self,
         segment: usize,
         write_group: &ScannedWriteGroup,
@@ -140,9 +140,9 @@ impl<'a> Scan<'a> {
         let lacks_checkpoint = self.decision.accepted.is_empty()
             && !has_valid_checkpoint(write_group)
             && write_group.first_lsn > Lsn(0);
-        let is_behind_gap =
+        let is_behind_missing_range =
             write_group.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
-        if !is_behind_gap {
+        if !is_behind_missing_range {
             return false;
         }
         if lacks_checkpoint {
@@ -152,7 +152,7 @@ impl<'a> Scan<'a> {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
             // The entries are missing in the middle of a segment, or at the end of the one before.
             let is_first = write_group.position == WRITE_GROUPS_START;
-            self.gap_segment = before.filter(|before| *before == segment || is_first);
+            self.missing_range_segment = before.filter(|before| *before == segment || is_first);
         }
         self.end_of_unreadable = Some(end_lsn);
         self.decision.commits_truncated += 1;
@@ -173,7 +173,7 @@ impl<'a> Scan<'a> {
         let kept_end = whole_end.min(self.limits[segment]);
         if kept_end < end_lsn {
             self.end_of_unreadable = Some(end_lsn);
-            self.gap_segment = was_durable.then_some(segment);
+            self.missing_range_segment = was_durable.then_some(segment);
             self.decision.commits_truncated += 1;
         }
         kept_end
@@ -203,8 +203,14 @@ impl<'a> Scan<'a> {
 
     /// Decides where the log ends, how far the unreadable entries reach, and which of them can be repaired.
     fn finish(self, found: &[Found], has_unreadable_tail: bool) -> RecoveryDecision {
-        let Self { limits, mut decision, mut next, mut end_of_unreadable, mut gap_segment, .. } =
-            self;
+        let Self {
+            limits,
+            mut decision,
+            mut next,
+            mut end_of_unreadable,
+            mut missing_range_segment,
+            ..
+        } = self;
         let durable_end = decision.durable_end;
         if decision.accepted.is_empty() && next > Lsn(0) {
             // The log began there, with a checkpoint that is lost. So the state of all entries below is unknown.
@@ -215,10 +221,10 @@ impl<'a> Scan<'a> {
         // No write group follows the missing range, but a header proves that more entries were durable, so the end of
         // the last segment is missing.
         if end_of_unreadable.is_none() && durable_end > next {
-            gap_segment = decision.accepted.last().map(|accepted| accepted.segment);
+            missing_range_segment = decision.accepted.last().map(|accepted| accepted.segment);
         }
-        let missing =
-            gap_segment.and_then(|segment| missing_in(segment, durable_end, limits, found));
+        let missing = missing_range_segment
+            .and_then(|segment| missing_in(segment, durable_end, limits, found));
         decision.missing = missing.filter(|missing| next < missing.end);
 
         if durable_end > next {

@@ -190,14 +190,14 @@ pub struct Recovered {
     pub accepted: Epoch,
     pub unreplaced: Option<Position>,
     /// The missing range in the durable entries, if a repair can fill it.
-    pub gap: Option<Gap>,
+    pub missing_range: Option<MissingRange>,
     pub resume: Option<Resume>,
     pub report: RecoveryReport,
 }
 
 /// A range of durable entries that recovery found to be incomplete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gap {
+pub struct MissingRange {
     /// The segment, which should hold all entries from `first` up to `end`.
     pub sequence: u64,
     pub first: Lsn,

@@ -4,7 +4,7 @@
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::{Epoch, Position};
 
-use super::{Gap, Recovered, Recovery, RecoveryContext, Step};
+use super::{MissingRange, Recovered, Recovery, RecoveryContext, Step};
 use crate::format::WRITE_GROUPS_START;
 use crate::format::footer::SegmentIndex;
 use crate::step::{LogEvent, Replayed};
@@ -176,7 +176,7 @@ impl Recovery {
             is_from_snapshot: self.snapshot.is_some(),
             accepted,
             unreplaced: unreplaced.filter(|position| position.end > next_lsn).max(unreadable),
-            gap: self.gap(),
+            missing_range: self.missing_range(),
             resume: self.resume,
             report: self.report,
         }
@@ -184,9 +184,9 @@ impl Recovery {
 
     /// The missing range in the durable entries, if a repair can fill it. A segment with a footer is not a candidate,
     /// because it was intact when the footer was written and has not been scanned.
-    fn gap(&self) -> Option<Gap> {
+    fn missing_range(&self) -> Option<MissingRange> {
         let missing = self.decision.missing?;
         let segment = self.segments.get(missing.segment).filter(|found| found.index.is_none())?;
-        Some(Gap { sequence: segment.sequence, first: missing.first, end: missing.end })
+        Some(MissingRange { sequence: segment.sequence, first: missing.first, end: missing.end })
     }
 }

@@ -12,7 +12,7 @@ use corelog_protocol::ids::Lsn;
 use super::scrub::{SCRUB_READ_BYTES, Scrub};
 use super::{Outcome, Repair, RepairContext, Target};
 use crate::read::{ReadContext, Reads, Scope};
-use crate::recover::Gap;
+use crate::recover::MissingRange;
 use crate::state::tail::Tail;
 use crate::step::{Common, LaneRead, LogEvent};
 use crate::store::segment::SealedSegment;
@@ -22,7 +22,7 @@ use crate::store::segments::Segments;
 pub struct Damage {
     /// Durable entries found to be unreadable since startup.
     corrupt: BTreeMap<Lsn, Corruption>,
-    gap: GapState,
+    missing_range: MissingRangeState,
     /// The repair in progress, which covers one segment.
     repair: Option<Box<Repair>>,
     scrub: Scrub,
@@ -42,24 +42,29 @@ enum Corruption {
 
 /// Durable entries that recovery has found to be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum GapState {
+enum MissingRangeState {
     #[default]
     None,
-    Missing(Gap),
+    Missing(MissingRange),
     /// The missing range has been repaired on disk. The log must be reopened to read those entries.
     Repaired,
 }
 
 impl Damage {
     /// `scrub_position` is how far the scrub pass had progressed, according to the manifest.
-    pub fn on_recovered(&mut self, gap: Option<Gap>, scrub_position: Option<Lsn>) {
+    pub fn on_recovered(
+        &mut self,
+        missing_range: Option<MissingRange>,
+        scrub_position: Option<Lsn>,
+    ) {
         self.scrub.resume_at(scrub_position);
-        self.gap = gap.map_or(GapState::None, GapState::Missing);
+        self.missing_range =
+            missing_range.map_or(MissingRangeState::None, MissingRangeState::Missing);
     }
 
     /// Whether the log is missing entries that a repair may restore, or has already restored for the next recovery.
-    pub fn has_gap(&self) -> bool {
-        self.gap != GapState::None
+    pub fn has_missing_range(&self) -> bool {
+        self.missing_range != MissingRangeState::None
     }
 
     /// Returns `None` if the entry is not known to be corrupt.
@@ -167,7 +172,7 @@ impl Damage {
                 end_position: active.durable_position,
                 epochs: None,
                 corrupt: Vec::new(),
-                is_gap: false,
+                is_missing_range: false,
                 is_rewritten: false,
             },
             (None, _) => return None,
@@ -202,11 +207,15 @@ impl Damage {
         }
 
         let corrupt = self.next_repairable().and_then(|lsn| self.segment_with(segments, tail, lsn));
-        let target = corrupt.or_else(|| match self.gap {
-            GapState::Missing(gap) if is_dormant => {
-                let sealed = segments.find_sealed(gap.sequence)?;
+        let target = corrupt.or_else(|| match self.missing_range {
+            MissingRangeState::Missing(missing_range) if is_dormant => {
+                let sealed = segments.find_sealed(missing_range.sequence)?;
                 let end_position = sealed.file_bytes;
-                Some(Target { end_position, is_gap: true, ..target_of(sealed, gap.first, gap.end) })
+                Some(Target {
+                    end_position,
+                    is_missing_range: true,
+                    ..target_of(sealed, missing_range.first, missing_range.end)
+                })
             }
             _ => None,
         });
@@ -263,7 +272,7 @@ impl Damage {
         };
 
         repair.release(cx.io.memory);
-        let Target { sequence, is_gap, ref corrupt, .. } = *repair.target();
+        let Target { sequence, is_missing_range, ref corrupt, .. } = *repair.target();
         match outcome {
             Outcome::Abandoned => return,
             Outcome::Partial => {}
@@ -289,7 +298,7 @@ impl Damage {
                         self.corrupt.insert(*lsn, Corruption::Permanent);
                     }
                 }
-                if !is_gap {
+                if !is_missing_range {
                     self.corrupt.insert(from, Corruption::Permanent);
                     let event = LogEvent::Unrepairable { lsn: from, sequence };
                     cx.common.events.push_back(event);
@@ -300,13 +309,13 @@ impl Damage {
 
         // Report any progress, even from an abandoned repair. If there was none, the missing range is forgotten so that
         // its repair is not retried, and the log ends before it.
-        if repair.counts().rewritten > 0 || repair.is_gap_filled() {
-            if is_gap {
-                self.gap = GapState::Repaired;
+        if repair.counts().rewritten > 0 || repair.is_missing_range_filled() {
+            if is_missing_range {
+                self.missing_range = MissingRangeState::Repaired;
             }
-            repair.counts().report(cx.common, sequence, is_gap);
-        } else if is_gap {
-            self.gap = GapState::None;
+            repair.counts().report(cx.common, sequence, is_missing_range);
+        } else if is_missing_range {
+            self.missing_range = MissingRangeState::None;
             let event = LogEvent::Unrepairable { lsn: tail.next_lsn, sequence };
             cx.common.events.push_back(event);
         }
@@ -327,7 +336,7 @@ impl Damage {
 
     /// Abandons the repair: the log continues without the missing entries, or closes.
     pub fn abandon_repair(&mut self, memory: &mut dyn Memory) {
-        self.gap = GapState::None;
+        self.missing_range = MissingRangeState::None;
         if let Some(repair) = &mut self.repair {
             repair.abandon();
         }
@@ -368,7 +377,7 @@ fn target_of(sealed: &SealedSegment, first: Lsn, end: Lsn) -> Target {
         end_position,
         epochs,
         corrupt,
-        is_gap: false,
+        is_missing_range: false,
         is_rewritten: sealed.replaces_through.is_some(),
     }
 }

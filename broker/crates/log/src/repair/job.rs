@@ -150,9 +150,11 @@ impl Repair {
         let source = &source[..self.reader.bytes() as usize];
 
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
-            // `is_gap` means that recovery found this damage and the log serves no entry after it. Another replica may
+            // `is_missing_range` means that recovery found this damage and the log serves no entry after it. Another replica may
             // need the entries repaired so far, so the repair stops here and continues after the log is reopened.
-            Next::EntryMissing { .. } if self.target.is_gap && self.counts.rewritten > 0 => {
+            Next::EntryMissing { .. }
+                if self.target.is_missing_range && self.counts.rewritten > 0 =>
+            {
                 self.stage = Stage::Over(Outcome::Partial);
             }
             Next::EntryMissing { lsn, header } => {

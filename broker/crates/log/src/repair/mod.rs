@@ -61,7 +61,7 @@ pub struct Target {
     /// Entries that are known to be corrupt.
     pub corrupt: Vec<Lsn>,
     /// Whether recovery found the damage, and has not read the entries after it.
-    pub is_gap: bool,
+    pub is_missing_range: bool,
     /// The cleaner wrote the segment, so other replicas may have different bytes under the same LSNs.
     pub is_rewritten: bool,
 }
@@ -180,8 +180,8 @@ impl Repair {
     }
 
     /// True if all entries that the segment should hold are readable.
-    pub fn is_gap_filled(&self) -> bool {
-        self.target.is_gap && self.finder.is_done()
+    pub fn is_missing_range_filled(&self) -> bool {
+        self.target.is_missing_range && self.finder.is_done()
     }
 
     pub fn is_waiting(&self) -> bool {

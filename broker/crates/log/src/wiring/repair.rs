@@ -58,7 +58,7 @@ impl Log {
         match self.lifecycle.phase() {
             // Recovery may have found a range of durable entries missing. A running log has continued without them, so
             // only a dormant log repairs a missing range.
-            Phase::Dormant => self.damage.has_gap() || has_corrupt,
+            Phase::Dormant => self.damage.has_missing_range() || has_corrupt,
             Phase::Running => has_corrupt,
             _ => false,
         }

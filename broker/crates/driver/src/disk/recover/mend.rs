@@ -9,7 +9,7 @@ use corelog_log::{LogConfig, LogSettings};
 use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
 use corelog_protocol::ids::{LaneId, PartitionId};
 use corelog_protocol::message::is_state_topic;
-use corelog_restore::{Gaps, Journals, Mended};
+use corelog_restore::{Journals, Mended, OffsetJumps};
 
 use super::offline_log::{OfflineError, OfflineLog};
 use super::plan::Plan;
@@ -28,7 +28,11 @@ struct LocalLane {
 ///
 /// Rerunning this only adds more offset jumps. The ends of lanes on other hosts are unknown, so a group's offsets in
 /// those lanes are left alone. If such an offset is beyond the end, it falls within the offset jump.
-pub(super) fn mend(survivors: &Survivors, plan: &Plan, gaps: Gaps) -> Result<Mended, StartError> {
+pub(super) fn mend(
+    survivors: &Survivors,
+    plan: &Plan,
+    gaps: OffsetJumps,
+) -> Result<Mended, StartError> {
     let metadata = plan.metadata();
 
     // A group's offsets may refer to any lane, so all ends must be known before the first journal is patched.

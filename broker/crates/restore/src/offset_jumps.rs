@@ -32,12 +32,12 @@ pub struct NewBatch {
 
 /// The size of the offset jumps in a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gaps {
+pub struct OffsetJumps {
     batch_offsets: u32,
     batch_count: u64,
 }
 
-impl Gaps {
+impl OffsetJumps {
     /// `clusters_before` is the number of clusters that may have continued from the same state. 0 means no offset jump.
     pub fn new(metadata: &State, clusters_before: u64) -> Self {
         let is_upgraded = metadata.settings().version >= CLUSTER_VERSION_0_5;
@@ -68,8 +68,8 @@ impl Gaps {
         let mut batches = Vec::new();
         for topic in metadata.topics().values().filter(|topic| self.offsets_in(topic) > 0) {
             for (partition, _) in topic.partitions().filter(|(_, place)| place.lane == lane) {
-                let gap = |_| NewBatch { partition, offsets, body: empty_batch(offsets) };
-                batches.extend((0..self.batch_count).map(gap));
+                let offset_jump = |_| NewBatch { partition, offsets, body: empty_batch(offsets) };
+                batches.extend((0..self.batch_count).map(offset_jump));
             }
         }
         batches
