@@ -40,6 +40,6 @@ pub use relay::{LeaderRequest, Relay};
 pub use reply::{DirectoryReport, LiveView, Payload, ReplicaSize, Reply, Volume};
 pub use reply_bytes::{group_reply_bytes, queue_reply_bytes};
 pub use request::{
-    AdminRequest, Batch, Dialect, FetchDialect, FetchRound, GroupAlter, ProduceRequest, Request,
-    RequestClass, SpacePage, TopicEdit, TopicInLanes,
+    AdminRequest, Batch, Dialect, FetchDialect, GroupAlter, ProduceRequest, Request, RequestClass,
+    SpacePage, SubFetchKind, TopicEdit, TopicInLanes,
 };

@@ -66,12 +66,12 @@ pub enum FetchDialect {
     /// The reply must fit into one frame.
     Native,
     /// If a follower in the client's `rack` has caught up, the leader responds with `Moved` instead of records.
-    Kafka { rack: Option<Box<str>>, round: FetchRound },
+    Kafka { rack: Option<Box<str>>, sub_fetch: SubFetchKind },
 }
 
 /// The kind of sub-fetch. The broker fills the response to a Kafka client with several sub-fetches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FetchRound {
+pub enum SubFetchKind {
     /// May wait for new records, for the disk, and for the bucket.
     First,
     /// Returns only batches that are in memory.
@@ -83,10 +83,10 @@ pub enum FetchRound {
 
 impl FetchDialect {
     /// A native fetch has only the first sub-fetch.
-    pub fn round(&self) -> FetchRound {
+    pub fn sub_fetch(&self) -> SubFetchKind {
         match self {
-            Self::Native => FetchRound::First,
-            Self::Kafka { round, .. } => *round,
+            Self::Native => SubFetchKind::First,
+            Self::Kafka { sub_fetch, .. } => *sub_fetch,
         }
     }
 

@@ -8,8 +8,8 @@ use corelog_controller::state::NamingRefusal;
 use corelog_protocol::access::{Operations, Pattern, Permission, Principal, Rule, WILDCARD};
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::report::Membership;
-use super::round::Round;
 
 /// The problems found in one version of the metadata. They are cached, because finding them means reading all ACL
 /// rules.
@@ -27,14 +27,14 @@ struct Found {
 }
 
 impl AccessFindings {
-    pub fn apply(&mut self, round: &mut Round<'_>) {
-        let state = round.facts.view.state();
-        if round.facts.membership != Membership::Member || !state.access().is_initialized() {
+    pub fn apply(&mut self, evaluation: &mut Evaluation<'_>) {
+        let state = evaluation.facts.view.state();
+        if evaluation.facts.membership != Membership::Member || !state.access().is_initialized() {
             return;
         }
 
         if self.version != state.version() {
-            let own = round.facts.own_record.options.naming.as_ref();
+            let own = evaluation.facts.own_record.options.naming.as_ref();
             self.version = state.version();
             self.found = [
                 waiting_naming(state, own),
@@ -45,7 +45,7 @@ impl AccessFindings {
             .collect();
         }
         for found in &self.found {
-            round.add(found.condition, "", found.summary.clone(), found.advice);
+            evaluation.add(found.condition, "", found.summary.clone(), found.advice);
         }
     }
 }

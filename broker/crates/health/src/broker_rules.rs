@@ -6,9 +6,9 @@ use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::CleanupPolicy;
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::holds::Symptom;
 use super::report::{BrokerReport, CrowdingCause, Disk, Fault};
-use super::round::Round;
 use super::wording::duration;
 
 /// A disk that will fill up within this time counts as nearly full, once it has been growing for `GROWTH`.
@@ -17,24 +17,24 @@ const GROWTH: Nanos = Nanos::from_secs(120);
 /// A certificate that expires within this time is a critical problem.
 const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
-pub fn apply(round: &mut Round<'_>) {
+pub fn apply(evaluation: &mut Evaluation<'_>) {
     // Disk problems do not go away when their broker becomes unreachable, so old reports count here.
     for (id, report) in
-        round.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
+        evaluation.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
     {
         for (directory, disk) in (0..=u16::MAX).zip(&report.disks) {
-            check_disk(round, id, report, directory, disk);
+            check_disk(evaluation, id, report, directory, disk);
         }
-        check_data(round, id, report);
+        check_data(evaluation, id, report);
     }
-    for (id, report) in round.reports() {
-        report.faults.iter().for_each(|fault| check_activity(round, id, fault));
-        report.faults.iter().for_each(|fault| check_keys(round, id, fault));
+    for (id, report) in evaluation.reports() {
+        report.faults.iter().for_each(|fault| check_activity(evaluation, id, fault));
+        report.faults.iter().for_each(|fault| check_keys(evaluation, id, fault));
     }
 }
 
 fn check_disk(
-    round: &mut Round<'_>,
+    evaluation: &mut Evaluation<'_>,
     id: BrokerId,
     report: &BrokerReport,
     directory: u16,
@@ -57,11 +57,16 @@ fn check_disk(
         if !failed.is_empty() {
             let summary = format!(
                 "disk {directory} of {} is missing, with {}",
-                round.broker(id),
-                round.lanes(&failed)
+                evaluation.broker(id),
+                evaluation.lanes(&failed)
             );
             let advice = format!("put it back into `data` and restart the broker, or {rebuild}");
-            round.add(Condition::DirectoryFailed, format!("{id}/{directory}"), summary, &advice);
+            evaluation.add(
+                Condition::DirectoryFailed,
+                format!("{id}/{directory}"),
+                summary,
+                &advice,
+            );
         }
         return;
     }
@@ -74,7 +79,7 @@ fn check_disk(
     // Free space is low below a tenth of used plus free space, or below the size of the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
-    let holds = &mut *round.holds;
+    let holds = &mut *evaluation.holds;
     let is_low = holds.has_been_below(
         Symptom::LowSpace(id, directory),
         disk.free_bytes,
@@ -90,17 +95,17 @@ fn check_disk(
 
     // Report only the most severe problem for each disk.
     let (condition, state, advice) = if !failed.is_empty() {
-        let state = format!("has failed, and takes no writes for {}", round.lanes(&failed));
+        let state = format!("has failed, and takes no writes for {}", evaluation.lanes(&failed));
         (Condition::DirectoryFailed, state, repair.as_str())
     } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
-        let lanes = round.facts.view.state().lanes().iter();
+        let lanes = evaluation.facts.view.state().lanes().iter();
         let lanes = lanes.filter(|lane| {
             lane.replica(id).is_some_and(|replica| replica.directory.0 == directory)
         });
         let lanes: Vec<_> = lanes.map(|lane| lane.id).collect();
         (
             Condition::DiskFull,
-            format!("is full, which affects {}", round.lanes(&lanes)),
+            format!("is full, which affects {}", evaluation.lanes(&lanes)),
             space_advice(disk),
         )
     } else if is_low || is_filling {
@@ -113,8 +118,9 @@ fn check_disk(
         return;
     };
 
-    let summary = format!("directory {} of {} {state}", disk.path.escape_debug(), round.broker(id));
-    round.add(condition, format!("{id}/{directory}"), summary, advice);
+    let summary =
+        format!("directory {} of {} {state}", disk.path.escape_debug(), evaluation.broker(id));
+    evaluation.add(condition, format!("{id}/{directory}"), summary, advice);
 }
 
 /// Trimming topics helps only if their records take up a significant part of the space.
@@ -128,33 +134,34 @@ fn space_advice(disk: &Disk) -> &'static str {
     }
 }
 
-fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
+fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerReport) {
     let mut corrupt = Vec::new();
     for fault in &report.faults {
         match *fault {
             Fault::RecordsLost { partition, first, last } => {
-                add_lost_records(round, partition, first, last)
+                add_lost_records(evaluation, partition, first, last)
             }
             Fault::LogCorrupt { lane } => corrupt.push(lane),
             Fault::FileLost { lane, directory, ref problem } => {
                 let path = report.disks.get(usize::from(directory)).map_or(".", |disk| &disk.path);
-                add_lost_file(round, id, lane, &format!("{path}/{problem}"));
+                add_lost_file(evaluation, id, lane, &format!("{path}/{problem}"));
             }
             _ => {}
         }
     }
 
     // Only a lane with other replicas has a source for the repair.
-    let is_replicated =
-        |lane: &LaneId| round.facts.view.lane(*lane).is_some_and(|record| record.is_replicated());
+    let is_replicated = |lane: &LaneId| {
+        evaluation.facts.view.lane(*lane).is_some_and(|record| record.is_replicated())
+    };
     let (repairable, lost): (Vec<_>, Vec<_>) = corrupt.into_iter().partition(is_replicated);
     if !repairable.is_empty() {
         let summary = format!(
             "{} is repairing corrupt entries of {}",
-            round.broker(id),
-            round.lanes(&repairable)
+            evaluation.broker(id),
+            evaluation.lanes(&repairable)
         );
-        round.add(
+        evaluation.add(
             Condition::DataRepairing,
             id,
             summary,
@@ -162,17 +169,20 @@ fn check_data(round: &mut Round<'_>, id: BrokerId, report: &BrokerReport) {
         );
     }
     if !lost.is_empty() {
-        let summary =
-            format!("{} cannot repair corrupt entries of {}", round.broker(id), round.lanes(&lost));
+        let summary = format!(
+            "{} cannot repair corrupt entries of {}",
+            evaluation.broker(id),
+            evaluation.lanes(&lost)
+        );
         let advice = "check the disk; the broker's log names the segment, which goes when all its \
             records have expired or are trimmed";
-        round.add(Condition::DataLost, id, summary, advice);
+        evaluation.add(Condition::DataLost, id, summary, advice);
     }
 }
 
 /// `problem` is a sentence that begins with the file's path.
-fn add_lost_file(round: &mut Round<'_>, id: BrokerId, lane: LaneId, problem: &str) {
-    let (condition, state, advice) = match round.facts.view.lane(lane) {
+fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, problem: &str) {
+    let (condition, state, advice) = match evaluation.facts.view.lane(lane) {
         Some(record) if record.is_replicated() => (
             Condition::DataRepairing,
             "waits for the other replicas' copy of",
@@ -192,27 +202,37 @@ fn add_lost_file(round: &mut Round<'_>, id: BrokerId, lane: LaneId, problem: &st
              and start with an empty data directory",
         ),
     };
-    let broker = round.broker(id);
-    let lanes = round.lanes(&[lane]);
+    let broker = evaluation.broker(id);
+    let lanes = evaluation.lanes(&[lane]);
     let summary = format!("{broker} {state} {lanes}: {}", problem.escape_debug());
-    round.add(condition, format!("{id}/{lane}"), summary, advice);
+    evaluation.add(condition, format!("{id}/{lane}"), summary, advice);
 }
 
-fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset, last: Offset) {
+fn add_lost_records(
+    evaluation: &mut Evaluation<'_>,
+    partition: PartitionId,
+    first: Offset,
+    last: Offset,
+) {
     let owner = partition.without_queue_state();
-    let Some(topic) = round.facts.view.state().topic_of(owner) else { return };
+    let Some(topic) = evaluation.facts.view.state().topic_of(owner) else { return };
     let (name, index) = (&topic.name, topic.index_of(owner).unwrap_or(0));
     if partition != owner {
         let summary = format!(
             "topic {name}, partition {index}, has lost queue state: finished records may be delivered again"
         );
         let advice = "check the disks, and create the topic's queues again if they are missing";
-        return round.add(Condition::DataLost, format!("{name}/{index}/queues"), summary, advice);
+        return evaluation.add(
+            Condition::DataLost,
+            format!("{name}/{index}/queues"),
+            summary,
+            advice,
+        );
     }
     let summary = format!(
         "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
     );
-    let has_bucket = round.facts.view.state().bucket().is_some();
+    let has_bucket = evaluation.facts.view.state().bucket().is_some();
     let places = if has_bucket { "disks and the bucket" } else { "disks" };
     let ending = if topic.settings.cleanup.policy == CleanupPolicy::Compact {
         "compaction never removes these offsets: produce the current value of every key again, and \
@@ -225,10 +245,10 @@ fn add_lost_records(round: &mut Round<'_>, partition: PartitionId, first: Offset
          the intact records before them",
         last.0.saturating_add(1)
     );
-    round.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
+    evaluation.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
 }
 
-fn check_keys(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+fn check_keys(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::CertificateEnds { setting, seconds_left } => {
             let condition = match *seconds_left {
@@ -239,99 +259,102 @@ fn check_keys(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 0 => "has expired".to_owned(),
                 seconds => format!("expires in {}", duration(seconds)),
             };
-            let summary = format!("a certificate in `{setting}` of {} {state}", round.broker(id));
+            let summary =
+                format!("a certificate in `{setting}` of {} {state}", evaluation.broker(id));
             let advice = match &**setting {
                 "security.key" => "replace the authority with `corelogd rotate-key`",
                 _ => "replace it in the file; the broker needs no restart",
             };
-            round.add(condition, format!("{id}/{setting}"), summary, advice);
+            evaluation.add(condition, format!("{id}/{setting}"), summary, advice);
         }
         Fault::KeysNotReloaded { problem } => {
             let problem = problem.trim_end_matches('.');
-            let summary =
-                format!("{} has a problem with keys or certificates: {problem}", round.broker(id));
+            let summary = format!(
+                "{} has a problem with keys or certificates: {problem}",
+                evaluation.broker(id)
+            );
             let advice =
                 "mend it before the broker restarts, since a restart drops any former keys";
-            round.add(Condition::KeysNotReloaded, id, summary, advice);
+            evaluation.add(Condition::KeysNotReloaded, id, summary, advice);
         }
         _ => {}
     }
 }
 
-fn check_activity(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+fn check_activity(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::RecentlyRepaired => {
-            let summary = format!("{} has just repaired corrupt entries", round.broker(id));
-            round.add(
+            let summary = format!("{} has just repaired corrupt entries", evaluation.broker(id));
+            evaluation.add(
                 Condition::DataRepairing,
                 id,
                 summary,
                 "check the disk; the broker's log names the files",
             );
         }
-        Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(round, id, *pool),
+        Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(evaluation, id, *pool),
         Fault::RecentlyRefusedConnections => {
-            let summary = format!("{} refuses connections above its limit", round.broker(id));
+            let summary = format!("{} refuses connections above its limit", evaluation.broker(id));
             let advice = "close idle clients, or raise `network.connections_max` or \
                 `network.connections_per_address_max`";
-            round.add(Condition::ConnectionsRefused, id, summary, advice);
+            evaluation.add(Condition::ConnectionsRefused, id, summary, advice);
         }
         Fault::AuditDropped { dropped, unstored } => {
             let summary = format!(
                 "{} drops events of the audit log: {dropped} are lost since its start, and \
                  {unstored} are only in its own log",
-                round.broker(id)
+                evaluation.broker(id)
             );
             let advice = "find the flood with `corelog audit --since -10m` and block its \
                 addresses, or make the topic __audit writable again";
-            round.add(Condition::AuditDropped, id, summary, advice);
+            evaluation.add(Condition::AuditDropped, id, summary, advice);
         }
         Fault::LogLinesDropped { lines } => {
             let summary = format!(
                 "{} is dropping log lines: {lines} lost since it started",
-                round.broker(id)
+                evaluation.broker(id)
             );
             let advice = "check the program that reads its stderr, such as journald or the \
                 container's logging driver, and the disk behind it";
-            round.add(Condition::LogLinesDropped, id, summary, advice);
+            evaluation.add(Condition::LogLinesDropped, id, summary, advice);
         }
         Fault::OpenFilesScarce { files, files_max } => {
             let summary = format!(
                 "{} keeps {files} files open, and its limit leaves {files_max} for them",
-                round.broker(id)
+                evaluation.broker(id)
             );
             let advice = "raise the limit of open files (`LimitNOFILE`, `ulimit -n`) and restart \
                 the broker, before it can create no segment";
-            round.add(Condition::OpenFilesScarce, id, summary, advice);
+            evaluation.add(Condition::OpenFilesScarce, id, summary, advice);
         }
-        _ => check_producers(round, id, fault),
+        _ => check_producers(evaluation, id, fault),
     }
 }
 
-fn check_producers(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::ProducersOfAccountEvicted { lane, account } => {
             let summary = format!(
                 "{account:?} has filled the table of producers in {}: a retry of its forgotten \
                  producers may fail, or be stored twice if it is a Kafka client",
-                round.lanes(&[*lane])
+                evaluation.lanes(&[*lane])
             );
             let advice = "let that application reuse its producers, or slow it down with `corelog \
                 quota set --producer-ids`";
-            round.add(Condition::ProducersEvicted, lane, summary, advice);
+            evaluation.add(Condition::ProducersEvicted, lane, summary, advice);
         }
         Fault::TransactionsCrowd { lane, account, topic, cause } => {
-            add_crowding(round, *lane, account, topic, *cause)
+            add_crowding(evaluation, *lane, account, topic, *cause)
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
                 "the table of producers is full in {}: a retry of a forgotten producer may fail, \
                  or be stored twice if it is a Kafka client",
-                round.lanes(&[*lane])
+                evaluation.lanes(&[*lane])
             );
             let advice = "reuse producers instead of creating new ones, add lanes, or raise \
                 `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
-            round.add(Condition::ProducersEvicted, lane, summary, advice);
+            evaluation.add(Condition::ProducersEvicted, lane, summary, advice);
         }
         Fault::TransactionOverdue { producer, topic, index } => {
             let producer = producer.0;
@@ -343,14 +366,14 @@ fn check_producers(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
                 "bring back the lanes of `__transactions`; if they serve, run `corelog \
                  transaction abort --topic {topic} --partition {index} --producer {producer}`"
             );
-            round.add(Condition::TransactionStuck, topic, summary, &advice);
+            evaluation.add(Condition::TransactionStuck, topic, summary, &advice);
         }
-        _ => check_group(round, id, fault),
+        _ => check_group(evaluation, id, fault),
     }
 }
 
 fn add_crowding(
-    round: &mut Round<'_>,
+    evaluation: &mut Evaluation<'_>,
     lane: LaneId,
     account: &str,
     topic: &str,
@@ -376,26 +399,26 @@ fn add_crowding(
             brokers, resume the cleaner if it is paused, and stop the program that aborts"
             .to_string(),
     };
-    round.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, &advice);
+    evaluation.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, &advice);
 }
 
-fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
+fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::GroupStuck { name } => {
             let summary = format!(
                 "group {name:?} is stuck in a rebalance, coordinated by {}",
-                round.broker(id)
+                evaluation.broker(id)
             );
             let advice = "find the member that is still revoking with `corelog group describe`, \
                 and restart its program";
-            round.add(Condition::GroupStuck, name, summary, advice);
+            evaluation.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupUnowned { name, partitions } => {
             let summary =
                 format!("group {name:?} is stuck: no member reads {partitions} of its partitions");
             let advice = "find the partitions without an owner with `corelog group lag`; add or \
                 restart members, upgrade their client, or raise `memory.shard_bytes`";
-            round.add(Condition::GroupStuck, name, summary, advice);
+            evaluation.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {
             let summary = format!(
@@ -404,7 +427,7 @@ fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "look at the log of its program; raise `processing_max` for slow \
                 records, or stop the members and skip the record with `corelog group reset`";
-            round.add(Condition::GroupStuck, name, summary, advice);
+            evaluation.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupLostRecords { name, topic, index, records } => {
             let summary = format!(
@@ -413,13 +436,13 @@ fn check_group(round: &mut Round<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "see `corelog group lag`; raise the topic's retention, or add members; \
                 this ends after 10 minutes without a loss";
-            round.add(Condition::GroupLostRecords, name, summary, advice);
+            evaluation.add(Condition::GroupLostRecords, name, summary, advice);
         }
-        _ => check_queue(round, fault),
+        _ => check_queue(evaluation, fault),
     }
 }
 
-fn check_queue(round: &mut Round<'_>, fault: &Fault) {
+fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
     match fault {
         Fault::QueueOutOfMemory { name, topic, index }
         | Fault::QueueHoldsBack { name, topic, index, .. } => {
@@ -436,7 +459,7 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
             // No setting raises the 32 MiB, and adding partitions would not move any of the waiting jobs.
             let advice = "see `corelog queue describe`; retry failed jobs now with `corelog queue release`, \
                 or remove waiting ones with `corelog queue cancel`";
-            round.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
+            evaluation.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {
             let summary = format!(
@@ -444,7 +467,7 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
             );
             let advice = "the log of the partition's leader names the cause; mend the dead-letter \
                 topic, or choose another with `corelog queue alter`";
-            round.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
+            evaluation.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
         }
         Fault::WorkerFailing { name, topic, worker, account, records } => {
             let summary = format!(
@@ -454,7 +477,7 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
             let advice = "look at the log of that worker, and mend or stop it; if all workers fail, \
                 look at the jobs with `corelog queue peek`; this ends when it accepts a job";
             let subject = format!("{topic}/{name}/{worker:016x}");
-            round.add(Condition::WorkerFailing, subject, summary, advice);
+            evaluation.add(Condition::WorkerFailing, subject, summary, advice);
         }
         Fault::QueueLostJobs { name, topic, index, records } => {
             let summary = format!(
@@ -464,7 +487,7 @@ fn check_queue(round: &mut Round<'_>, fault: &Fault) {
             let advice = "raise the topic's retention, add workers, or delete the queue if it is \
                 unused; the status of the queue counts unreadable jobs; this ends after 10 minutes \
                 without a loss";
-            round.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
+            evaluation.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
         }
         _ => {}
     }

@@ -8,8 +8,8 @@ use corelog_protocol::message::BucketActivity;
 
 use super::Condition;
 use super::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse};
+use super::evaluation::Evaluation;
 use super::holds::Symptom;
-use super::round::Round;
 use super::wording::duration;
 
 /// Uploads are retried, so a brief failure needs no operator.
@@ -32,27 +32,27 @@ const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions,
     cluster upgrade`, after which the cluster repairs the bucket";
 
 /// Returns the cluster's tiered storage activity, if it has a bucket. Runs after the disk checks.
-pub fn apply(round: &mut Round<'_>) -> Option<BucketActivity> {
-    let facts = round.facts;
+pub fn apply(evaluation: &mut Evaluation<'_>) -> Option<BucketActivity> {
+    let facts = evaluation.facts;
     let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;
-    let mut activity = sum(round);
+    let mut activity = sum(evaluation);
 
-    check_reads(round, &mut activity);
-    check_condition(round, record);
-    check_record(round, record);
+    check_reads(evaluation, &mut activity);
+    check_condition(evaluation, record);
+    check_record(evaluation, record);
     if record.is_owner() {
-        check_uploads(round, &mut activity);
-        check_keeper(round, &mut activity);
-        check_point_age(round, record, &activity);
-        explain_full_disks(round, record, &activity);
+        check_uploads(evaluation, &mut activity);
+        check_keeper(evaluation, &mut activity);
+        check_point_age(evaluation, record, &activity);
+        explain_full_disks(evaluation, record, &activity);
     }
     Some(activity)
 }
 
-fn sum(round: &Round<'_>) -> BucketActivity {
-    let state = round.facts.view.state();
+fn sum(evaluation: &Evaluation<'_>) -> BucketActivity {
+    let state = evaluation.facts.view.state();
     let mut all = BucketReport::default();
-    for (broker, report) in round.reports() {
+    for (broker, report) in evaluation.reports() {
         let mut part = report.bucket.clone().unwrap_or_default();
         // A deposed leader may still report its lane.
         part.lanes.retain(|used| {
@@ -63,7 +63,7 @@ fn sum(round: &Round<'_>) -> BucketActivity {
 
     let total = |of: fn(&LaneUse) -> u64| all.lanes.iter().map(of).fold(0, u64::saturating_add);
     let evicted = total(|lane| lane.evicted_partitions.into());
-    let disks = round.reports().flat_map(|(_, report)| &report.disks);
+    let disks = evaluation.reports().flat_map(|(_, report)| &report.disks);
     BucketActivity {
         backlog_bytes: total(|lane| lane.backlog_bytes),
         history_bytes: total(|lane| lane.history_bytes),
@@ -82,7 +82,7 @@ fn sum(round: &Round<'_>) -> BucketActivity {
     }
 }
 
-fn check_condition(round: &mut Round<'_>, record: &BucketRecord) {
+fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
     let condition = &record.inspections.condition;
     let (finding, advice) = match (condition, condition.defects()) {
@@ -98,7 +98,7 @@ fn check_condition(round: &mut Round<'_>, record: &BucketRecord) {
         (_, Some(defects)) if record.is_owner() => {
             let summary =
                 format!("the bucket {url} is being repaired: {}", shortened(&defects.finding));
-            return round.add(Condition::BucketFailing, "repair", summary, AWAIT_REPAIR);
+            return evaluation.add(Condition::BucketFailing, "repair", summary, AWAIT_REPAIR);
         }
         _ => return,
     };
@@ -107,10 +107,10 @@ fn check_condition(round: &mut Round<'_>, record: &BucketRecord) {
         "the bucket {url} is damaged, so no record leaves the disks: {}",
         shortened(finding)
     );
-    round.add(Condition::BucketDamaged, "", summary, &advice);
+    evaluation.add(Condition::BucketDamaged, "", summary, &advice);
 }
 
-fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
+fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
     // An operator who has detached the bucket wants this state.
     if let BucketRole::ReadOnly { reason } = &record.role
@@ -123,7 +123,7 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
             let advice = "move all clients to the other cluster, copy the records that only this one has (see \
                 operating/disasters.md), and stop it; if this one shall go on instead, stop the other one at \
                 once, and run `corelog bucket attach --take-over` with that URL";
-            return round.add(Condition::ClusterSuperseded, "", summary, advice);
+            return evaluation.add(Condition::ClusterSuperseded, "", summary, advice);
         }
 
         let summary =
@@ -133,7 +133,7 @@ fn check_record(round: &mut Round<'_>, record: &BucketRecord) {
              the bucket, or says why it cannot; otherwise stop this cluster, or accept its state \
              with `corelog bucket detach`"
         );
-        round.add(Condition::BucketReadOnly, "", summary, &advice);
+        evaluation.add(Condition::BucketReadOnly, "", summary, &advice);
     }
 }
 
@@ -147,15 +147,15 @@ fn shortened(finding: &str) -> String {
     format!("{clauses}, and more in `corelog bucket status`")
 }
 
-fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
-    for (broker, report) in round.reports() {
+fn check_reads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in evaluation.reports() {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.read_failure.as_ref());
         let Some(FailedRead { partition, offset, cause, is_defect }) = failure else { continue };
-        let Some(topic) = round.facts.view.state().topic_of(*partition) else { continue };
+        let Some(topic) = evaluation.facts.view.state().topic_of(*partition) else { continue };
 
         let summary = format!(
             "{} cannot read topic {}, partition {}, at offset {offset} from the bucket: {cause}",
-            round.broker(broker),
+            evaluation.broker(broker),
             topic.name,
             topic.index_of(*partition).unwrap_or(0),
         );
@@ -167,16 +167,16 @@ fn check_reads(round: &mut Round<'_>, activity: &mut BucketActivity) {
             false => CHECK_BUCKET,
         };
         activity.read_failure.clone_from(&summary);
-        round.add(Condition::BucketFailing, format!("{broker}/reads"), summary, advice);
+        evaluation.add(Condition::BucketFailing, format!("{broker}/reads"), summary, advice);
     }
 }
 
-fn check_uploads(round: &mut Round<'_>, activity: &mut BucketActivity) {
-    for (broker, report) in round.reports() {
+fn check_uploads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in evaluation.reports() {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.upload_failure.as_ref());
         let Some((lane, cause)) = failure else { continue };
 
-        let name = round.broker(broker);
+        let name = evaluation.broker(broker);
         activity.upload_failure = if *lane == LaneId::METADATA {
             format!(
                 "{name} cannot use the bucket, and leaves its leaderships to brokers that can: {cause}"
@@ -184,20 +184,25 @@ fn check_uploads(round: &mut Round<'_>, activity: &mut BucketActivity) {
         } else {
             format!("{name} cannot upload lane {lane}: {cause}")
         };
-        if round.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
+        if evaluation.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
             let outlook = activity.seconds_until_full.map_or(String::new(), |seconds| {
                 format!(", and a disk is full in about {}", duration(seconds))
             });
             let backlog = ByteSize(activity.backlog_bytes);
             let summary =
                 format!("{}; the cluster's backlog is {backlog}{outlook}", activity.upload_failure);
-            round.add(Condition::BucketFailing, format!("{broker}/uploads"), summary, CHECK_BUCKET);
+            evaluation.add(
+                Condition::BucketFailing,
+                format!("{broker}/uploads"),
+                summary,
+                CHECK_BUCKET,
+            );
         }
     }
 }
 
-fn check_keeper(round: &mut Round<'_>, activity: &mut BucketActivity) {
-    let keeper = round
+fn check_keeper(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    let keeper = evaluation
         .reports()
         .find_map(|(broker, report)| Some((broker, report.bucket.as_ref()?.keeper.as_ref()?)));
     let Some((broker, KeeperReport { point_failure, inspection_failure, inspection })) = keeper
@@ -212,25 +217,38 @@ fn check_keeper(round: &mut Round<'_>, activity: &mut BucketActivity) {
     if let Some(cause) = inspection_failure {
         let summary = format!(
             "{} cannot inspect the bucket, so it deletes no unused objects: {cause}",
-            round.broker(broker)
+            evaluation.broker(broker)
         );
         activity.inspection_failure.clone_from(&summary);
-        round.add(Condition::BucketFailing, format!("{broker}/inspection"), summary, CHECK_BUCKET);
+        evaluation.add(
+            Condition::BucketFailing,
+            format!("{broker}/inspection"),
+            summary,
+            CHECK_BUCKET,
+        );
     }
 }
 
-fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
+fn check_point_age(
+    evaluation: &mut Evaluation<'_>,
+    record: &BucketRecord,
+    activity: &BucketActivity,
+) {
     let age_ms_max =
         (POINT_INTERVALS_MAX * record.settings.point_interval_ms).max(POINT_AGE_MS_MIN);
     let state = match record.points.newest {
-        None if round.holds.has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) => {
+        None if evaluation
+            .holds
+            .has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) =>
+        {
             "the cluster has no restore point yet".to_owned()
         }
         None => return,
         Some(point) => {
-            let age_ms = round.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
+            let age_ms =
+                evaluation.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
             if age_ms <= age_ms_max
-                || !round.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME)
+                || !evaluation.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME)
             {
                 return;
             }
@@ -250,15 +268,19 @@ fn check_point_age(round: &mut Round<'_>, record: &BucketRecord, activity: &Buck
              speed at which old records are uploaded",
         ),
     };
-    round.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
+    evaluation.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
 }
 
 /// A disk that is low on space normally evicts records by itself, so an operator should first look at why it cannot.
-fn explain_full_disks(round: &mut Round<'_>, record: &BucketRecord, activity: &BucketActivity) {
+fn explain_full_disks(
+    evaluation: &mut Evaluation<'_>,
+    record: &BucketRecord,
+    activity: &BucketActivity,
+) {
     if record.may_evict() && activity.upload_failure.is_empty() {
         return;
     }
-    for ((condition, _), finding) in &mut round.findings {
+    for ((condition, _), finding) in &mut evaluation.findings {
         if matches!(condition, Condition::DiskFull | Condition::DiskNearlyFull) {
             finding.advice.insert_str(
                 0,

@@ -10,9 +10,9 @@ use corelog_controller::{LaneRecord, replicas_possible};
 use corelog_protocol::ids::{BrokerId, LaneId};
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::holds::Symptom;
 use super::report::{Fault, Membership};
-use super::round::Round;
 use super::wording::duration;
 
 /// Time allowed for a first report, an election, or a report delayed in transit.
@@ -24,31 +24,32 @@ const CLOCK_OFF_MS: u64 = 2_000;
 /// An account with 10,000 topics stays below this.
 const METADATA_SHARE_PERCENT: usize = 90;
 
-pub fn apply(round: &mut Round<'_>) {
-    check_membership(round);
-    if round.facts.view.state().lanes().is_empty() || round.facts.membership == Membership::Removed
+pub fn apply(evaluation: &mut Evaluation<'_>) {
+    check_membership(evaluation);
+    if evaluation.facts.view.state().lanes().is_empty()
+        || evaluation.facts.membership == Membership::Removed
     {
         return;
     }
-    let unreachable = find_unreachable(round);
-    round.unreachable.clone_from(&unreachable);
-    if is_cut_off(round) {
+    let unreachable = find_unreachable(evaluation);
+    evaluation.unreachable.clone_from(&unreachable);
+    if is_cut_off(evaluation) {
         // The other brokers may be healthy, so any problem reported about them or about quorums would be a guess.
-        report_cut_off(round);
+        report_cut_off(evaluation);
     } else {
-        report_unreachable(round);
-        report_twins(round);
-        let absent = check_replicas(round, &unreachable);
-        check_quorums(round, &absent);
-        check_replica_count(round);
+        report_unreachable(evaluation);
+        report_twins(evaluation);
+        let absent = check_replicas(evaluation, &unreachable);
+        check_quorums(evaluation, &absent);
+        check_replica_count(evaluation);
     }
-    check_clocks(round);
-    check_metadata_shares(round);
+    check_clocks(evaluation);
+    check_metadata_shares(evaluation);
 }
 
 /// Reports the largest account that has nearly used up its share of topics, partitions or configs.
-fn check_metadata_shares(round: &mut Round<'_>) {
-    let shares = round.facts.view.state().shares();
+fn check_metadata_shares(evaluation: &mut Evaluation<'_>) {
+    let shares = evaluation.facts.view.state().shares();
     let mut nearly_full: Vec<_> =
         shares.filter(|share| share.held * 100 > share.ceiling * METADATA_SHARE_PERCENT).collect();
     nearly_full.sort_by_key(|share| Reverse(share.held));
@@ -59,15 +60,15 @@ fn check_metadata_shares(round: &mut Round<'_>) {
         let summary =
             format!("account {:?} has {held} {name}, and may have {ceiling}", account.to_string());
         let advice = "remove its unused topics with `corelog topic delete`, or create further ones from another account";
-        round.add(Condition::ShareNearlyFull, name, summary, advice);
+        evaluation.add(Condition::ShareNearlyFull, name, summary, advice);
     }
 }
 
-fn check_membership(round: &mut Round<'_>) {
-    let facts = round.facts;
-    let ids = round.brokers.keys().copied();
+fn check_membership(evaluation: &mut Evaluation<'_>) {
+    let facts = evaluation.facts;
+    let ids = evaluation.brokers.keys().copied();
     let awaited: Vec<_> = ids.filter(|id| *id != facts.me && !facts.linked.contains(id)).collect();
-    for (id, report) in round.reports() {
+    for (id, report) in evaluation.reports() {
         let (state, advice) = match report.membership {
             Membership::Member => continue,
             Membership::Removed
@@ -75,7 +76,7 @@ fn check_membership(round: &mut Round<'_>) {
                     && let Some((by, reason)) = &facts.rejection =>
             {
                 (
-                    format!("has given up, as it is not accepted by {}", round.broker(*by)),
+                    format!("has given up, as it is not accepted by {}", evaluation.broker(*by)),
                     reason.as_str(),
                 )
             }
@@ -87,14 +88,15 @@ fn check_membership(round: &mut Round<'_>) {
                 if id == facts.me
                     && let Some((by, reason)) = &facts.rejection =>
             {
-                (format!("is not accepted by {}", round.broker(*by)), reason.as_str())
+                (format!("is not accepted by {}", evaluation.broker(*by)), reason.as_str())
             }
             Membership::Starting if id == facts.me && !awaited.is_empty() => (
-                format!("is starting, and waits for {}", round.name_brokers(awaited.clone())),
+                format!("is starting, and waits for {}", evaluation.name_brokers(awaited.clone())),
                 "start the missing brokers: a first start needs all of `cluster.brokers`, a later one a majority",
             ),
             Membership::Starting
-                if id == facts.me || round.holds.has_lasted(Symptom::Starting(id), MISSING) =>
+                if id == facts.me
+                    || evaluation.holds.has_lasted(Symptom::Starting(id), MISSING) =>
             {
                 (
                     "is starting, and has not caught up with the metadata".into(),
@@ -102,7 +104,7 @@ fn check_membership(round: &mut Round<'_>) {
                 )
             }
             Membership::Starting => continue,
-            Membership::OutOfDate if is_any_current(round) => (
+            Membership::OutOfDate if is_any_current(evaluation) => (
                 "is out of date: it does not get or does not store the changes of the metadata"
                     .into(),
                 "check its disk, which may hang, and its network; clients use the other brokers meanwhile",
@@ -110,24 +112,31 @@ fn check_membership(round: &mut Round<'_>) {
             // Without a quorum all brokers are out of date, and another health check reports why.
             Membership::OutOfDate => continue,
         };
-        round.add(Condition::BrokerNotReady, id, format!("{} {state}", round.broker(id)), advice);
+        evaluation.add(
+            Condition::BrokerNotReady,
+            id,
+            format!("{} {state}", evaluation.broker(id)),
+            advice,
+        );
     }
 }
 
 /// Whether a quorum has recently confirmed the metadata of a reachable broker.
-fn is_any_current(round: &Round<'_>) -> bool {
-    round.reports().any(|(_, report)| report.membership == Membership::Member)
+fn is_any_current(evaluation: &Evaluation<'_>) -> bool {
+    evaluation.reports().any(|(_, report)| report.membership == Membership::Member)
 }
 
-fn find_unreachable(round: &mut Round<'_>) -> BTreeSet<BrokerId> {
+fn find_unreachable(evaluation: &mut Evaluation<'_>) -> BTreeSet<BrokerId> {
     let mut unreachable = BTreeSet::new();
     for (&id, broker) in
-        round.brokers.iter().filter(|(_, broker)| broker.current_report().is_none())
+        evaluation.brokers.iter().filter(|(_, broker)| broker.current_report().is_none())
     {
-        let is_expected =
-            round.facts.membership == Membership::Starting || round.facts.linked.contains(&id);
+        let is_expected = evaluation.facts.membership == Membership::Starting
+            || evaluation.facts.linked.contains(&id);
         let patience = if is_expected { GRACE } else { DIAL };
-        if broker.report.is_some() || round.holds.has_lasted(Symptom::NoReportYet(id), patience) {
+        if broker.report.is_some()
+            || evaluation.holds.has_lasted(Symptom::NoReportYet(id), patience)
+        {
             unreachable.insert(id);
         }
     }
@@ -135,78 +144,83 @@ fn find_unreachable(round: &mut Round<'_>) -> BTreeSet<BrokerId> {
 }
 
 /// Whether losing the voters for which `is_absent` holds would break the metadata quorum.
-fn break_quorum(round: &Round<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> bool {
-    let voters = &round.facts.voters;
+fn break_quorum(evaluation: &Evaluation<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> bool {
+    let voters = &evaluation.facts.voters;
     voters.iter().filter(|voter| is_absent(voter)).count() > voters.len().saturating_sub(1) / 2
 }
 
 /// Whether this broker cannot reach a quorum, while the silent brokers may have one among themselves.
-fn is_cut_off(round: &Round<'_>) -> bool {
-    let voters = &round.facts.voters;
-    let may_serve =
-        |id: &&BrokerId| !round.facts.down.contains(id) && admission_wait(round, **id).is_none();
-    let silent = voters.iter().filter(|id| round.unreachable.contains(id)).filter(may_serve);
+fn is_cut_off(evaluation: &Evaluation<'_>) -> bool {
+    let voters = &evaluation.facts.voters;
+    let may_serve = |id: &&BrokerId| {
+        !evaluation.facts.down.contains(id) && admission_wait(evaluation, **id).is_none()
+    };
+    let silent = voters.iter().filter(|id| evaluation.unreachable.contains(id)).filter(may_serve);
     silent.count() > voters.len() / 2
 }
 
 /// Why the broker has not been admitted yet, if it is running with empty data directories.
-fn admission_wait(round: &Round<'_>, id: BrokerId) -> Option<AdmissionWait> {
-    round.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
+fn admission_wait(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<AdmissionWait> {
+    evaluation.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
 }
 
-fn report_cut_off(round: &mut Round<'_>) {
-    let (me, others) = (round.facts.me, round.name_brokers(round.unreachable.iter().copied()));
+fn report_cut_off(evaluation: &mut Evaluation<'_>) {
+    let (me, others) =
+        (evaluation.facts.me, evaluation.name_brokers(evaluation.unreachable.iter().copied()));
     let summary = format!(
         "{} is cut off from {others}: it serves no clients, and cannot tell whether the others do",
-        round.broker(me)
+        evaluation.broker(me)
     );
     let advice = "run `corelog cluster status`, which asks all brokers; then check the network, \
         or the hosts that do not answer";
-    round.add(Condition::BrokerCutOff, me, summary, advice);
+    evaluation.add(Condition::BrokerCutOff, me, summary, advice);
 }
 
-fn report_unreachable(round: &mut Round<'_>) {
-    for id in round.unreachable.clone() {
-        if let Some(wait) = admission_wait(round, id) {
-            let (broker, reason) = (round.broker(id), wait.reason());
+fn report_unreachable(evaluation: &mut Evaluation<'_>) {
+    for id in evaluation.unreachable.clone() {
+        if let Some(wait) = admission_wait(evaluation, id) {
+            let (broker, reason) = (evaluation.broker(id), wait.reason());
             let summary =
                 format!("{broker} is back with an empty data directory, which waits {reason}");
-            round.add(Condition::BrokerNotReady, id, summary, wait.advice());
+            evaluation.add(Condition::BrokerNotReady, id, summary, wait.advice());
             continue;
         }
 
-        let summary = format!("{} is unreachable", round.broker(id));
-        let replacement = replacement(round, id).map(|how| format!("; if its disk is lost, {how}"));
+        let summary = format!("{} is unreachable", evaluation.broker(id));
+        let replacement =
+            replacement(evaluation, id).map(|how| format!("; if its disk is lost, {how}"));
         let advice = format!(
             "start it, or check its host and the network{}",
             replacement.unwrap_or_default()
         );
-        round.add(Condition::BrokerUnreachable, id, summary, &advice);
+        evaluation.add(Condition::BrokerUnreachable, id, summary, &advice);
     }
 }
 
 /// Reports processes that use a running broker's number with different data directories.
-fn report_twins(round: &mut Round<'_>) {
-    for &(id, wait) in &round.facts.waiting_empty {
-        if wait == AdmissionWait::FormerRuns && !round.unreachable.contains(&id) {
+fn report_twins(evaluation: &mut Evaluation<'_>) {
+    for &(id, wait) in &evaluation.facts.waiting_empty {
+        if wait == AdmissionWait::FormerRuns && !evaluation.unreachable.contains(&id) {
             let summary = format!(
                 "a process with other data directories has the number of {}, and is refused",
-                round.broker(id)
+                evaluation.broker(id)
             );
             let advice = "give the new process another number, or stop one of the two";
-            round.add(Condition::BrokerNotReady, format!("{id}/twin"), summary, advice);
+            evaluation.add(Condition::BrokerNotReady, format!("{id}/twin"), summary, advice);
         }
     }
 }
 
 /// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs one.
-fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
-    if break_quorum(round, |voter| round.unreachable.contains(voter)) {
+fn replacement(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<String> {
+    if break_quorum(evaluation, |voter| evaluation.unreachable.contains(voter)) {
         return None;
     }
-    let state = round.facts.view.state();
+    let state = evaluation.facts.view.state();
     let has_spare_broker = |lane: &LaneRecord| {
-        round.reports().any(|(other, _)| lane.replica(other).is_none() && !state.is_draining(other))
+        evaluation
+            .reports()
+            .any(|(other, _)| lane.replica(other).is_none() && !state.is_draining(other))
     };
     let mut lanes = state.lanes().iter().filter(|lane| lane.replica(id).is_some());
     if lanes.clone().any(|lane| !lane.is_replicated()) {
@@ -226,21 +240,21 @@ fn replacement(round: &Round<'_>, id: BrokerId) -> Option<String> {
 }
 
 /// The members of each quorum: the metadata's voters, then each lane's replicas.
-fn replica_sets(round: &Round<'_>) -> Vec<(LaneId, Vec<BrokerId>)> {
-    let lanes = round.facts.view.state().lanes().iter();
+fn replica_sets(evaluation: &Evaluation<'_>) -> Vec<(LaneId, Vec<BrokerId>)> {
+    let lanes = evaluation.facts.view.state().lanes().iter();
     let lanes =
         lanes.map(|lane| (lane.id, lane.replicas.iter().map(|replica| replica.broker).collect()));
-    [(LaneId::METADATA, round.facts.voters.clone())].into_iter().chain(lanes).collect()
+    [(LaneId::METADATA, evaluation.facts.voters.clone())].into_iter().chain(lanes).collect()
 }
 
 /// Returns the replicas that do not count towards their quorum.
 fn check_replicas(
-    round: &mut Round<'_>,
+    evaluation: &mut Evaluation<'_>,
     unreachable: &BTreeSet<BrokerId>,
 ) -> BTreeSet<(LaneId, BrokerId)> {
     let mut absent = BTreeSet::new();
     let mut silent = BTreeSet::new();
-    for (lane, brokers) in replica_sets(round) {
+    for (lane, brokers) in replica_sets(evaluation) {
         absent.extend(
             brokers
                 .into_iter()
@@ -250,7 +264,7 @@ fn check_replicas(
     }
 
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
-    for (id, report) in round.reports() {
+    for (id, report) in evaluation.reports() {
         let (mut unflushed, mut copying) = (Vec::new(), Vec::new());
         for fault in &report.faults {
             match *fault {
@@ -272,55 +286,58 @@ fn check_replicas(
             absent.extend(copying.iter().map(|lane| (*lane, id)));
             let summary = format!(
                 "{} has a new data directory, and copies {}",
-                round.broker(id),
-                round.lanes(&copying)
+                evaluation.broker(id),
+                evaluation.lanes(&copying)
             );
             let advice = "keep the other replicas running: these copies count in no election until they are complete";
-            round.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
+            evaluation.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
         }
         if !unflushed.is_empty() {
-            let broker = round.broker(id);
-            let lanes = round.lanes(&unflushed);
+            let broker = evaluation.broker(id);
+            let lanes = evaluation.lanes(&unflushed);
             let summary =
                 format!("{broker} has waited more than 10 s for its disk to flush {lanes}");
             let advice = "check that broker's disk: it hangs or is overloaded";
-            round.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
+            evaluation.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
         }
     }
 
     // A replica is reported only after a delay, so that a quick restart raises no problem.
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();
     for (lane, broker) in &absent | &silent {
-        if round.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
+        if evaluation.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
             absent.insert((lane, broker));
             // The disk problem already gives the remedy.
-            if !has_failed_log(round, broker, lane) {
+            if !has_failed_log(evaluation, broker, lane) {
                 missing.entry(broker).or_default().push(lane);
             }
         }
     }
 
     for (id, lanes) in missing {
-        let summary =
-            format!("{} is missing as a replica of {}", round.broker(id), round.lanes(&lanes));
-        let replacement = replacement(round, id).map(|how| format!(", or {how}"));
+        let summary = format!(
+            "{} is missing as a replica of {}",
+            evaluation.broker(id),
+            evaluation.lanes(&lanes)
+        );
+        let replacement = replacement(evaluation, id).map(|how| format!(", or {how}"));
         let advice = format!("bring the broker back{}", replacement.unwrap_or_default());
-        round.add(Condition::ReplicaMissing, id, summary, &advice);
+        evaluation.add(Condition::ReplicaMissing, id, summary, &advice);
     }
     for (id, (lanes, entries)) in behind {
-        let broker = round.broker(id);
-        let lanes = round.lanes(&lanes);
+        let broker = evaluation.broker(id);
+        let lanes = evaluation.lanes(&lanes);
         let summary =
             format!("{broker} is more than 10 s behind in {lanes}; missing entries: {entries}");
         let advice = "if the number does not fall, check that broker's disk and network";
-        round.add(Condition::ReplicaBehind, id, summary, advice);
+        evaluation.add(Condition::ReplicaBehind, id, summary, advice);
     }
     absent
 }
 
 /// Whether a running broker reports that the disk holding this lane has failed.
-fn has_failed_log(round: &Round<'_>, broker: BrokerId, lane: LaneId) -> bool {
-    let report = round.brokers.get(&broker).and_then(|known| known.current_report());
+fn has_failed_log(evaluation: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
+    let report = evaluation.brokers.get(&broker).and_then(|known| known.current_report());
     let is_failure =
         |fault: &Fault| matches!(*fault, Fault::LogFailed { lane: of, .. } if of == lane);
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
@@ -328,10 +345,10 @@ fn has_failed_log(round: &Round<'_>, broker: BrokerId, lane: LaneId) -> bool {
 
 /// Reports lanes with fewer replicas than are both wanted and possible, which happens when brokers have joined or a
 /// change was interrupted.
-fn check_replica_count(round: &mut Round<'_>) {
-    let state = round.facts.view.state();
+fn check_replica_count(evaluation: &mut Evaluation<'_>) {
+    let state = evaluation.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
-    let count = replicas_possible(usize::from(round.facts.replicas_wanted), brokers);
+    let count = replicas_possible(usize::from(evaluation.facts.replicas_wanted), brokers);
     let short: Vec<&LaneRecord> =
         state.lanes().iter().filter(|lane| lane.replicas.len() < count).collect();
     let Some(fewest) = short.iter().map(|lane| lane.replicas.len()).min() else { return };
@@ -339,9 +356,9 @@ fn check_replica_count(round: &mut Round<'_>) {
     let copies = if fewest == 1 { "1 copy".into() } else { format!("{fewest} copies") };
     let summary = format!(
         "only {copies} of {}, although {brokers} brokers could keep {count}",
-        round.lanes(&lanes)
+        evaluation.lanes(&lanes)
     );
-    round.add(
+    evaluation.add(
         Condition::TooFewReplicas,
         "",
         summary,
@@ -360,9 +377,9 @@ struct Affected {
 
 impl Affected {
     /// The steps that restore the lanes' replicas. Returns `None` if none are missing.
-    fn cure(&self, round: &Round<'_>) -> Option<String> {
+    fn cure(&self, evaluation: &Evaluation<'_>) -> Option<String> {
         let step = |verb: &str, brokers: &BTreeSet<BrokerId>| {
-            let names = round.name_brokers(brokers.iter().copied());
+            let names = evaluation.name_brokers(brokers.iter().copied());
             (!brokers.is_empty()).then(|| format!("{verb} {names}"))
         };
         let return_brokers = step("bring back", &self.lacking);
@@ -374,26 +391,27 @@ impl Affected {
     }
 }
 
-fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
+fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
     let mut served: BTreeSet<_> =
-        round.reports().flat_map(|(_, report)| &report.served).copied().collect();
+        evaluation.reports().flat_map(|(_, report)| &report.served).copied().collect();
     // A broker that is starting or out of date may not know the controller, and is already reported by another check.
-    let has_own_finding = match round.facts.membership {
+    let has_own_finding = match evaluation.facts.membership {
         Membership::Starting => true,
-        Membership::OutOfDate => is_any_current(round),
+        Membership::OutOfDate => is_any_current(evaluation),
         Membership::Member | Membership::Removed => false,
     };
-    served.extend((round.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
+    served
+        .extend((evaluation.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
 
     let [mut metadata, mut lost, mut at_risk] = <[Affected; 3]>::default();
     // A broker whose metadata has failed knows no voters.
     for (lane, mut brokers) in
-        replica_sets(round).into_iter().filter(|(_, brokers)| !brokers.is_empty())
+        replica_sets(evaluation).into_iter().filter(|(_, brokers)| !brokers.is_empty())
     {
         let tolerated = (brokers.len() - 1) / 2;
         brokers.retain(|broker| absent.contains(&(lane, *broker)));
         let is_leaderless =
-            !served.contains(&lane) && round.holds.has_lasted(Symptom::NoLeader(lane), GRACE);
+            !served.contains(&lane) && evaluation.holds.has_lasted(Symptom::NoLeader(lane), GRACE);
         let affected = match is_leaderless || brokers.len() > tolerated {
             true if lane == LaneId::METADATA => &mut metadata,
             true => &mut lost,
@@ -402,7 +420,7 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         };
         affected.lanes.push(lane);
         for broker in brokers {
-            match has_failed_log(round, broker, lane) {
+            match has_failed_log(evaluation, broker, lane) {
                 true => affected.with_failed_disk.insert(broker),
                 false => affected.lacking.insert(broker),
             };
@@ -422,37 +440,38 @@ fn check_quorums(round: &mut Round<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
         if affected.lanes.is_empty() {
             continue;
         }
-        let summary = format!("no quorum for {}: {consequence}", round.lanes(&affected.lanes));
-        let advice = match affected.cure(round) {
+        let summary = format!("no quorum for {}: {consequence}", evaluation.lanes(&affected.lanes));
+        let advice = match affected.cure(evaluation) {
             Some(cure) => format!("{cure}{last_resort}"),
             None => "the replicas are reachable, but no leader serves: check their disks and logs"
                 .into(),
         };
-        round.add(Condition::QuorumLost, subject, summary, &advice);
+        evaluation.add(Condition::QuorumLost, subject, summary, &advice);
     }
 
-    if let Some(cure) = at_risk.cure(round) {
-        let summary = format!("one more failure stops {}", round.lanes(&at_risk.lanes));
+    if let Some(cure) = at_risk.cure(evaluation) {
+        let summary = format!("one more failure stops {}", evaluation.lanes(&at_risk.lanes));
         let advice = format!("{cure} before you stop another broker");
-        round.add(Condition::QuorumAtRisk, "", summary, &advice);
+        evaluation.add(Condition::QuorumAtRisk, "", summary, &advice);
     }
 }
 
 /// Compares each clock with the median, so that all brokers blame the same one.
-fn check_clocks(round: &mut Round<'_>) {
+fn check_clocks(evaluation: &mut Evaluation<'_>) {
     let mut clocks: Vec<_> =
-        round.reports().map(|(id, _)| (round.brokers[&id].clock_ahead_ms, id)).collect();
+        evaluation.reports().map(|(id, _)| (evaluation.brokers[&id].clock_ahead_ms, id)).collect();
     clocks.sort_unstable();
     let Some(&(median, _)) = clocks.get(clocks.len().saturating_sub(1) / 2) else { return };
     for (ahead_ms, id) in clocks {
         let off_ms = ahead_ms.abs_diff(median);
-        if off_ms > CLOCK_OFF_MS && round.holds.has_lasted(Symptom::ClockOff(id), GRACE) {
+        if off_ms > CLOCK_OFF_MS && evaluation.holds.has_lasted(Symptom::ClockOff(id), GRACE) {
             let direction = if ahead_ms > median { "ahead of" } else { "behind" };
-            let (broker, time) = (round.broker(id), duration(off_ms.saturating_add(500) / 1_000));
+            let (broker, time) =
+                (evaluation.broker(id), duration(off_ms.saturating_add(500) / 1_000));
             let summary = format!("the clock of {broker} is {time} {direction} the other brokers");
             let advice = "check the time synchronization (NTP): append times, retention and delays depend on it; \
                 beyond 10 s the broker gives its leaderships away, and a clock that is ahead expires no records";
-            round.add(Condition::ClockOff, id, summary, advice);
+            evaluation.add(Condition::ClockOff, id, summary, advice);
         }
     }
 }

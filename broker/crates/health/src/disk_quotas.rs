@@ -15,8 +15,8 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::is_state_topic;
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::observation::{ClusterFacts, Observation};
-use super::round::Round;
 
 /// The cluster-wide usage of all quotas, as of one evaluation.
 #[derive(Debug, Default)]
@@ -93,12 +93,12 @@ impl PartitionSizes {
 }
 
 /// Sums the reports, and adds a problem for each quota that is full or nearly full.
-pub(crate) fn apply(round: &mut Round<'_>) -> DiskQuotas {
-    let state = round.facts.view.state();
+pub(crate) fn apply(evaluation: &mut Evaluation<'_>) -> DiskQuotas {
+    let state = evaluation.facts.view.state();
     let own_epoch_sum = epoch_sum(state);
 
     let mut sums: BTreeMap<&Pattern, u64> = BTreeMap::new();
-    let parts = round.reports().map(|(_, report)| &report.led_bytes);
+    let parts = evaluation.reports().map(|(_, report)| &report.led_bytes);
     for used in parts.filter(|part| part.epoch_sum == own_epoch_sum).flat_map(|part| &part.uses) {
         let sum = sums.entry(&used.topics).or_default();
         *sum = sum.saturating_add(used.bytes);
@@ -108,7 +108,7 @@ pub(crate) fn apply(round: &mut Round<'_>) -> DiskQuotas {
     for (quota, (pattern, limit)) in state.access().disk_quotas().enumerate() {
         let bytes = sums.get(pattern).copied().unwrap_or(0);
         result.uses.push(DiskQuotaUse { topics: pattern.clone(), bytes });
-        add_finding(round, pattern, bytes, limit);
+        add_finding(evaluation, pattern, bytes, limit);
         if bytes >= limit {
             for range in topics_of(state, pattern).flat_map(|topic| &topic.ranges) {
                 result.full.push(FullRange { first: range.first, count: range.count, quota });
@@ -122,7 +122,7 @@ pub(crate) fn apply(round: &mut Round<'_>) -> DiskQuotas {
     result
 }
 
-fn add_finding(round: &mut Round<'_>, pattern: &Pattern, bytes: u64, limit: u64) {
+fn add_finding(evaluation: &mut Evaluation<'_>, pattern: &Pattern, bytes: u64, limit: u64) {
     let (condition, state) = if bytes >= limit {
         (Condition::DiskQuotaFull, "full, so new records are refused")
     } else if bytes >= limit - limit / 5 {
@@ -140,7 +140,7 @@ fn add_finding(round: &mut Round<'_>, pattern: &Pattern, bytes: u64, limit: u64)
         "keep less with `corelog topic alter --retention` or `corelog topic trim`, or allow more with \
          `corelog quota set --topic '{pattern}' --disk SIZE`"
     );
-    round.add(condition, pattern, summary, &advice);
+    evaluation.add(condition, pattern, summary, &advice);
 }
 
 /// The topics covered by a quota. Internal topics are exempt, because groups, transactions and the audit log must keep

@@ -13,10 +13,10 @@ use corelog_protocol::message::{
 use super::access_rules::AccessFindings;
 use super::busy_lanes::{self, BusyLane};
 use super::disk_quotas::{self, DiskQuotas};
+use super::evaluation::{Evaluation, Findings};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
 use super::report::{BrokerReport, Fault, Membership, OutOfSync};
-use super::round::{Findings, Round};
 use super::wording::AffectedTopics;
 use super::{
     Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules,
@@ -26,7 +26,7 @@ use super::{
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
 /// The most time that one evaluation can count for. A broker that was paused must not mistake its peers for silent.
-const ROUND_MAX: Nanos = Nanos::from_millis(1_500);
+const EVALUATION_MAX: Nanos = Nanos::from_millis(1_500);
 
 #[derive(Debug, Default)]
 pub struct Evaluator {
@@ -35,7 +35,7 @@ pub struct Evaluator {
     detect: Nanos,
     /// The time of the previous evaluation.
     evaluated_at: Monotonic,
-    /// The clock for all timeouts here. It advances by at most `ROUND_MAX` per evaluation, so it skips pauses of this
+    /// The clock for all timeouts here. It advances by at most `EVALUATION_MAX` per evaluation, so it skips pauses of this
     /// process.
     awake: Monotonic,
     holds: Holds,
@@ -91,16 +91,16 @@ impl Evaluator {
 
     /// Runs one evaluation. `own` is this broker's report.
     pub fn evaluate(&mut self, facts: &ClusterFacts, own: BrokerReport) -> Vec<Change> {
-        self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(ROUND_MAX);
+        self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(EVALUATION_MAX);
         (self.me, self.evaluated_at) = (facts.me, facts.now.monotonic);
         self.update_brokers(facts, own);
         if self.catch_up == CatchUp::Pending && self.is_in_sync(facts) {
             self.catch_up = CatchUp::Done;
         }
 
-        self.holds.begin_round(self.awake);
+        self.holds.begin_evaluation(self.awake);
         let Self { brokers, holds, affected, .. } = self;
-        let mut round = Round {
+        let mut evaluation = Evaluation {
             facts,
             brokers,
             holds,
@@ -108,20 +108,20 @@ impl Evaluator {
             findings: Findings::new(),
             unreachable: BTreeSet::new(),
         };
-        self.disk_quotas = Arc::new(disk_quotas::apply(&mut round));
-        cluster_rules::apply(&mut round);
-        broker_rules::apply(&mut round);
-        self.bucket = bucket_rules::apply(&mut round);
-        healing_rules::apply(&mut round);
-        listener_rules::apply(&mut round);
-        pool_rules::apply(&mut round);
-        share_rules::apply(&mut round);
-        self.access.apply(&mut round);
+        self.disk_quotas = Arc::new(disk_quotas::apply(&mut evaluation));
+        cluster_rules::apply(&mut evaluation);
+        broker_rules::apply(&mut evaluation);
+        self.bucket = bucket_rules::apply(&mut evaluation);
+        healing_rules::apply(&mut evaluation);
+        listener_rules::apply(&mut evaluation);
+        pool_rules::apply(&mut evaluation);
+        share_rules::apply(&mut evaluation);
+        self.access.apply(&mut evaluation);
 
-        let reports: Vec<&BrokerReport> = round.reports().map(|(_, report)| report).collect();
+        let reports: Vec<&BrokerReport> = evaluation.reports().map(|(_, report)| report).collect();
         self.uneven_load = busy_lanes::remark(facts.view.state(), &reports).unwrap_or_default();
-        self.unreachable = round.unreachable;
-        let mut before = std::mem::replace(&mut self.findings, round.findings);
+        self.unreachable = evaluation.unreachable;
+        let mut before = std::mem::replace(&mut self.findings, evaluation.findings);
         let mut changes = Vec::new();
         for (key, finding) in &mut self.findings {
             let known = before.remove(key);

@@ -106,10 +106,10 @@ mod tests {
     use super::*;
 
     /// Whether a follower is in sync after each evaluation. Each input has the leader's log end and the follower's.
-    fn in_sync_after(rounds: impl IntoIterator<Item = (u64, Option<u64>)>) -> Vec<bool> {
+    fn in_sync_after(evaluations: impl IntoIterator<Item = (u64, Option<u64>)>) -> Vec<bool> {
         let mut lags = FollowerLags::default();
         let mut results = Vec::new();
-        for (second, (leader_end, durable_end)) in (0..).zip(rounds) {
+        for (second, (leader_end, durable_end)) in (0..).zip(evaluations) {
             let now = Monotonic(0) + Nanos::from_secs(second);
             let (leader_end, durable_end) = (Lsn(leader_end), durable_end.map(Lsn));
             let follower =
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_finds_a_follower_that_is_far_behind_in_its_second_round() {
+    fn new_leader_finds_a_follower_that_is_far_behind_in_its_second_evaluation() {
         assert_eq!(in_sync_after([(900, Some(10)), (900, Some(20))]), [true, false]);
     }
 }

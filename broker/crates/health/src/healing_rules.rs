@@ -3,12 +3,12 @@
 use corelog_protocol::message::{HealingState, HealingStatus};
 
 use super::Condition;
-use super::round::Round;
+use super::evaluation::Evaluation;
 use super::wording::duration;
 
 /// Runs after the checks that report unreachable brokers.
-pub fn apply(round: &mut Round<'_>) {
-    let Some(healing) = round.reports().find_map(|(_, report)| report.healing) else { return };
+pub fn apply(evaluation: &mut Evaluation<'_>) {
+    let Some(healing) = evaluation.reports().find_map(|(_, report)| report.healing) else { return };
     let lost = healing.replicas_lost;
 
     // Too few brokers and a missing quorum are reported by other checks.
@@ -25,15 +25,15 @@ pub fn apply(round: &mut Round<'_>) {
             format!("healing has stopped, because no disk has room; lost replicas: {lost}"),
             "add a disk or a broker, or free space: healing leaves a tenth of each disk free",
         ),
-        _ => return add_outlook(round, healing),
+        _ => return add_outlook(evaluation, healing),
     };
-    round.add(Condition::HealingStopped, "", summary, advice);
+    evaluation.add(Condition::HealingStopped, "", summary, advice);
 }
 
 /// Adds a note to an unreachable-broker problem that the operator may not need to run any command.
-fn add_outlook(round: &mut Round<'_>, healing: HealingStatus) {
-    let state = round.facts.view.state();
-    let working = round.reports().filter(|(id, _)| !state.is_draining(*id)).count();
+fn add_outlook(evaluation: &mut Evaluation<'_>, healing: HealingStatus) {
+    let state = evaluation.facts.view.state();
+    let working = evaluation.reports().filter(|(id, _)| !state.is_draining(*id)).count();
     let replicas = usize::from(state.new_topic_replicas());
     let outlook = match healing.state {
         HealingState::Waiting if replicas >= 3 && working >= replicas => {
@@ -46,7 +46,7 @@ fn add_outlook(round: &mut Round<'_>, healing: HealingStatus) {
         _ => return,
     };
 
-    for ((condition, _), finding) in &mut round.findings {
+    for ((condition, _), finding) in &mut evaluation.findings {
         if *condition == Condition::BrokerUnreachable {
             finding.advice += &outlook;
         }

@@ -30,7 +30,7 @@ pub struct Holds {
 }
 
 impl Holds {
-    pub fn begin_round(&mut self, now: Monotonic) {
+    pub fn begin_evaluation(&mut self, now: Monotonic) {
         self.now = now;
         self.previous = std::mem::take(&mut self.current);
     }

@@ -24,6 +24,7 @@ pub mod busy_lanes;
 mod cluster_rules;
 mod condition;
 pub mod disk_quotas;
+mod evaluation;
 mod evaluator;
 mod follower_lags;
 mod healing_rules;
@@ -33,7 +34,6 @@ pub mod observation;
 mod pool_rules;
 pub mod report;
 mod reporter;
-mod round;
 mod share_rules;
 pub mod shares;
 #[cfg(test)]

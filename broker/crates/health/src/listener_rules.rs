@@ -6,11 +6,11 @@ use corelog_controller::BrokerRecord;
 use corelog_controller::listeners::Listeners;
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::report::Membership;
-use super::round::Round;
 
-pub fn apply(round: &mut Round<'_>) {
-    let facts = round.facts;
+pub fn apply(evaluation: &mut Evaluation<'_>) {
+    let facts = evaluation.facts;
     let state = facts.view.state();
     if facts.membership != Membership::Member || state.brokers().nth(1).is_none() {
         return;
@@ -25,11 +25,11 @@ pub fn apply(round: &mut Round<'_>) {
         }
         let summary = format!(
             "{} lacks {}, which other brokers have: those clients may not reach its partitions",
-            round.broker(broker.id),
+            evaluation.broker(broker.id),
             missing.join(" and ")
         );
         let advice = "give all brokers listeners with the same names, and restart that broker";
-        round.add(Condition::ListenerMissing, broker.id, summary, advice);
+        evaluation.add(Condition::ListenerMissing, broker.id, summary, advice);
     }
 }
 

@@ -9,16 +9,16 @@ use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_protocol::pool::PoolName;
 
 use super::Condition;
+use super::evaluation::Evaluation;
 use super::holds::Symptom;
 use super::report::Membership;
-use super::round::Round;
 use super::wording::listed;
 
 /// The time after a restart within which clients find their shards and the controller begins its moves.
 const SETTLING: Nanos = Nanos::from_secs(30);
 
-pub fn apply(round: &mut Round<'_>) {
-    let facts = round.facts;
+pub fn apply(evaluation: &mut Evaluation<'_>) {
+    let facts = evaluation.facts;
     if facts.membership != Membership::Member {
         return;
     }
@@ -28,9 +28,9 @@ pub fn apply(round: &mut Round<'_>) {
     if is_too_old && !facts.own_record.options.pools.is_empty() {
         let summary = format!(
             "{} has pools, for which the cluster's version is too old",
-            round.broker(facts.me)
+            evaluation.broker(facts.me)
         );
-        round.add(
+        evaluation.add(
             Condition::PoolMissing,
             facts.me,
             summary,
@@ -39,15 +39,15 @@ pub fn apply(round: &mut Round<'_>) {
     }
 
     for broker in facts.view.brokers_or_single() {
-        check_shards(round, broker);
-        check_listed_lanes(round, broker);
-        check_disks(round, broker);
+        check_shards(evaluation, broker);
+        check_listed_lanes(evaluation, broker);
+        check_disks(evaluation, broker);
     }
 }
 
 /// Empty lanes do not count, so the problem for a removed pool clears when its last topic is gone.
-fn check_shards(round: &mut Round<'_>, broker: &BrokerRecord) {
-    let state = round.facts.view.state();
+fn check_shards(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
+    let state = evaluation.facts.view.state();
     let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();
     for lane in state.lanes() {
         if let Some(pool) = lane.pool()
@@ -62,17 +62,17 @@ fn check_shards(round: &mut Round<'_>, broker: &BrokerRecord) {
     for (pool, lanes) in outside {
         let summary = format!(
             "{} runs {} outside the pool {pool:?}, beside other topics",
-            round.broker(broker.id),
-            round.lanes(&lanes)
+            evaluation.broker(broker.id),
+            evaluation.lanes(&lanes)
         );
         let advice =
             "give that broker the pool, with the same `lanes` as the others, and restart it";
-        round.add(Condition::PoolMissing, format!("{}/{pool}", broker.id), summary, advice);
+        evaluation.add(Condition::PoolMissing, format!("{}/{pool}", broker.id), summary, advice);
     }
 }
 
-fn check_listed_lanes(round: &mut Round<'_>, broker: &BrokerRecord) {
-    let state = round.facts.view.state();
+fn check_listed_lanes(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
+    let state = evaluation.facts.view.state();
     for pool in &broker.options.pools {
         let is_available =
             |lane: &LaneRecord| lane.class.purpose.made_for().is_none_or(|name| name == pool.name);
@@ -84,12 +84,12 @@ fn check_listed_lanes(round: &mut Round<'_>, broker: &BrokerRecord) {
 
         let summary = format!(
             "{} cannot give {} to the pool {:?}: the number is unknown, or belongs to another pool",
-            round.broker(broker.id),
+            evaluation.broker(broker.id),
             listed("lane", wrong.iter()),
             pool.name
         );
         let advice = "correct `lanes` in its `pools`, and restart it; `corelog topic describe` shows a topic's lanes";
-        round.add(
+        evaluation.add(
             Condition::PoolMissing,
             format!("{}/{}/lanes", broker.id, pool.name),
             summary,
@@ -99,7 +99,7 @@ fn check_listed_lanes(round: &mut Round<'_>, broker: &BrokerRecord) {
 }
 
 /// The controller moves such replicas automatically, so a problem here means that it cannot.
-fn check_disks(round: &mut Round<'_>, broker: &BrokerRecord) {
+fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     let with_disk: Vec<PoolName> = broker
         .options
         .pools
@@ -112,7 +112,7 @@ fn check_disks(round: &mut Round<'_>, broker: &BrokerRecord) {
     }
 
     let mut misplaced = Vec::new();
-    for lane in round.facts.view.state().lanes() {
+    for lane in evaluation.facts.view.state().lanes() {
         let Some(placement) = lane.placement(broker.id) else { continue };
         if placement.disk_move.is_some() {
             return;
@@ -123,25 +123,31 @@ fn check_disks(round: &mut Round<'_>, broker: &BrokerRecord) {
         }
     }
 
-    if !misplaced.is_empty() && round.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING) {
+    if !misplaced.is_empty() && evaluation.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING)
+    {
         let summary = format!(
             "{} cannot move {} to the data directory that its pools demand",
-            round.broker(broker.id),
-            round.lanes(&misplaced)
+            evaluation.broker(broker.id),
+            evaluation.lanes(&misplaced)
         );
         let advice = "make room on that disk, or replace it if it has failed: see `corelog cluster status --all`";
-        round.add(Condition::PoolNotIsolated, format!("{}/disk", broker.id), summary, advice);
+        evaluation.add(Condition::PoolNotIsolated, format!("{}/disk", broker.id), summary, advice);
     }
 }
 
-pub fn on_forwarded(round: &mut Round<'_>, broker: BrokerId, pool: PoolName) {
-    if round.holds.has_lasted(Symptom::ForwardedToPool(broker), SETTLING) {
+pub fn on_forwarded(evaluation: &mut Evaluation<'_>, broker: BrokerId, pool: PoolName) {
+    if evaluation.holds.has_lasted(Symptom::ForwardedToPool(broker), SETTLING) {
         let summary = format!(
             "producers reach the pool {pool:?} of {} through another shard, whose load delays them",
-            round.broker(broker)
+            evaluation.broker(broker)
         );
         let advice =
             "set `kafka.nodes = \"shards\"`, so that Kafka's clients connect to the pool's shards";
-        round.add(Condition::PoolNotIsolated, format!("{broker}/pool/{pool}"), summary, advice);
+        evaluation.add(
+            Condition::PoolNotIsolated,
+            format!("{broker}/pool/{pool}"),
+            summary,
+            advice,
+        );
     }
 }

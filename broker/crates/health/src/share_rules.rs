@@ -4,15 +4,15 @@ use bytesize::ByteSize;
 use corelog_base::account::Use;
 
 use super::Condition;
-use super::round::Round;
+use super::evaluation::Evaluation;
 use super::shares::{Holder, Resource, ResourceUse, share_percent};
 
-pub fn apply(round: &mut Round<'_>) {
-    for (id, report) in round.reports() {
+pub fn apply(evaluation: &mut Evaluation<'_>) {
+    for (id, report) in evaluation.reports() {
         for shortage in &report.shortages {
-            let summary = summary(shortage, &round.broker(id));
+            let summary = summary(shortage, &evaluation.broker(id));
             let subject = format!("{id}/{}", shortage.resource.name());
-            round.add(Condition::ShareNearlyFull, subject, summary, &advice(shortage));
+            evaluation.add(Condition::ShareNearlyFull, subject, summary, &advice(shortage));
         }
     }
 }

@@ -29,7 +29,7 @@ pub struct Progress {
     /// The follower has fsynced every entry below this LSN.
     pub durable: Lsn,
     /// The compaction cycle in the last `Purged` message since the follower confirmed its position.
-    pub purged_round: Lsn,
+    pub purged_cycle: Lsn,
     in_flight: InFlight,
     /// Bytes that may be sent to a learner until the next tick. Negative after an entry that exceeded the allowance.
     /// `None` means no limit.
@@ -87,7 +87,7 @@ impl Progress {
             sent: Lsn(0),
             received: Lsn(0),
             durable: Lsn(0),
-            purged_round: Lsn(0),
+            purged_cycle: Lsn(0),
             in_flight: InFlight::new(now),
             allowance: None,
             disk: DiskState::HasRoom,
@@ -106,7 +106,7 @@ impl Progress {
         self.sent = next;
         self.received = next;
         self.durable = durable.min(next);
-        self.purged_round = Lsn(0);
+        self.purged_cycle = Lsn(0);
         self.in_flight.clear();
         self.disk = disk;
         self.last_contact = now;

@@ -344,7 +344,7 @@ impl Replica {
                 if let Some(follower) =
                     self.leader_in(epoch).and_then(|leader| leader.follower(from))
                 {
-                    follower.purged_round = round;
+                    follower.purged_cycle = round;
                 }
             }
             LaneMessage::ConfirmLeader { round } => self.on_confirm_leader(from, epoch, round),

@@ -89,7 +89,7 @@ impl Rig {
 }
 
 #[test]
-fn lost_link_is_found_in_the_next_round_and_its_replicas_after_ten_seconds() {
+fn lost_link_is_found_in_the_next_evaluation_and_its_replicas_after_ten_seconds() {
     let mut rig = Rig::new(3, 3);
     rig.facts.linked.pop();
     assert_eq!(rig.after(1), "broker_unreachable quorum_at_risk");

@@ -1,11 +1,11 @@
 //! Fetch: a single native fetch for all partitions. Stored batches are sent to the client unchanged.
 //!
 //! A full fetch lists all its partitions and may start a session, which `incremental_fetch.rs` continues. For a lagging
-//! consumer, `fetch_rounds.rs` adds more sub-fetches.
+//! consumer, `sub_fetches.rs` adds more sub-fetches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_api::{FetchDialect, FetchRound, Refusal, Reply, Request};
+use corelog_api::{FetchDialect, Refusal, Reply, Request, SubFetchKind};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KAFKA_FETCH_PARTITIONS_MAX, RETRY_AFTER_MS};
@@ -16,9 +16,9 @@ use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use super::fetch_answer::{FetchAnswer, WrittenTopics};
-use super::fetch_rounds::fill_response;
 use super::incremental_fetch::{continue_session, open_session};
 use super::placement::NO_NODE;
+use super::sub_fetches::fill_response;
 use crate::codec::{Records, Uuid, Writer};
 use crate::fetch_session::Position;
 use crate::message::{
@@ -70,8 +70,8 @@ struct Wanted {
 }
 
 /// One sub-fetch: a single native fetch made for a Kafka fetch.
-pub(super) struct Round {
-    pub kind: FetchRound,
+pub(super) struct SubFetch {
+    pub kind: SubFetchKind,
     pub partitions: Vec<FetchPartition>,
     pub bytes_max: u32,
     /// A sub-fetch with a wait is a long poll.
@@ -88,14 +88,14 @@ pub(super) struct Found {
     has_records: bool,
 }
 
-impl Round {
+impl SubFetch {
     pub fn first(
         request: &FetchRequest,
         partitions: Vec<FetchPartition>,
         wait_max_ms: u32,
     ) -> Self {
         let bytes_max = not_negative(request.max_bytes);
-        Self { kind: FetchRound::First, partitions, bytes_max, wait_max_ms }
+        Self { kind: SubFetchKind::First, partitions, bytes_max, wait_max_ms }
     }
 }
 
@@ -208,7 +208,8 @@ async fn read_plan(
 
     // Errors must reach the client immediately.
     let wait_ms = if partitions.len() < plan.partitions.len() { 0 } else { wait_ms };
-    let mut found = read(broker, request, Round::first(request, partitions.clone(), wait_ms)).await;
+    let mut found =
+        read(broker, request, SubFetch::first(request, partitions.clone(), wait_ms)).await;
     let held_bytes = held_bytes + 2 * found.len() * size_of::<Found>();
     broker.hold_only(held_bytes);
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
@@ -441,7 +442,7 @@ async fn read_behind_empty_batches(
             Some(FetchPartition { offset, ..*wanted })
         };
         let behind = partitions.iter().filter_map(behind_empty).collect();
-        let mut later = read(broker, request, Round::first(request, behind, 0)).await;
+        let mut later = read(broker, request, SubFetch::first(request, behind, 0)).await;
         later
             .retain(|_, later| !later.batches.is_empty() || later.end_of_empty_batches().is_some());
         if later.is_empty() {
@@ -455,9 +456,9 @@ async fn read_behind_empty_batches(
 pub(super) async fn read(
     broker: &Broker,
     request: &FetchRequest,
-    round: Round,
+    sub_fetch: SubFetch,
 ) -> BTreeMap<PartitionId, Found> {
-    let Round { kind, partitions, bytes_max, wait_max_ms } = round;
+    let SubFetch { kind, partitions, bytes_max, wait_max_ms } = sub_fetch;
     if partitions.is_empty() {
         return BTreeMap::new();
     }
@@ -473,7 +474,7 @@ pub(super) async fn read(
         any_replica: rack.is_some(),
         read_committed: request.isolation_level == READ_COMMITTED,
     };
-    let dialect = FetchDialect::Kafka { rack: rack.map(Into::into), round: kind };
+    let dialect = FetchDialect::Kafka { rack: rack.map(Into::into), sub_fetch: kind };
 
     let results = match broker.call(Request::Fetch(fetch, dialect)).await {
         Ok(Reply::Fetched { partitions, .. }) => partitions,

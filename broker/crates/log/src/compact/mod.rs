@@ -5,7 +5,7 @@
 //! queue. For a partition with the records `a=1 b=1 a=2`, one compaction cycle works like this:
 //!
 //! 1. The leader advances the partition's compaction offset, a [`CompactionOffset`], past `a=2` in a lane checkpoint
-//!    (`rounds`).
+//!    (`cycles`).
 //! 2. Once that is committed, each replica reads its own log up to the compaction offset, and finds `a=1` (`scan`).
 //! 3. The cleaner counts `a=1` as dead, and omits it when it rewrites that segment.
 //!
@@ -17,10 +17,10 @@
 //! `progress`, and aggregates them for the cleaner.
 
 mod bucket;
+mod cycles;
 mod digest;
 mod keys;
 mod progress;
-mod rounds;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -29,9 +29,9 @@ use std::ops::Range;
 pub use bucket::BucketNeeds;
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Lsn, PartitionId};
+pub use cycles::{CyclePlanner, move_compaction_offsets};
 use progress::Progress;
 use roaring::RoaringTreemap;
-pub use rounds::{RoundPlanner, move_compaction_offsets};
 use scan::Scan;
 
 use crate::format::housekeeping::{CompactionOffset, HousekeepingImage, Tombstones};
@@ -47,8 +47,8 @@ pub struct Compactor {
     by_segment: BTreeMap<Lsn, Superseded>,
     /// Strict rewrites wait for the scans of all compaction cycles up to this one, so that one rewrite serves many
     /// partitions.
-    gathered_round: u64,
-    /// Lowest [`Self::purged_round`] among the followers, while this replica is the leader.
+    gathered_cycle: u64,
+    /// Lowest [`Self::purged_cycle`] among the followers, while this replica is the leader.
     purged_by_followers: u64,
 }
 
@@ -138,13 +138,13 @@ impl Compactor {
         }
     }
 
-    pub fn set_purged_by_followers(&mut self, round: Lsn) {
-        self.purged_by_followers = round.0;
+    pub fn set_purged_by_followers(&mut self, cycle: Lsn) {
+        self.purged_by_followers = cycle.0;
     }
 
     /// Returns the number up to which this replica has completed all strict compaction cycles, or `None` if no purge is
     /// waiting for it.
-    pub fn purged_round(&self, image: &HousekeepingImage) -> Option<Lsn> {
+    pub fn purged_cycle(&self, image: &HousekeepingImage) -> Option<Lsn> {
         let is_purge = |compaction_offset: &CompactionOffset| {
             matches!(compaction_offset.tombstones, Tombstones::Purging { .. })
         };
@@ -156,8 +156,8 @@ impl Compactor {
         // strict cycle left, the result is `checkpoint_end`, the highest number that any cycle can have so far.
         let unfinished = image.compactions.iter().filter_map(|compaction_offset| {
             let progress = self.partitions.get(&PartitionId(compaction_offset.partition));
-            let purged = progress.map_or(0, Progress::purged_round);
-            (purged < compaction_offset.strict_round).then_some(purged)
+            let purged = progress.map_or(0, Progress::purged_cycle);
+            (purged < compaction_offset.strict_cycle).then_some(purged)
         });
         Some(Lsn(unfinished.min().unwrap_or(image.checkpoint_end)))
     }
@@ -187,8 +187,8 @@ impl Compactor {
             .filter(|(compaction_offset, progress)| progress.is_scan_due(compaction_offset, now));
         let next = due
             .map(|(compaction_offset, _)| *compaction_offset)
-            .min_by_key(|compaction_offset| compaction_offset.round);
-        self.gather_strict_rewrites(image, next.map(|compaction_offset| compaction_offset.round));
+            .min_by_key(|compaction_offset| compaction_offset.cycle);
+        self.gather_strict_rewrites(image, next.map(|compaction_offset| compaction_offset.cycle));
 
         if self.scan.is_none()
             && may_scan
@@ -222,7 +222,7 @@ impl Compactor {
             else {
                 continue;
             };
-            progress.advance_purged_round();
+            progress.advance_purged_cycle();
 
             let is_strict = progress.is_strict(compaction_offset);
             for (lsn, bytes) in &progress.findings().superseded_bytes {
@@ -233,22 +233,22 @@ impl Compactor {
     }
 
     /// Holds back strict rewrites while more scans are due, because a segment with 100 partitions would otherwise be
-    /// rewritten 100 times. `due_round` is the oldest compaction cycle that has not been scanned yet.
-    fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_round: Option<u64>) {
-        // `gathered_round` does not advance while a scan's results are waiting for their rewrite. Otherwise later
+    /// rewritten 100 times. `due_cycle` is the oldest compaction cycle that has not been scanned yet.
+    fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_cycle: Option<u64>) {
+        // `gathered_cycle` does not advance while a scan's results are waiting for their rewrite. Otherwise later
         // cycles could delay that rewrite forever.
         let are_findings_waiting =
             self.compaction_offsets(image).any(|(compaction_offset, progress)| {
                 progress.is_purging(compaction_offset)
-                    && progress.scanned_round() <= self.gathered_round
+                    && progress.scanned_cycle() <= self.gathered_cycle
             });
         if !are_findings_waiting {
-            self.gathered_round = image.checkpoint_end;
+            self.gathered_cycle = image.checkpoint_end;
         }
 
         // A cycle that should share the rewrite has not been scanned yet. Hide the strict flags from the cleaner for
         // this tick: `sum_by_segment` sets them again at the next one.
-        if due_round.is_some_and(|round| round <= self.gathered_round) {
+        if due_cycle.is_some_and(|cycle| cycle <= self.gathered_cycle) {
             for sum in self.by_segment.values_mut() {
                 sum.is_strict = false;
             }

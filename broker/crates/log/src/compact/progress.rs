@@ -23,9 +23,9 @@ pub struct Progress {
     policy: Thinning,
     /// Jobs that the leader has listed as removed since its last compaction cycle.
     removed_jobs: u64,
-    scanned_round: u64,
+    scanned_cycle: u64,
     /// The latest compaction cycle whose superseded records have all been removed from this disk.
-    purged_round: u64,
+    purged_cycle: u64,
     /// The result of the last scan, minus the records removed since.
     findings: Findings,
     /// Earliest time for the next cycle, unless `max.compaction.lag.ms` forces one.
@@ -39,8 +39,8 @@ impl Progress {
         Self {
             policy,
             removed_jobs: 0,
-            scanned_round: 0,
-            purged_round: 0,
+            scanned_cycle: 0,
+            purged_cycle: 0,
             findings: Findings::default(),
             cooldown_end: Monotonic(0),
             retry_at: Monotonic(0),
@@ -55,12 +55,12 @@ impl Progress {
         self.policy = policy;
     }
 
-    pub fn scanned_round(&self) -> u64 {
-        self.scanned_round
+    pub fn scanned_cycle(&self) -> u64 {
+        self.scanned_cycle
     }
 
-    pub fn purged_round(&self) -> u64 {
-        self.purged_round
+    pub fn purged_cycle(&self) -> u64 {
+        self.purged_cycle
     }
 
     pub fn findings(&self) -> &Findings {
@@ -77,17 +77,17 @@ impl Progress {
 
     /// Whether a strict compaction cycle has not been purged yet.
     pub fn is_strict(&self, compaction_offset: &CompactionOffset) -> bool {
-        self.purged_round < compaction_offset.strict_round
+        self.purged_cycle < compaction_offset.strict_cycle
     }
 
     /// Whether the current scan results are waiting for strict rewrites.
     pub fn is_purging(&self, compaction_offset: &CompactionOffset) -> bool {
-        self.is_strict(compaction_offset) && self.purged_round < self.scanned_round
+        self.is_strict(compaction_offset) && self.purged_cycle < self.scanned_cycle
     }
 
     pub fn is_scan_due(&self, compaction_offset: &CompactionOffset, now: Monotonic) -> bool {
         // New scan results would add to the purge in progress, which might then never finish.
-        self.scanned_round < compaction_offset.round
+        self.scanned_cycle < compaction_offset.cycle
             && !self.is_purging(compaction_offset)
             && now >= self.retry_at
     }
@@ -100,7 +100,7 @@ impl Progress {
     /// Stores the results of a finished scan. `log_first` is the log's first LSN.
     pub fn on_scanned(&mut self, scan: Scan, config: &LogConfig, log_first: Lsn, now: Monotonic) {
         let cooldown = config.ticks(COOLDOWN_TICKS);
-        let Some(Scanned { round, began_at, mut findings }) = scan.finish() else {
+        let Some(Scanned { cycle, began_at, mut findings }) = scan.finish() else {
             self.retry_at = now + cooldown;
             return;
         };
@@ -108,7 +108,7 @@ impl Progress {
         // The cleaner may have dropped segments during the scan.
         findings.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
         self.findings = findings;
-        self.scanned_round = round;
+        self.scanned_cycle = cycle;
 
         // A large partition cools down for as long as its scan took, so it is being scanned at most half of the time.
         let duration_ns = now.0.saturating_sub(began_at.0);
@@ -125,15 +125,15 @@ impl Progress {
     }
 
     /// Marks the scanned cycle as purged if none of its superseded records remain.
-    pub fn advance_purged_round(&mut self) {
+    pub fn advance_purged_cycle(&mut self) {
         if self.findings.superseded_bytes.is_empty() {
-            self.purged_round = self.scanned_round;
+            self.purged_cycle = self.scanned_cycle;
         }
     }
 
     /// Whether the newly removed jobs make up at least half of the bytes that the last scan would read now. Their size
     /// is estimated from that scan's average record size.
-    pub fn are_removed_jobs_worth_a_round(&self, now: Monotonic) -> bool {
+    pub fn are_removed_jobs_worth_a_cycle(&self, now: Monotonic) -> bool {
         let Findings { clean_bytes, record_count, record_bytes, .. } = self.findings;
         let removed_bytes =
             self.removed_jobs.saturating_mul(record_bytes.div_ceil(record_count.max(1)));
@@ -143,17 +143,17 @@ impl Progress {
     }
 
     /// Whether enough data is superseded, and a `rewrite_every_ms` period has ended since the last compaction cycle.
-    pub fn is_rewrite_due(&self, policy: Compaction, since_round_ms: std::ops::Range<i64>) -> bool {
+    pub fn is_rewrite_due(&self, policy: Compaction, since_cycle_ms: std::ops::Range<i64>) -> bool {
         /// A rewrite may roll the lane's active segment. Periods are multiples of this step, so that partitions share
         /// period boundaries and therefore rewrites.
         const STEP_MS: u64 = 30_000;
 
-        // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and `since_round_ms` spans
+        // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and `since_cycle_ms` spans
         // from the time of the last cycle to the time of a new one.
         let Some(every_ms) = policy.rewrite_every_ms else { return false };
         let period_ms = ((every_ms / STEP_MS).max(1) * STEP_MS).cast_signed();
         let is_new_period =
-            since_round_ms.end.div_euclid(period_ms) > since_round_ms.start.div_euclid(period_ms);
+            since_cycle_ms.end.div_euclid(period_ms) > since_cycle_ms.start.div_euclid(period_ms);
 
         let superseded = self.superseded_bytes();
         let scanned = self.findings.clean_bytes + superseded;
@@ -164,7 +164,7 @@ impl Progress {
 
     /// A compaction cycle reads the whole partition, so it waits until enough of the data is new, as with Kafka's dirty
     /// ratio, or until half of `max.compaction.lag.ms` has elapsed.
-    pub fn is_round_due(
+    pub fn is_cycle_due(
         &self,
         policy: Compaction,
         partition: &Partition,

@@ -94,7 +94,7 @@ enum ScanState {
 
 /// A successful scan.
 pub struct Scanned {
-    pub round: u64,
+    pub cycle: u64,
     pub began_at: Monotonic,
     pub findings: Findings,
 }
@@ -191,7 +191,7 @@ impl Scan {
             return None;
         }
         Some(Scanned {
-            round: self.compaction_offset.round,
+            cycle: self.compaction_offset.cycle,
             began_at: self.began_at,
             findings: self.findings,
         })

@@ -40,10 +40,10 @@ pub struct ClockStep {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CompactionOffset {
     pub partition: u32,
-    pub round: u64,
+    pub cycle: u64,
     /// The latest compaction cycle whose superseded records must be removed from disk even if that frees little space,
     /// or 0 if there is none.
-    pub strict_round: u64,
+    pub strict_cycle: u64,
     /// Only records below this offset are compacted.
     pub end: u64,
     /// Only records up to this append time are compacted. In ms since the Unix epoch.
@@ -59,7 +59,7 @@ pub enum Tombstones {
     #[default]
     None,
     /// The replicas are removing the values that the tombstones delete, starting with the given compaction cycle.
-    Purging { end: u64, round: u64 },
+    Purging { end: u64, cycle: u64 },
     /// These values have been gone from all replicas since this time. Consumers that read one earlier can still read
     /// its tombstone.
     InGrace { end: u64, since: i64 },

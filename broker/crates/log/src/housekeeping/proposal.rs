@@ -6,7 +6,7 @@
 
 use corelog_base::io::time::Monotonic;
 
-use crate::compact::{BucketNeeds, RoundPlanner, move_compaction_offsets};
+use crate::compact::{BucketNeeds, CyclePlanner, move_compaction_offsets};
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::housekeeping::CompactionOffset;
 use crate::state::clock::IDLE_MS_MAX;
@@ -44,7 +44,7 @@ impl Proposal {
         };
 
         let LogView { compactor, tail, partitions, .. } = log;
-        let planner = RoundPlanner { config, compactor, tail, bucket: &bucket, time, now };
+        let planner = CyclePlanner { config, compactor, tail, bucket: &bucket, time, now };
         Self {
             compaction_offsets: planner.next_compaction_offsets(partitions),
             bucket,

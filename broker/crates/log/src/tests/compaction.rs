@@ -129,7 +129,7 @@ fn tombstone_goes_after_all_replicas_have_purged_and_the_grace_is_over() {
     put(&mut rig, 2, None);
     settle(&mut rig, 100);
     assert_eq!(offsets(&mut rig), [0, 2]);
-    rig.log.set_purged_by_followers(rig.log.purged_round().unwrap_or(Lsn(0)));
+    rig.log.set_purged_by_followers(rig.log.purged_cycle().unwrap_or(Lsn(0)));
     settle(&mut rig, 55);
     assert_eq!(offsets(&mut rig), [0, 2]);
     settle(&mut rig, 20);

@@ -95,13 +95,13 @@ impl Log {
 
     /// The compaction cycle up to which deleted values have been removed from this disk. A cycle is identified by the
     /// end LSN of its lane checkpoint. Returns `None` if no tombstone depends on the result.
-    pub fn purged_round(&self) -> Option<Lsn> {
-        self.compactor.purged_round(&self.tail.housekeeping)
+    pub fn purged_cycle(&self) -> Option<Lsn> {
+        self.compactor.purged_cycle(&self.tail.housekeeping)
     }
 
-    /// Tells a leader the lowest [`Self::purged_round`] of its followers, learners included.
-    pub fn set_purged_by_followers(&mut self, round: Lsn) {
-        self.compactor.set_purged_by_followers(round);
+    /// Tells a leader the lowest [`Self::purged_cycle`] of its followers, learners included.
+    pub fn set_purged_by_followers(&mut self, cycle: Lsn) {
+        self.compactor.set_purged_by_followers(cycle);
     }
 
     /// Records that the shard no longer needs to replay entries below this LSN, because a durable checkpoint replaces

@@ -5,7 +5,7 @@
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{
-    AdminRequest, AdminRoute, Caller, Callers, FetchDialect, FetchRound, Refusal, Request,
+    AdminRequest, AdminRoute, Caller, Callers, FetchDialect, Refusal, Request, SubFetchKind,
 };
 use corelog_base::io::jobs::{JobId, Jobs};
 use corelog_base::limits::FETCH_BYTES_MAX;
@@ -89,7 +89,7 @@ impl FanOuts {
         let merge = Merge::fetch(fetch.partitions.clone(), reply_bytes_max);
         self.start(caller, shares, merge, |positions| {
             let partitions = pick(&fetch.partitions, positions);
-            let bytes_max = if dialect.round() == FetchRound::Ahead {
+            let bytes_max = if dialect.sub_fetch() == SubFetchKind::Ahead {
                 (fetch.bytes_max as usize * partitions.len() / fetch.partitions.len()) as u32
             } else {
                 bytes_max

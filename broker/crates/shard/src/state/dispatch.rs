@@ -14,8 +14,8 @@
 
 use corelog_api::refusal::{CANCELED, NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, AdminRoute, Allowed, Caller, Callers, FetchRound, Grants, Invalid, Refusal,
-    Relay, Request, Subject, Ticket,
+    AdminRequest, AdminRoute, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Request,
+    SubFetchKind, Subject, Ticket,
 };
 use corelog_base::io::connection::Conn;
 use corelog_protocol::access::Operation;
@@ -180,7 +180,7 @@ impl ShardState {
         }
         if let Request::Fetch(fetch, dialect) = request {
             cx.counters.fetches +=
-                u64::from(caller.is_client() && dialect.round() == FetchRound::First);
+                u64::from(caller.is_client() && dialect.sub_fetch() == SubFetchKind::First);
             Fetches::admit(cx, fetch)?;
         }
         Ok(())

@@ -328,7 +328,7 @@ impl ShardState {
     pub(super) fn tick_replicas(&mut self, cx: &mut Cx<'_>) {
         for lane in self.lanes.iter_mut() {
             lane.send_commit_updates(cx, &mut self.links.sender(&mut self.connections));
-            lane.exchange_purged_round(cx, &mut self.links.sender(&mut self.connections));
+            lane.exchange_purged_cycle(cx, &mut self.links.sender(&mut self.connections));
         }
         send_heartbeats(cx, &self.lanes, &mut self.links.sender(&mut self.connections));
         self.offer_transfers(cx);

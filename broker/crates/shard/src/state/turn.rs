@@ -35,7 +35,7 @@ impl ShardState {
     pub(super) fn on_turn(&mut self, cx: &mut Cx<'_>) {
         cx.counters.turns += 1;
         self.timers.on_turn();
-        cx.work.begin_round();
+        cx.work.begin_pass();
 
         if self.are_write_groups_due() && !self.turn_order.has_skipped_waiters {
             self.turn_order.has_skipped_waiters = self.turn_order.has_demand;

@@ -33,7 +33,7 @@ const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
 /// An account is no longer busy after being idle for this long, however much work it has done.
 const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
 /// Once all accounts together have done this much work in a pass, new requests wait for their turn.
-const ROUND_WORK: u64 = 8 * SLICE_WORK;
+const PASS_WORK: u64 = 8 * SLICE_WORK;
 /// Slices stay short for this long after two successive requests have come from different accounts.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
 /// All payers without a connection are removed after this many new payers. Until then, they are kept for the operator's
@@ -98,8 +98,8 @@ pub struct AccountWork {
 #[derive(Debug, Default)]
 pub struct Work {
     total: u64,
-    round: u64,
-    total_before_round: u64,
+    pass: u64,
+    total_before_pass: u64,
     payers: BTreeMap<Account, Rc<Payer>>,
     /// Number of payers that remained after idle payers were last removed.
     kept_payers: usize,
@@ -120,7 +120,7 @@ pub struct Work {
 #[derive(Debug, Default)]
 pub(crate) struct Payer {
     account: Account,
-    by_round: Cell<Recent>,
+    by_pass: Cell<Recent>,
     by_period: Cell<Recent>,
     inflow: Inflow,
     /// The time at which the account's work so far is forgotten.
@@ -171,9 +171,9 @@ impl Work {
         self.total += work;
     }
 
-    pub(crate) fn begin_round(&mut self) {
-        self.round += 1;
-        self.total_before_round = self.total;
+    pub(crate) fn begin_pass(&mut self) {
+        self.pass += 1;
+        self.total_before_pass = self.total;
     }
 
     /// Lets backlogs run in the rest of this step.
@@ -185,7 +185,7 @@ impl Work {
     /// shutdown.
     pub(crate) fn begin_last_slice(&mut self) {
         self.pause = Pause::default();
-        self.slice_end = self.total + ROUND_WORK;
+        self.slice_end = self.total + PASS_WORK;
     }
 
     /// Whether another item of a backlog may begin.
@@ -200,7 +200,7 @@ impl Work {
         // A busy account without competition delays only itself, but its items must stay in order.
         let is_contested = now < self.contested_until;
         let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
-        let spent = payer.by_round.get().at(self.round).current;
+        let spent = payer.by_pass.get().at(self.pass).current;
         may_pass && self.has_prompt_room() && spent < self.slice(now)
     }
 
@@ -273,7 +273,7 @@ impl Work {
 
     #[inline]
     pub(crate) fn charge(&mut self, now: Monotonic, payer: &Payer, work: u64) {
-        payer.by_round.update(|recent| recent.at(self.round).plus(work));
+        payer.by_pass.update(|recent| recent.at(self.pass).plus(work));
         payer.by_period.update(|recent| recent.at(now.0 / PERIOD.0).plus(work));
 
         // The links to other brokers carry the writes of all accounts, so they never count as busy.
@@ -300,21 +300,21 @@ impl Work {
 
         // Waiting costs a copy of the request. An account without competition is spared that for a whole pass.
         let is_contested = now < self.contested_until;
-        let spent = if is_contested { payer.by_round.get().at(self.round).current } else { 0 };
+        let spent = if is_contested { payer.by_pass.get().at(self.pass).current } else { 0 };
 
         // The driver reads sockets in event order. If it handled a busy account's requests along the way, a quiet
         // account would wait for one request on each of those connections.
         if is_contested && payer.is_busy(now) {
             return 0;
         }
-        let left_in_round = ROUND_WORK.saturating_sub(self.total - self.total_before_round);
-        left_in_round.min(self.slice(now).saturating_sub(spent))
+        let left_in_pass = PASS_WORK.saturating_sub(self.total - self.total_before_pass);
+        left_in_pass.min(self.slice(now).saturating_sub(spent))
     }
 
     /// Whether an account may continue beyond its slice. It may do so until it alone has caused a whole pass's worth of
     /// work.
     pub(crate) fn may_overdraw(&self, payer: &Payer) -> bool {
-        payer.by_round.get().at(self.round).current < ROUND_WORK
+        payer.by_pass.get().at(self.pass).current < PASS_WORK
     }
 
     /// The amount of work in a slice. Each pass costs the driver a poll, so an account without competition gets longer

@@ -343,9 +343,9 @@ impl UploadHandler<'_> {
 
         let is_slow = now >= turn.began_at + patience;
         let is_nearly_full = 4 * tail.transactions.item_count() >= 3 * config.transaction_items_max;
-        // The lane tracks a limited number of transactions and aborted ranges. `purged_round` is
+        // The lane tracks a limited number of transactions and aborted ranges. `purged_cycle` is
         // `Some` while a purge, which frees some of them, is waiting to end.
-        if is_slow && is_nearly_full && compactor.purged_round(&tail.housekeeping).is_some() {
+        if is_slow && is_nearly_full && compactor.purged_cycle(&tail.housekeeping).is_some() {
             self.cancel_read();
             self.uploader.stage = self.give_up(now);
             self.uploader.look_at = now + patience;

@@ -1,7 +1,7 @@
 //! Memory accounting for fetches. The client's account pays for the request while it waits, and then for its records.
 
 use corelog_api::refusal::OVERLOADED;
-use corelog_api::{Caller, FetchDialect, FetchRound, Refusal};
+use corelog_api::{Caller, FetchDialect, Refusal, SubFetchKind};
 use corelog_base::account::Use;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX};
@@ -37,7 +37,7 @@ impl Fetches {
         cx.hold(loan.bytes());
 
         fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
-        let takes_batches = dialect.round() != FetchRound::Ahead;
+        let takes_batches = dialect.sub_fetch() != SubFetchKind::Ahead;
         let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
         fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
         // Batches rarely fill a reply to the last byte. Round up, because a fetch with a minimum of 0 bytes would never

@@ -5,7 +5,7 @@
 //! answered in the meantime, and the next fetch finds the loaded batches. A fetch without records becomes a long poll,
 //! which its loads wake just as a new record would.
 
-use corelog_api::{FetchDialect, FetchRound};
+use corelog_api::{FetchDialect, SubFetchKind};
 use corelog_base::io::jobs::JobId;
 use corelog_log::{ColdFetch, ColdPartition, ColdSource, LoadId, Read, Requester};
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -108,7 +108,7 @@ impl FetchJob {
         // that reports damage.
         let needs_own_read = loaded.is_none()
             && source == ColdSource::Disk
-            && self.dialect.round() == FetchRound::First
+            && self.dialect.sub_fetch() == SubFetchKind::First
             && (log.take_miss(id, offset) || self.cold.attempts >= ATTEMPTS_MAX);
         if needs_own_read {
             let requester = connections.metering().continue_read(cx, self.caller);
@@ -132,7 +132,7 @@ impl FetchJob {
             || self.is_full
             || self.reserve_bytes.is_some()
             || self.cold.is_hurried
-            || self.dialect.round() != FetchRound::First
+            || self.dialect.sub_fetch() != SubFetchKind::First
     }
 
     /// Whether the fetch waits for the bucket even though it is due.
@@ -154,7 +154,7 @@ impl FetchHandler<'_> {
     #[inline]
     pub(super) fn end_cold_pass(&mut self, cx: &mut Cx<'_>, id: JobId) -> Option<PassEnd> {
         let job = self.fetches.jobs.get(id)?;
-        let may_be_cold = job.cold.is_behind || job.dialect.round() == FetchRound::Ahead;
+        let may_be_cold = job.cold.is_behind || job.dialect.sub_fetch() == SubFetchKind::Ahead;
         if may_be_cold && !self.lifecycle.is_stopping() { self.await_loads(cx, id) } else { None }
     }
 
@@ -239,7 +239,7 @@ fn start_loads(
     cold_lanes: &[ColdLane],
     requester: Option<&Requester>,
 ) -> Vec<AwaitedLoad> {
-    let round = job.dialect.round();
+    let sub_fetch = job.dialect.sub_fetch();
     let reply_bytes = job.fetch.bytes_max as usize;
     let partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
     lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
@@ -247,7 +247,7 @@ fn start_loads(
     // Use only half, because a load also needs memory for its blocks.
     let may_load = job.reserve_bytes.is_none() && requester.is_some();
     let account_room = if may_load { cx.room_for(&job.loan) / 2 } else { 0 };
-    let mut room = if round == FetchRound::First { account_room } else { 0 };
+    let mut room = if sub_fetch == SubFetchKind::First { account_room } else { 0 };
 
     // A fetch that is answered now does not pay for the load's memory, so the load must not evict other data from the cache.
     if job.has_answer(cx, cold_lanes) {
@@ -257,7 +257,7 @@ fn start_loads(
     // A native fetch predicts the next fetch. The sub-fetches of a Kafka fetch do not, so the last sub-fetch describes
     // the next fetch explicitly.
     let mut ahead_room = 0;
-    if job.dialect == FetchDialect::Native || round == FetchRound::Ahead {
+    if job.dialect == FetchDialect::Native || sub_fetch == SubFetchKind::Ahead {
         for cold in cold_lanes {
             lanes.make_room_for_read_ahead(cx, cold.source);
         }
@@ -273,7 +273,7 @@ fn start_loads(
             bytes_max: share_of(reply_bytes),
             room: share_of(room),
             ahead_room: share_of(ahead_room),
-            is_sequential: round == FetchRound::Ahead && requester.is_some(),
+            is_sequential: sub_fetch == SubFetchKind::Ahead && requester.is_some(),
         };
         let started = lanes[lane].read_for(requester.cloned().unwrap_or_default(), |lane| {
             lane.log_mut().load(&mut cx.io(), source, &fetch)

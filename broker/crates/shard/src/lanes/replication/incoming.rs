@@ -213,10 +213,10 @@ impl Lane {
 
     /// While tombstones are waiting on compaction progress, a follower reports how far it has compacted, and the leader
     /// collects the reports.
-    pub fn exchange_purged_round(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
-        let Some(round) = self.log.purged_round() else { return };
+    pub fn exchange_purged_cycle(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
+        let Some(round) = self.log.purged_cycle() else { return };
         if let Some(leader) = self.leader() {
-            let lowest = leader.followers.iter().map(|follower| follower.purged_round).min();
+            let lowest = leader.followers.iter().map(|follower| follower.purged_cycle).min();
             self.log.set_purged_by_followers(lowest.unwrap_or(round));
         } else if let Some(follower) = self.replica_mut().and_then(|replica| replica.follower()) {
             let (to, epoch) = (follower.leader, follower.epoch);

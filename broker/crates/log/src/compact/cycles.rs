@@ -33,7 +33,7 @@ use crate::state::tail::Tail;
 use crate::step::{Compaction, LogConfig, Thinning};
 
 /// The inputs from which the leader plans compaction cycles.
-pub struct RoundPlanner<'a> {
+pub struct CyclePlanner<'a> {
     pub config: &'a LogConfig,
     pub compactor: &'a Compactor,
     pub tail: &'a Tail,
@@ -43,7 +43,7 @@ pub struct RoundPlanner<'a> {
     pub now: Monotonic,
 }
 
-impl RoundPlanner<'_> {
+impl CyclePlanner<'_> {
     /// The compaction offsets for a lane checkpoint appended now.
     pub fn next_compaction_offsets(&self, partitions: &Partitions) -> Vec<CompactionOffset> {
         let Tail { housekeeping, transactions, .. } = self.tail;
@@ -64,7 +64,7 @@ impl RoundPlanner<'_> {
             .filter_map(|id| partitions.get(id))
             .filter(|partition| !partition.deleted)
             .map(|partition| self.next_compaction_offset(partition))
-            .filter(|compaction_offset| compaction_offset.round > 0)
+            .filter(|compaction_offset| compaction_offset.cycle > 0)
             .collect()
     }
 
@@ -79,7 +79,7 @@ impl RoundPlanner<'_> {
 
         match self.compactor.partitions.get(&partition.id) {
             // The next cycle depends on this cycle's scan results.
-            Some(progress) if progress.scanned_round() < compaction_offset.round => {}
+            Some(progress) if progress.scanned_cycle() < compaction_offset.cycle => {}
             Some(progress) => match progress.policy() {
                 // `min.compaction.lag.ms` and the tombstone grace period rely on the clock.
                 Thinning::ByKey(_) if !self.config.is_clock_confirmed => {}
@@ -108,8 +108,8 @@ impl RoundPlanner<'_> {
         let time_max = self.time.saturating_sub_unsigned(policy.lag_ms_min);
         let since_last_ms = time_max.saturating_sub(compaction_offset.time_max);
         let stable_end = self.stable_end(partition);
-        let mut begins_round =
-            progress.is_round_due(policy, partition, since_last_ms, stable_end, self.now);
+        let mut begins_cycle =
+            progress.is_cycle_due(policy, partition, since_last_ms, stable_end, self.now);
 
         // Partitions start purging at aligned times, so that they share the rewrites.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
@@ -123,13 +123,13 @@ impl RoundPlanner<'_> {
         match compaction_offset.tombstones {
             Tombstones::None if findings.has_tombstones && is_new_period => {
                 self.begin_purge(compaction_offset, findings.end);
-                begins_round = true;
+                begins_cycle = true;
             }
-            Tombstones::Purging { end, round } if self.purged_everywhere(progress) >= round => {
+            Tombstones::Purging { end, cycle } if self.purged_everywhere(progress) >= cycle => {
                 compaction_offset.tombstones = Tombstones::InGrace { end, since: self.time };
                 // A later cycle may be strict for a different reason.
-                if compaction_offset.strict_round == round {
-                    compaction_offset.strict_round = 0;
+                if compaction_offset.strict_cycle == cycle {
+                    compaction_offset.strict_cycle = 0;
                 }
             }
             Tombstones::InGrace { end, since }
@@ -139,7 +139,7 @@ impl RoundPlanner<'_> {
                 // From this cycle on, scans count these tombstones as superseded.
                 compaction_offset.tombstone_end = compaction_offset.tombstone_end.max(end);
                 compaction_offset.tombstones = Tombstones::None;
-                begins_round = true;
+                begins_cycle = true;
             }
             // The lane's transaction table is half full, so its aborted ranges cannot wait. A compaction offset has
             // only one tombstone state, so tombstones in their grace period join this purge and get a new grace period
@@ -148,7 +148,7 @@ impl RoundPlanner<'_> {
                 if self.wants_purge(partition, purge_end) =>
             {
                 self.begin_purge(compaction_offset, purge_end);
-                begins_round = true;
+                begins_cycle = true;
             }
             _ => {}
         }
@@ -157,12 +157,12 @@ impl RoundPlanner<'_> {
         // by its partitions and may stay open much longer. So once per `segment.ms`, a strict cycle is forced if the
         // superseded fraction reaches the dirty ratio.
         let is_rewrite_due = progress.is_rewrite_due(policy, compaction_offset.time_max..time_max);
-        if begins_round || is_rewrite_due {
-            self.begin_round(compaction_offset, partition, time_max);
+        if begins_cycle || is_rewrite_due {
+            self.begin_cycle(compaction_offset, partition, time_max);
             // `max.compaction.lag.ms` promises that old values are removed from disk, whether or not that frees much
             // space.
             if policy.lag_ms_max.is_some() || is_rewrite_due {
-                compaction_offset.strict_round = self.new_round();
+                compaction_offset.strict_cycle = self.new_cycle();
             }
         }
     }
@@ -174,16 +174,16 @@ impl RoundPlanner<'_> {
         partition: &Partition,
         progress: &Progress,
     ) {
-        if let Tombstones::Purging { round, .. } = compaction_offset.tombstones {
-            if self.purged_everywhere(progress) >= round {
+        if let Tombstones::Purging { cycle, .. } = compaction_offset.tombstones {
+            if self.purged_everywhere(progress) >= cycle {
                 end_purge(compaction_offset);
             }
             // This purge's ranges are still listed, and must not trigger another purge.
             return;
         }
 
-        if progress.are_removed_jobs_worth_a_round(self.now) {
-            self.begin_round(compaction_offset, partition, self.time);
+        if progress.are_removed_jobs_worth_a_cycle(self.now) {
+            self.begin_cycle(compaction_offset, partition, self.time);
         }
         self.plan_aborted(compaction_offset, partition);
     }
@@ -192,7 +192,7 @@ impl RoundPlanner<'_> {
     fn plan_aborted(&self, compaction_offset: &mut CompactionOffset, partition: &Partition) {
         let end = self.stable_end(partition);
         if self.wants_purge(partition, end) {
-            self.begin_round(compaction_offset, partition, self.time);
+            self.begin_cycle(compaction_offset, partition, self.time);
             self.begin_purge(compaction_offset, end);
         } else {
             // A previous policy may have left its state behind.
@@ -200,13 +200,13 @@ impl RoundPlanner<'_> {
         }
     }
 
-    fn begin_round(
+    fn begin_cycle(
         &self,
         compaction_offset: &mut CompactionOffset,
         partition: &Partition,
         time_max: i64,
     ) {
-        compaction_offset.round = self.new_round();
+        compaction_offset.cycle = self.new_cycle();
         compaction_offset.time_max = time_max;
         // A record in an open transaction may still be aborted, so it must not supersede anything. A compaction offset
         // never decreases.
@@ -214,12 +214,12 @@ impl RoundPlanner<'_> {
     }
 
     fn begin_purge(&self, compaction_offset: &mut CompactionOffset, end: u64) {
-        compaction_offset.strict_round = self.new_round();
-        compaction_offset.tombstones = Tombstones::Purging { end, round: self.new_round() };
+        compaction_offset.strict_cycle = self.new_cycle();
+        compaction_offset.tombstones = Tombstones::Purging { end, cycle: self.new_cycle() };
     }
 
     /// The number of a compaction cycle that starts now: the LSN after its lane checkpoint.
-    fn new_round(&self) -> u64 {
+    fn new_cycle(&self) -> u64 {
         self.tail.next_lsn.0 + 1
     }
 
@@ -241,15 +241,15 @@ impl RoundPlanner<'_> {
             // ranges only when it finishes.
             0
         } else if self.config.replicated {
-            progress.purged_round().min(self.compactor.purged_by_followers)
+            progress.purged_cycle().min(self.compactor.purged_by_followers)
         } else {
-            progress.purged_round()
+            progress.purged_cycle()
         }
     }
 }
 
 fn end_purge(compaction_offset: &mut CompactionOffset) {
-    compaction_offset.strict_round = 0;
+    compaction_offset.strict_cycle = 0;
     compaction_offset.tombstones = Tombstones::None;
 }
 

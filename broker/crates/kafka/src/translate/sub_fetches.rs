@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::FetchRound;
+use corelog_api::SubFetchKind;
 use corelog_base::io::memory::Piece;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::FetchPartition;
 
-use super::fetch::{Found, Round, not_negative, read};
+use super::fetch::{Found, SubFetch, not_negative, read};
 use crate::Broker;
 use crate::message::FetchRequest;
 
@@ -50,9 +50,9 @@ pub(super) async fn fill_response(
     }
 
     let held_bytes = held_bytes + size_of_val(&filling.behind[..]);
-    while let Some(round) = filling.next_round(broker) {
+    while let Some(sub_fetch) = filling.next_sub_fetch(broker) {
         let count_before = filling.batch_count;
-        filling.add(found, read(broker, request, round).await);
+        filling.add(found, read(broker, request, sub_fetch).await);
 
         // Of each sub-fetch, the response keeps only the list of batches.
         broker.hold_only(held_bytes + filling.batch_count * size_of::<Piece>());
@@ -66,7 +66,7 @@ pub(super) async fn fill_response(
     read(
         broker,
         request,
-        Round { kind: FetchRound::Ahead, ..Round::first(request, partitions, 0) },
+        SubFetch { kind: SubFetchKind::Ahead, ..SubFetch::first(request, partitions, 0) },
     )
     .await;
 }
@@ -124,7 +124,7 @@ impl Filling {
     }
 
     /// Returns `None` if the response is complete.
-    fn next_round(&self, broker: &Broker) -> Option<Round> {
+    fn next_sub_fetch(&self, broker: &Broker) -> Option<SubFetch> {
         // A client may never read its response, so leave at least as much memory for the other clients of its account.
         let account_room = broker.room_bytes().saturating_sub(self.bytes) / 2;
         let room = self.bytes_max.saturating_sub(self.bytes).min(account_room);
@@ -139,8 +139,8 @@ impl Filling {
         let open = self.behind.iter().filter(|behind| behind.room > 0);
         let partitions =
             open.map(|behind| FetchPartition { bytes_max: behind.room as u32, ..behind.next });
-        Some(Round {
-            kind: FetchRound::Further,
+        Some(SubFetch {
+            kind: SubFetchKind::Further,
             partitions: partitions.collect(),
             bytes_max: room as u32,
             wait_max_ms: 0,

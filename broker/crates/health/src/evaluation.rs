@@ -14,7 +14,7 @@ use super::{Condition, KnownBroker};
 /// Problems by condition and subject. The subject stays the same even when the message changes.
 pub type Findings = BTreeMap<(Condition, String), Finding>;
 
-pub struct Round<'a> {
+pub struct Evaluation<'a> {
     pub facts: &'a ClusterFacts,
     pub brokers: &'a BTreeMap<BrokerId, KnownBroker>,
     pub holds: &'a mut Holds,
@@ -24,7 +24,7 @@ pub struct Round<'a> {
     pub unreachable: BTreeSet<BrokerId>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> Evaluation<'a> {
     /// Adds a problem, unless an earlier check has added one for this condition and subject.
     pub fn add(
         &mut self,
