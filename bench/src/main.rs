@@ -5,8 +5,8 @@
 #[macro_use(eprintln, print, println)]
 extern crate anstream;
 
+mod baseline;
 mod demo;
-mod floor;
 mod harness;
 mod neighbours;
 mod place;
@@ -35,7 +35,8 @@ enum Command {
     /// Measure durable record latency against the baseline, kill brokers under load, and prove that nothing is lost
     Demo(OnDisk<demo::Arguments>),
     /// Measure the baseline: the least that a broker of this kind could cost on this machine
-    Floor(OnDisk<floor::Arguments>),
+    #[command(alias = "floor")]
+    Baseline(OnDisk<baseline::Arguments>),
     /// Measure one application alone, and next to each of eleven noisy neighbours. Also works on Kafka
     Neighbours(OnDisk<neighbours::Arguments>),
 }
@@ -62,7 +63,7 @@ fn run(command: Command) -> Result<Status> {
     match command {
         Command::Harness(command) => harness::run(command),
         Command::Demo(command) => command.run(demo::run).map(Status::passed_if),
-        Command::Floor(command) => command.run(floor::report).map(|()| Status::Passed),
+        Command::Baseline(command) => command.run(baseline::report).map(|()| Status::Passed),
         Command::Neighbours(command) => command.run(neighbours::run).map(Status::passed_if),
     }
 }

@@ -4,17 +4,17 @@
 //! - [`run`] sends the load of a [`scenario`] through one of the [`drivers`], and [`history`] checks every record.
 //! - [`verdict`] compares the samples of two runs.
 //! - [`faults`] kills, freezes and isolates brokers. Safety tests start from [`faults::prove`].
-//! - [`load`] and [`kafka`] speak the protocols without a client library, and [`floor`] measures the bare machine.
+//! - [`load`] and [`kafka`] speak the protocols without a client library, and [`baseline`] measures the bare machine.
 //!
 //! This crate is optimized in every build, so code that runs for each record belongs here. Commands and pages do not.
 
+pub mod baseline;
 pub mod brokers;
 pub mod bucket;
 pub mod clock;
 pub mod conditions;
 pub mod drivers;
 pub mod faults;
-pub mod floor;
 pub mod history;
 pub mod interrupt;
 pub mod kafka;

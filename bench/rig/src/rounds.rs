@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use corelog_protocol::Durability;
 
+use crate::baseline::Options;
 use crate::brokers::Brokers;
-use crate::floor::Options;
 use crate::latency::{median, show};
 use crate::load::admin::Admin;
 use crate::load::{Outcome, Shape, Target};

@@ -237,7 +237,7 @@ impl FaultKind {
     }
 }
 
-/// Noise limits. If the machine exceeds them, the report begins with DISTURBED.
+/// Noise limits. If the machine exceeds them, the report begins with NOISY.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bounds {

@@ -22,7 +22,7 @@ pub const BLOCKS_MIN: usize = 3;
 /// 94 %.
 const PAIRS_MIN: usize = 6;
 /// On a noisy machine (steal time, other programs or late wake-ups), only a doubling counts as a difference.
-const DISTURBED_THRESHOLD: f64 = 1.0;
+const NOISY_THRESHOLD: f64 = 1.0;
 
 /// The samples from one period of time.
 #[derive(Clone, Debug)]
@@ -163,8 +163,8 @@ impl Ratio {
     /// A side is worse if the difference exceeds `threshold` and its whole confidence interval exceeds half the
     /// threshold. For example, with 0.05, a latency ratio must be above 1.05 and its lower bound above 1.025. The
     /// second condition is also met if the median pair's lower bound is above 1.05.
-    pub fn verdict(self, figure: Figure, threshold: f64, is_disturbed: bool) -> Verdict {
-        let threshold = if is_disturbed { threshold.max(DISTURBED_THRESHOLD) } else { threshold };
+    pub fn verdict(self, figure: Figure, threshold: f64, is_noisy: bool) -> Verdict {
+        let threshold = if is_noisy { threshold.max(NOISY_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };
         let is_certain = |ratio: Self| {
             let is_confirmed =
@@ -183,7 +183,7 @@ impl Ratio {
             Verdict::Worse
         } else if is_certain(cost.inverse()) {
             Verdict::Better
-        } else if is_disturbed || is_large || may_be_hidden {
+        } else if is_noisy || is_large || may_be_hidden {
             Verdict::Unknown
         } else {
             Verdict::Same
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn disturbed_machine_hides_a_small_difference_and_no_large_one() {
+    fn noisy_machine_hides_a_small_difference_and_no_large_one() {
         let small = Ratio { low: 1.2, middle: 1.3, high: 1.4, median_pair: None };
         let large = Ratio { low: 11.0, middle: 16.0, high: 24.0, median_pair: None };
         assert_eq!(small.verdict(MEDIAN, 0.05, true), Verdict::Unknown);

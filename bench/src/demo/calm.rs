@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::Result;
 use corelog::Profile;
 use corelog_broker::IoBackend;
+use corelog_rig::baseline::{Mode, Options, disk};
 use corelog_rig::brokers::{Brokers, Program, base_config, io};
 use corelog_rig::conditions::Watch;
-use corelog_rig::floor::{Mode, Options, disk};
 use corelog_rig::latency::median;
 use corelog_rig::load::{Outcome, Shape, Span, Target};
 use corelog_rig::rounds::{Subject, TOPIC};
-use corelog_rig::{floor, load};
+use corelog_rig::{baseline, load};
 
 use super::screen::Screen;
 use super::{BROKERS, PER_SECOND};
@@ -106,7 +106,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     let addresses = [one.brokers.addresses(), three.brokers.addresses()].concat();
     let actual = io::backend_of(&addresses, &Profile::default());
     if options.backend == IoBackend::IoUring && actual == Some(IoBackend::Threads) {
-        screen.say("   Locked memory is short: some brokers and the floor run without io_uring.");
+        screen
+            .say("   Locked memory is short: some brokers and the baseline run without io_uring.");
         options.backend = IoBackend::Threads;
     }
     let send = |step: &str, subject: &Subject, shape: &Shape, span: Span| {
@@ -119,8 +120,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         let mut p99 = Vec::new();
         for _ in 0..length.rounds {
             let name = shape.name;
-            screen.step(&format!("{name}: the floor"));
-            let machine = floor::run_loop(folder, Mode::Durable, shape, &options)?;
+            screen.step(&format!("{name}: the baseline"));
+            let machine = baseline::run_loop(folder, Mode::Durable, shape, &options)?;
             let one = send(&format!("{name}: one broker"), &one, shape, options.span)?;
             let three = send(&format!("{name}: three brokers"), &three, shape, options.span)?;
             let at = |quantile| {

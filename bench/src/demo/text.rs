@@ -30,7 +30,7 @@ pub fn calm(figures: &Figures) -> String {
     let mut lines = vec![
         pair("", &title("one at a time"), &title(&format!("{} a second", thousands(PER_SECOND)))),
         pair("Single records of 100 B", &heads, &heads),
-        latency("  floor: a bare server", |all| all.machine),
+        latency("  baseline: bare server", |all| all.machine),
         latency("  1 broker, one core", |all| all.one),
         latency("  3 brokers, one disk", |all| all.three),
         row("Highest rate, 1 KiB", "MB/s", "records/s", ""),
@@ -40,7 +40,7 @@ pub fn calm(figures: &Figures) -> String {
     ];
     if steal_percent > STEAL_PERCENT_MAX {
         lines.push(format!(
-            "   DISTURBED: other virtual machines took {steal_percent:.0} % of the processors."
+            "   NOISY: other virtual machines took {steal_percent:.0} % of the processors."
         ));
     }
     lines.join("\n")
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn brokers_are_compared_with_the_floor_and_the_disk() {
+    fn brokers_are_compared_with_the_baseline_and_the_disk() {
         let text = calm(&Figures {
             lone: Latency {
                 p50_nanos: Compared { machine: 200e3, one: 260e3, three: 12e6 },
@@ -120,7 +120,7 @@ mod tests {
         assert!(lines[4].ends_with("no answer in time"), "{text}");
         assert!(lines[7].ends_with("1,024 1,000,000  50 % of the disk"), "{text}");
         assert!(lines[8].ends_with("512   500,000  25 % of the disk for each copy"), "{text}");
-        assert!(lines[9].contains("DISTURBED") && lines[9].contains("12 %"), "{text}");
+        assert!(lines[9].contains("NOISY") && lines[9].contains("12 %"), "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     }
 }

@@ -203,8 +203,7 @@ impl Objective {
         };
 
         let machine = &outcome.conditions;
-        let may_be_the_machine =
-            outcome.is_disturbed && self.is_within_disturbance(reached, machine);
+        let may_be_the_machine = outcome.is_noisy && self.is_within_disturbance(reached, machine);
 
         if reached < self.nanos && outcome.figures.unsent == 0 {
             let needed = self.samples_min();
@@ -233,7 +232,7 @@ impl Objective {
         } else if may_be_the_machine {
             let stall = show(machine.jitter_max_ns);
             let finding =
-                format!("{missed}, but the machine was disturbed, with stalls of up to {stall}");
+                format!("{missed}, but the machine was noisy, with stalls of up to {stall}");
             Check::new(Status::Unknown, &finding)
         } else {
             Check::new(Status::Failed, &missed)
@@ -263,7 +262,7 @@ mod tests {
     fn status(count: usize, millis: u64, change: fn(&mut Outcome)) -> Status {
         let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
         let mut outcome = Outcome::read(stored.as_ref()).unwrap();
-        outcome.is_disturbed = false;
+        outcome.is_noisy = false;
         outcome.conditions = Machine::default();
         change(&mut outcome);
 
@@ -285,8 +284,8 @@ mod tests {
     #[test]
     fn result_is_unknown_only_if_machine_bench_or_brevity_may_explain_it() {
         assert_eq!(status(100, 6, |_| {}), Status::Failed);
-        assert_eq!(status(100, 6, |run| run.is_disturbed = true), Status::Unknown);
-        assert_eq!(status(100, 80, |run| run.is_disturbed = true), Status::Failed);
+        assert_eq!(status(100, 6, |run| run.is_noisy = true), Status::Unknown);
+        assert_eq!(status(100, 80, |run| run.is_noisy = true), Status::Failed);
         assert_eq!(
             status(100, 80, |run| run.conditions.busiest_thread_percent = 99.0),
             Status::Unknown

@@ -3,13 +3,13 @@
 //!
 //! Four rules keep the results honest. A [schedule](corelog_rig::schedule) never waits for responses, so a slow broker
 //! does not get less load. The rig's `results` module measures response time from the intended send time, and tracks
-//! service time separately. Its `run` module verifies every record. [`floors`] measures the machine's baseline in the
+//! service time separately. Its `run` module verifies every record. [`baselines`] measures the machine's baseline in the
 //! same run, and [`outcome`] reports up front how noisy the machine was.
 
+mod baselines;
 mod beside_kafka;
 mod compare;
 mod drivers;
-mod floors;
 mod folder;
 mod gate;
 mod hlog;
@@ -104,8 +104,8 @@ pub struct RunArguments {
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
     /// Length of each baseline measurement
-    #[arg(long, default_value_t = 1.0)]
-    floor_seconds: f64,
+    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    baseline_seconds: f64,
     /// Folder for the result (default: bench-results/NAME, or bench-results/run without a scenario)
     #[arg(long)]
     out: Option<PathBuf>,
@@ -170,8 +170,8 @@ fn run_scenario(arguments: RunArguments) -> Result<Status> {
     }
 
     let out = arguments.out.clone().unwrap_or_else(|| results_folder(&stem(name.unwrap_or("run"))));
-    let RunArguments { target, floor_seconds, gate, together, .. } = &arguments;
-    Ok(run_once(scenario, target, *floor_seconds, gate, together, &out)?.outcome.status())
+    let RunArguments { target, baseline_seconds, gate, together, .. } = &arguments;
+    Ok(run_once(scenario, target, *baseline_seconds, gate, together, &out)?.outcome.status())
 }
 
 /// Default folder of a result.
@@ -189,7 +189,7 @@ fn stem(name: &str) -> String {
 fn run_once(
     mut scenario: Scenario,
     target: &Target,
-    floor_seconds: f64,
+    baseline_seconds: f64,
     gate: &Gate,
     together: &Together,
     out: &Path,
@@ -202,7 +202,7 @@ fn run_once(
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 
     let mut session = Session::start(target, &scenario)?;
-    let floor = floors::measure(&scenario, &session, floor_seconds)?;
+    let baseline = baselines::measure(&scenario, &session, baseline_seconds)?;
     let measured =
         session.measure_until_interrupted(&scenario, Progress::Shown, together.start_at)?;
 
@@ -219,7 +219,7 @@ fn run_once(
         scenario.faults.retain(|fault| fault.at_seconds < seconds);
     }
 
-    let outcome = Outcome::new(&session, &scenario, &measured, floor)?;
+    let outcome = Outcome::new(&session, &scenario, &measured, baseline)?;
     let checks = gate.judge(&outcome, &measured.samples.totals);
     let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
     let stored = Stored { outcome, samples: measured.samples };

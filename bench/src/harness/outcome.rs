@@ -15,8 +15,8 @@ use corelog_rig::schedule::Plan;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use super::floors;
-use super::floors::Floor;
+use super::baselines;
+use super::baselines::Baseline;
 use super::gate::{Check, Status};
 use super::host::Host;
 use super::merge::Membership;
@@ -32,7 +32,8 @@ pub struct Outcome {
     pub format: u32,
     /// First line of every report: whether the machine was noisy, and in what way.
     pub first_line: String,
-    pub is_disturbed: bool,
+    #[serde(rename = "is_disturbed")]
+    pub is_noisy: bool,
     /// Whether Ctrl-C stopped the run. If so, its overdue records were never sent, and the highest latencies may be
     /// missing.
     #[serde(default)]
@@ -60,7 +61,8 @@ pub struct Outcome {
     pub backlog: Option<CatchUp>,
     #[serde(default)]
     pub resources: Vec<Resources>,
-    pub floor: Option<Floor>,
+    #[serde(rename = "floor")]
+    pub baseline: Option<Baseline>,
     pub ratios: Vec<Ratio>,
     #[serde(default)]
     pub checks: Vec<Check>,
@@ -167,7 +169,8 @@ pub struct Shard {
 pub struct Ratio {
     pub what: String,
     pub value: String,
-    pub floor: String,
+    #[serde(rename = "floor")]
+    pub baseline: String,
     /// Description of the baseline.
     pub of: String,
     pub ratio: f64,
@@ -205,7 +208,7 @@ impl Spread {
             p99: summary.p99,
             p999: summary.p999,
             max: summary.max,
-            curve: floors::curve(latencies),
+            curve: baselines::curve(latencies),
         })
     }
 }
@@ -219,7 +222,7 @@ impl Outcome {
         session: &Session,
         scenario: &Scenario,
         measured: &Measured,
-        floor: Floor,
+        baseline: Baseline,
     ) -> Result<Self> {
         let (brokers, machine) = (&session.label, measured.conditions);
         let is_open_loop = scenario.schedule.is_open();
@@ -233,7 +236,7 @@ impl Outcome {
         Ok(Self {
             format: FORMAT,
             first_line: first_line(scenario, &machine),
-            is_disturbed: is_disturbed(scenario, &machine),
+            is_noisy: is_noisy(scenario, &machine),
             is_interrupted: measured.interrupted_at_seconds.is_some(),
             is_open_loop,
             scenario: scenario.clone(),
@@ -253,9 +256,9 @@ impl Outcome {
             fan_out: measured.fan_out.clone(),
             backlog: measured.backlog,
             resources: measured.resources.clone(),
-            ratios: ratios(scenario, &figures, &floor),
+            ratios: ratios(scenario, &figures, &baseline),
             figures,
-            floor: Some(floor),
+            baseline: Some(baseline),
             checks: Vec::new(),
             notes: Vec::new(),
             membership: None,
@@ -273,8 +276,8 @@ impl Outcome {
 
         // One noisy or saturated bench spoils the merged result.
         let own = self.conditions;
-        if other.is_disturbed && !self.is_disturbed {
-            self.is_disturbed = true;
+        if other.is_noisy && !self.is_noisy {
+            self.is_noisy = true;
             self.first_line = other.first_line;
             self.conditions = other.conditions;
         }
@@ -285,7 +288,7 @@ impl Outcome {
 
         // These fields describe a single bench. The shards' rates are kept, because they already include the load from
         // all benches.
-        self.floor = None;
+        self.baseline = None;
         self.ratios.clear();
         self.backlog = None;
         self.membership = None;
@@ -336,7 +339,7 @@ impl Outcome {
 }
 
 /// Whether the machine exceeded the scenario's noise limits.
-pub fn is_disturbed(scenario: &Scenario, machine: &Machine) -> bool {
+pub fn is_noisy(scenario: &Scenario, machine: &Machine) -> bool {
     machine.disturbance(&scenario.bounds).is_some()
 }
 
@@ -358,9 +361,9 @@ fn first_line(scenario: &Scenario, machine: &Machine) -> String {
         bounds.steal_percent,
         jitter / 1_000
     );
-    match is_disturbed(scenario, machine) {
+    match is_noisy(scenario, machine) {
         true => format!(
-            "DISTURBED by the machine: {facts}. Tails say more about the machine than about the broker."
+            "NOISY machine: {facts}. Tails say more about the machine than about the broker."
         ),
         false => format!("Quiet machine: {facts}."),
     }
@@ -490,7 +493,7 @@ fn shards(measured: &Measured) -> Vec<Shard> {
     list.collect()
 }
 
-fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
+fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ratio> {
     // A rejection needs no fsync, so a broker that rejects every record would beat the baseline.
     if figures.acknowledged == 0 {
         return Vec::new();
@@ -500,7 +503,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         |what: &str, value: f64, bound: f64, of: &str, show: &dyn Fn(f64) -> String| Ratio {
             what: what.into(),
             value: show(value),
-            floor: show(bound),
+            baseline: show(bound),
             of: of.into(),
             ratio: value / bound.max(1e-9),
         };
@@ -511,14 +514,14 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         ratio(what, value, bound, of, &|value| format!("{} {unit}", with_two_digits(value)))
     };
     let mut ratios = Vec::new();
-    let (level, round_trip) = (scenario.records.level, floor.round_trip.p50);
+    let (level, round_trip) = (scenario.records.level, baseline.round_trip.p50);
     // The bare loop has no followers. Followers fsync in parallel with their leader, but add one round trip.
     let (replication, plus) = match scenario.broker.count > 1 && level.is_quorum() {
         true => (round_trip, ", plus one round trip to a follower"),
         false => (0, ""),
     };
-    let bare = floor.same_load.latency;
-    let same_load = format!("the bare loop, {}", floor.same_load.load);
+    let bare = baseline.same_load.latency;
+    let same_load = format!("the bare loop, {}", baseline.same_load.load);
     let replicated = format!("{same_load}{plus}");
     if let Some(response) = &figures.response {
         ratios.push(time("response time p50", response.p50, bare.p50 + replication, &replicated));
@@ -531,7 +534,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
         }
     }
     let (least, of) = match level.is_durable() {
-        true => (round_trip + floor.commit.p50, "one round trip and one flushed block"),
+        true => (round_trip + baseline.commit.p50, "one round trip and one flushed block"),
         false => (round_trip, "one round trip"),
     };
     let (least, of) = (least + replication, &format!("{of}{plus}, p50"));
@@ -546,19 +549,25 @@ fn ratios(scenario: &Scenario, figures: &Figures, floor: &Floor) -> Vec<Ratio> {
     }
     let (per_second, megabytes) = (figures.per_second, figures.megabytes_per_second);
     if !scenario.schedule.is_open() {
-        ratios.push(rate("throughput", per_second, floor.same_load.per_second, "/s", &same_load));
+        ratios.push(rate(
+            "throughput",
+            per_second,
+            baseline.same_load.per_second,
+            "/s",
+            &same_load,
+        ));
     }
     let capacity = "the bare loop's capacity, one record to a batch";
     ratios.extend([
-        rate("throughput", per_second, floor.capacity, "/s", capacity),
+        rate("throughput", per_second, baseline.capacity, "/s", capacity),
         rate(
             "disk bandwidth",
             megabytes,
-            floor.sequential_write / 1e6,
+            baseline.sequential_write / 1e6,
             "MB/s",
             "sequential writes",
         ),
-        rate("network bandwidth", megabytes, floor.stream / 1e6, "MB/s", "a loopback stream"),
+        rate("network bandwidth", megabytes, baseline.stream / 1e6, "MB/s", "a loopback stream"),
     ]);
     ratios
 }
@@ -601,8 +610,8 @@ mod tests {
 
         outcome.figures.acknowledged = 0;
         outcome.figures.service = Spread::default();
-        let floor = outcome.floor.as_ref().unwrap();
-        assert!(ratios(&outcome.scenario, &outcome.figures, floor).is_empty());
+        let baseline = outcome.baseline.as_ref().unwrap();
+        assert!(ratios(&outcome.scenario, &outcome.figures, baseline).is_empty());
         assert!(!text::times(&outcome).to_string().contains("service"));
 
         let html = page::render(&outcome);
@@ -628,11 +637,14 @@ mod tests {
 
     #[test]
     fn replicated_run_at_a_fixed_rate_has_only_ratios_that_mean_something() {
-        let Outcome { scenario, figures, floor, .. } = run_with_a_kill();
-        let floor = floor.unwrap();
-        let rows = ratios(&scenario, &figures, &floor);
+        let Outcome { scenario, figures, baseline, .. } = run_with_a_kill();
+        let baseline = baseline.unwrap();
+        let rows = ratios(&scenario, &figures, &baseline);
         assert!(rows.iter().all(|row| row.what.ends_with("p50")), "{rows:?}");
-        assert_eq!(rows[0].floor, show(floor.same_load.latency.p50 + floor.round_trip.p50));
+        assert_eq!(
+            rows[0].baseline,
+            show(baseline.same_load.latency.p50 + baseline.round_trip.p50)
+        );
         assert_eq!([0.003_41, 0.4, 12.3].map(with_two_digits), ["0.0034", "0.40", "12"]);
     }
 }

@@ -16,7 +16,7 @@ use super::gate::{Objective, Status};
 use super::outcome::Outcome;
 use super::scenario::{LoadOptions, at_rate};
 use super::target::{Session, Target};
-use super::{floors, folder, page, results_folder, stem};
+use super::{baselines, folder, page, results_folder, stem};
 
 const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
 /// A broker has kept up if its last response is late by at most this fraction of the trial.
@@ -47,8 +47,8 @@ pub struct Arguments {
     #[command(flatten)]
     target: Target,
     /// Length of each baseline measurement
-    #[arg(long, default_value_t = 1.0)]
-    floor_seconds: f64,
+    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    baseline_seconds: f64,
     /// Folder for the result (default: bench-results/sweep-NAME)
     #[arg(long)]
     out: Option<PathBuf>,
@@ -100,7 +100,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     let out = arguments.out.clone().unwrap_or_else(default_out);
 
     let mut session = Session::start(&arguments.target, scenario)?;
-    let floor = floors::measure(scenario, &session, arguments.floor_seconds)?;
+    let baseline = baselines::measure(scenario, &session, arguments.baseline_seconds)?;
     println!("{}: the highest rate with {}", scenario.title, arguments.objective);
     let mut trials = Vec::new();
     let mut best: Option<(Scenario, Measured)> = None;
@@ -116,7 +116,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         // rejected record.
         let is_only_slow = !trial.meets && measured.is_clean() && measured.is_all_acknowledged();
         if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| is_only_slow) {
-            eprintln!("{:>12}/s  disturbed ({disturbance}): once more", thousands(rate));
+            eprintln!("{:>12}/s  noisy ({disturbance}): once more", thousands(rate));
             (trial, measured) = measure()?;
         }
         eprintln!(
@@ -141,9 +141,9 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     let is_interrupted = searched.as_ref().is_err_and(anyhow::Error::is::<Interrupted>);
     let best_so_far = trials.iter().rfind(|trial| trial.meets).map(|trial| trial.offered);
     let found = if is_interrupted && best_so_far.is_some() { best_so_far } else { searched? };
-    let blame = blame(&trials, arguments.objective, &floor.same_load.curve);
+    let blame = blame(&trials, arguments.objective, &baseline.same_load.curve);
     let outcome =
-        best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, floor));
+        best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, baseline));
     let outcome = outcome.transpose()?;
     let report = Report {
         objective: arguments.objective.to_string(),
@@ -258,20 +258,21 @@ impl Trial {
 }
 
 /// Returns an explanation if the machine caused the lowest failing rate to fail. `trials` is sorted by rate, and
-/// `floor` holds the bare loop's quantiles.
-fn blame(trials: &[Trial], objective: Objective, floor: &[(f64, u64)]) -> Option<String> {
+/// `baseline` holds the bare loop's quantiles.
+fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;
     if limit.bench_limit.is_some() {
         return limit.bench_limit.clone();
     }
     if let Some(disturbance) = limit.disturbance.as_ref().filter(|_| limit.may_be_the_machine) {
         return Some(format!(
-            "The machine may be to blame: it disturbed both trials at {} per second \
+            "The machine may be to blame: it was noisy in both trials at {} per second \
              ({disturbance}). Repeat the sweep when it is quiet.",
             thousands(limit.offered)
         ));
     }
-    let &(_, bare) = floor.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
+    let &(_, bare) =
+        baseline.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
     (bare >= objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| {
         format!(
             "The machine is to blame: the bare loop without a broker misses the \
@@ -342,7 +343,7 @@ mod tests {
     use crate::harness::gate::LatencyKind;
 
     #[test]
-    fn machine_is_blamed_for_a_disturbed_limit_or_a_floor_above_the_objective() {
+    fn machine_is_blamed_for_a_noisy_limit_or_a_baseline_above_the_objective() {
         let trial = |meets, steal_percent| Trial {
             meets,
             may_be_the_machine: true,

@@ -74,10 +74,10 @@ pub fn times(outcome: &Outcome) -> Table {
 /// The run's results alongside the baseline's.
 pub fn ratios(outcome: &Outcome) -> Table {
     let mut table =
-        Table::new("beside the floor of the same run | result | floor | ratio | floor is");
-    for Ratio { what, value, floor, of, ratio } in outcome.ratios.iter().cloned() {
+        Table::new("beside the baseline of the same run | result | baseline | ratio | baseline is");
+    for Ratio { what, value, baseline, of, ratio } in outcome.ratios.iter().cloned() {
         let shown = if ratio < 0.1 { with_two_digits(ratio) } else { format!("{ratio:.2}") };
-        table.row([what, value, floor, shown, of]);
+        table.row([what, value, baseline, shown, of]);
     }
     table
 }

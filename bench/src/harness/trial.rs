@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use corelog_rig::os;
 
-use super::outcome::is_disturbed;
+use super::outcome::is_noisy;
 use super::scenario;
 use super::target::{Session, Target};
 
@@ -48,7 +48,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             "seconds": measured.seconds,
             "broker_cpu_seconds": measured.broker_cpu_seconds,
             "load_cpu_seconds": load_cpu_seconds,
-            "is_disturbed": is_disturbed(scenario, &measured.conditions),
+            "is_disturbed": is_noisy(scenario, &measured.conditions),
         });
         println!("{figures}");
         is_clean &= measured.is_clean();

@@ -62,9 +62,9 @@ pub struct Arguments {
 }
 
 /// The victim's p99 under a load is marked as slow if it exceeds both this multiple of its p99 alone and
-/// [`P99_NANOS_FLOOR`].
+/// [`P99_NANOS_MIN`].
 const P99_RATIO_MAX: u64 = 3;
-const P99_NANOS_FLOOR: u64 = 10_000_000;
+const P99_NANOS_MIN: u64 = 10_000_000;
 
 /// How long after the victim's last record the broker keeps throttling bulk producers.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
@@ -142,7 +142,7 @@ impl Judge {
             let nanos = outcome.latencies.at(0.99);
             let nanos_alone = alone.latencies.at(0.99).max(1);
             let is_slow =
-                outcome.is_timed && nanos > P99_NANOS_FLOOR.max(P99_RATIO_MAX * nanos_alone);
+                outcome.is_timed && nanos > P99_NANOS_MIN.max(P99_RATIO_MAX * nanos_alone);
 
             let mark = if is_slow { "SLOW " } else { "" };
             let ratio = format!("{mark}{:.1}", nanos as f64 / nanos_alone as f64);

@@ -59,9 +59,9 @@ fn option_replaces_only_its_key_of_a_named_scenario_and_is_checked() {
 }
 
 #[test]
-fn negative_length_of_the_floor_is_refused() {
+fn negative_length_of_the_baseline_is_refused() {
     let Some((_machine, _folder)) = machine::shared() else { return };
-    fails(bench(&words("run --floor-seconds=-1")), "--floor-seconds is -1");
+    fails(bench(&words("run --floor-seconds=-1")), "--baseline-seconds is -1");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {
 #[test]
 fn objective_decides_the_exit_code() {
     let Some((_machine, folder)) = machine::shared() else { return };
-    let scenario = folder.path().join("never-disturbed.toml");
+    let scenario = folder.path().join("never-noisy.toml");
     let text = "title = ''\nseconds = 0.5\nschedule = { kind = 'constant', per_second = 100 }\n";
     std::fs::write(&scenario, [text, crate::support::NO_BOUNDS].concat()).unwrap();
 

@@ -33,7 +33,7 @@ fn a_run_fills_every_chart_of_its_page() {
 
         // The baseline is measured for a fixed time, so a busy disk yields few samples. One sample produces two points.
         if title == "Percentiles" {
-            assert!(points.pop() >= Some(2), "the floor has no curve");
+            assert!(points.pop() >= Some(2), "the baseline has no curve");
         }
         assert!(points.iter().all(|&count| count >= 8), "{title}: {points:?} points");
     }

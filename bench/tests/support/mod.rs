@@ -34,7 +34,7 @@ pub fn exits(code: i32, command: &mut Command) -> String {
 
 /// Builds a command that measures the baseline only briefly, and writes its result to `out`.
 pub fn measuring(arguments: &[&str], out: &Path) -> Command {
-    bench(&[arguments, &["--floor-seconds", "0.1", "--out", out.to_str().unwrap()]].concat())
+    bench(&[arguments, &["--baseline-seconds", "0.1", "--out", out.to_str().unwrap()]].concat())
 }
 
 /// Runs a command that must succeed, and returns its output.

@@ -126,9 +126,9 @@ mod tests {
         let late = Machine { jitter_p99_ns: 5_000_000, ..Machine::default() };
         let busy_bench = Machine { bench_percent: 95.0, busiest_thread_percent: 40.0, ..late };
         let busy_brokers = Machine { busy_percent: 80.0, others_percent: Some(0.0), ..late };
-        let is_disturbed = |machine: Machine| machine.disturbance(&Bounds::default()).is_some();
+        let is_noisy = |machine: Machine| machine.disturbance(&Bounds::default()).is_some();
 
-        assert_eq!([late, busy_bench, busy_brokers].map(is_disturbed), [true, false, false]);
+        assert_eq!([late, busy_bench, busy_brokers].map(is_noisy), [true, false, false]);
         assert!(busy_bench.bench_limit().is_some() && busy_brokers.bench_limit().is_none());
     }
 }

@@ -71,7 +71,7 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 .port { fill: #54b4f0; stroke: #54b4f0; }
 .kafka { fill: #d4760a; stroke: #d4760a; }
 .redis { fill: #b0469b; stroke: #b0469b; }
-.floor { fill: #818b98; stroke: #818b98; }
+.baseline { fill: #818b98; stroke: #818b98; }
 .unflushed { fill-opacity: 0.2; }
 .line { fill: none; stroke-width: 2; }
 .line.unflushed { stroke-dasharray: 4 3; }
@@ -92,7 +92,7 @@ fn class_of(side: &str) -> &'static str {
         super::NATIVE_PORT => "native",
         super::KAFKA_PORT => "port",
         super::REDIS => "redis",
-        super::FLOOR => "floor",
+        super::BASELINE => "baseline",
         super::AS_CONFIGURED => "kafka unflushed",
         _ => "kafka",
     }
@@ -202,18 +202,18 @@ fn read(folder: &Path) -> Result<Report> {
 /// Sides are compared only within a load, so each load is judged on its own, as in its report.
 fn panel_note(report: &Report) -> Option<String> {
     let counts = report.disturbances();
-    counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.disturbed, counts.all))
+    counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.noisy, counts.all))
 }
 
 /// The line that counts the noisy measurements of all loads, and explains the panel notes.
 fn overall_warning(reports: &[Report]) -> Option<String> {
     let sides = reports.iter().flat_map(|report| &report.sides);
-    let Disturbances { disturbed, all } = Disturbances::of(sides);
-    if disturbed == 0 {
+    let Disturbances { noisy, all } = Disturbances::of(sides);
+    if noisy == 0 {
         return None;
     }
 
-    let mut warning = format!("The machine disturbed {disturbed} of {all} measurements.");
+    let mut warning = format!("The machine disturbed {noisy} of {all} measurements.");
     if reports.iter().any(|report| report.disturbances().prevent_comparison()) {
         warning.push_str(" In a load that is marked as disturbed, only a factor of two counts.");
     }
@@ -265,8 +265,8 @@ impl Picture {
         }
 
         self.y += LINE_HEIGHT;
-        let medians = series.lines(|round| round.p50_ns, |floor| floor.p50);
-        let tails = series.lines(|round| round.p99_ns, |floor| floor.p99);
+        let medians = series.lines(|round| round.p50_ns, |baseline| baseline.p50);
+        let tails = series.lines(|round| round.p99_ns, |baseline| baseline.p99);
         self.add_curves(PANELS_LEFT, WRITERS[0].name, series, &medians);
         self.add_curves(PANELS_LEFT + PANEL_WIDTH, WRITERS[1].name, series, &tails);
 
@@ -482,13 +482,13 @@ mod tests {
     const BEST: &str = r#"class="best""#;
 
     /// A stored result with one metric and 12 measurements, the first of which are noisy.
-    fn report(disturbed: usize) -> Report {
+    fn report(noisy: usize) -> Report {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results/beside-kafka/throughput");
         let mut report = read(&folder).unwrap();
         report.sides.iter_mut().for_each(|side| side.rounds.truncate(3));
         let rounds = report.sides.iter_mut().flat_map(|side| &mut side.rounds);
         for (index, round) in rounds.enumerate() {
-            round.is_disturbed = index < disturbed;
+            round.is_noisy = index < noisy;
         }
         report
     }
@@ -509,22 +509,20 @@ mod tests {
 
     #[test]
     fn chart_and_report_both_tolerate_disturbances_in_a_fifth_of_the_measurements() {
-        for (disturbed, is_tolerated) in [(2, true), (3, false)] {
-            let report = report(disturbed);
+        for (noisy, is_tolerated) in [(2, true), (3, false)] {
+            let report = report(noisy);
             assert_eq!(report.page().contains(r#"class="banner bad""#), !is_tolerated);
 
             let chart = Picture::of(&[report]).body;
             assert_eq!(chart.contains(BEST), is_tolerated);
             assert_eq!(chart.contains("only a factor of two counts"), !is_tolerated);
-            assert_eq!(chart.contains(&format!(">{disturbed} of 12 disturbed<")), !is_tolerated);
-            assert!(
-                chart.contains(&format!(">The machine disturbed {disturbed} of 12 measurements."))
-            );
+            assert_eq!(chart.contains(&format!(">{noisy} of 12 disturbed<")), !is_tolerated);
+            assert!(chart.contains(&format!(">The machine disturbed {noisy} of 12 measurements.")));
         }
     }
 
     #[test]
-    fn disturbed_load_has_no_winner_beside_a_quiet_load() {
+    fn noisy_load_has_no_winner_beside_a_quiet_load() {
         let picture = Picture::of(&[report(7), report(1)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
         assert_eq!(picture.body.matches(r#"class="warning""#).count(), 1);
@@ -534,9 +532,9 @@ mod tests {
 
     #[test]
     fn warning_has_its_own_line_between_a_wrapped_title_and_the_figures() {
-        let mut disturbed = report(7);
-        disturbed.scenario.title = format!("{} wrapped", "a".repeat(TITLE_LENGTH_MAX));
-        let picture = Picture::of(&[report(0), disturbed]);
+        let mut noisy = report(7);
+        noisy.scenario.title = format!("{} wrapped", "a".repeat(TITLE_LENGTH_MAX));
+        let picture = Picture::of(&[report(0), noisy]);
 
         let left = |text: &str| coordinate(&picture, 'x', text);
         let baseline = |text: &str| coordinate(&picture, 'y', text);

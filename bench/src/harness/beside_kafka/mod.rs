@@ -22,17 +22,17 @@ use corelog_rig::unix_seconds;
 use serde::{Deserialize, Serialize};
 
 use super::host::Host;
-use super::outcome::is_disturbed;
+use super::outcome::is_noisy;
 use super::target::{Kind, Session, Target};
 use super::text::{CLOSED, DISK_READ, PERHAPS_CACHED};
-use super::{compare, floors, folder, page, results_folder, scenario};
+use super::{baselines, compare, folder, page, results_folder, scenario};
 
 const RESULT_FILE: &str = "beside-kafka.json";
 const NATIVE_PORT: &str = "Corelog, native port";
 const KAFKA_PORT: &str = "Corelog, Kafka port";
 const REDIS: &str = "Redis Streams";
 /// Name of the bare loop, which only receives, writes, fsyncs and responds.
-const FLOOR: &str = "Floor: a bare loop";
+const BASELINE: &str = "Baseline (bare server)";
 /// Name of the side that leaves fsync to Kafka's own settings.
 const AS_CONFIGURED: &str = "Kafka, as configured";
 /// Note for a result that has neither medians nor ranges.
@@ -60,8 +60,8 @@ pub struct Arguments {
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
     /// Also measure this machine's baseline in each round: a bare loop under the same load
-    #[arg(long)]
-    floor: bool,
+    #[arg(long, alias = "floor")]
+    baseline: bool,
     /// Native addresses of a running Corelog cluster (default: start brokers as the scenario specifies)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "corelog_kafka")]
     corelog: Vec<String>,
@@ -105,7 +105,8 @@ struct SideResult {
 /// The results of one measurement.
 #[derive(Serialize, Deserialize)]
 struct Round {
-    is_disturbed: bool,
+    #[serde(rename = "is_disturbed")]
+    is_noisy: bool,
     steal_percent: f64,
     acknowledged: u64,
     per_second: f64,
@@ -134,25 +135,25 @@ struct Report {
     quiet: String,
     sides: Vec<SideResult>,
     /// The bare loop's latencies in each round, if it was measured.
-    #[serde(default)]
-    floor: Vec<Quantiles>,
+    #[serde(default, rename = "floor")]
+    baseline: Vec<Quantiles>,
 }
 
 /// Counts the noisy measurements.
 struct Disturbances {
-    disturbed: usize,
+    noisy: usize,
     all: usize,
 }
 
 impl Disturbances {
     fn of<'a>(sides: impl IntoIterator<Item = &'a SideResult>) -> Self {
         let rounds: Vec<_> = sides.into_iter().flat_map(|side| &side.rounds).collect();
-        let disturbed = rounds.iter().filter(|round| round.is_disturbed).count();
-        Self { disturbed, all: rounds.len() }
+        let noisy = rounds.iter().filter(|round| round.is_noisy).count();
+        Self { noisy, all: rounds.len() }
     }
 
     fn prevent_comparison(&self) -> bool {
-        compare::are_too_many(self.disturbed, self.all)
+        compare::are_too_many(self.noisy, self.all)
     }
 }
 
@@ -169,7 +170,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     );
     let began_unix_seconds = unix_seconds();
     let mut sides = start_sides(arguments, &scenario)?;
-    let mut floor = Vec::new();
+    let mut baseline = Vec::new();
     // Round 0 is a warm-up, which a JVM needs. Each round starts with a different side.
     for round in 0..=arguments.rounds as usize {
         for turn in 0..sides.len() {
@@ -190,15 +191,15 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
                 result.rounds.push(Round::of(scenario, &measured));
             }
         }
-        if arguments.floor && round > 0 {
-            floor.push(floors::bare_loop(&scenario, &sides[0].session).context(FLOOR)?);
+        if arguments.baseline && round > 0 {
+            baseline.push(baselines::bare_loop(&scenario, &sides[0].session).context(BASELINE)?);
         }
     }
     let host = Host::look(sides[0].session.folder());
     let sides: Vec<_> = sides.into_iter().map(|side| side.result).collect();
-    let Disturbances { disturbed, all } = Disturbances::of(&sides);
-    let quiet = compare::quiet(disturbed, all);
-    let report = Report { scenario, began_unix_seconds, host, quiet, sides, floor };
+    let Disturbances { noisy, all } = Disturbances::of(&sides);
+    let quiet = compare::quiet(noisy, all);
+    let report = Report { scenario, began_unix_seconds, host, quiet, sides, baseline };
     let out = arguments.out.clone().unwrap_or_else(|| results_folder("beside-kafka"));
     folder::write_report(&out, RESULT_FILE, &report, &report.page())?;
     println!("{}\n\n{}\n{}", report.quiet, report.scenario.title, report.table());
@@ -267,7 +268,7 @@ impl Round {
         let times = if is_open { &totals.response } else { &totals.service };
         let millions = measured.checked.total().sent.max(1) as f64 / 1e6;
         Self {
-            is_disturbed: is_disturbed(scenario, &measured.conditions),
+            is_noisy: is_noisy(scenario, &measured.conditions),
             steal_percent: measured.conditions.steal_percent,
             acknowledged: totals.acknowledged,
             per_second: measured.per_second(scenario),
@@ -278,7 +279,7 @@ impl Round {
             cpu_seconds_per_million: measured.broker_cpu_seconds.map(|seconds| seconds / millions),
             backlog_per_second: measured.backlog.map(|reader| reader.records_per_second()),
             disk_read_per_byte: measured.disk_read_per_byte,
-            curve: floors::curve(times),
+            curve: baselines::curve(times),
         }
     }
 }
@@ -365,9 +366,9 @@ impl Report {
                 about.name, about.version, about.ack
             ));
         }
-        if !self.floor.is_empty() {
-            let medians: Vec<_> = self.floor.iter().map(|round| show(round.p50)).collect();
-            notes.push(format!("{FLOOR}. Its p50 in each round: {}.", medians.join(", ")));
+        if !self.baseline.is_empty() {
+            let medians: Vec<_> = self.baseline.iter().map(|round| show(round.p50)).collect();
+            notes.push(format!("{BASELINE}. Its p50 in each round: {}.", medians.join(", ")));
         }
         notes.extend(self.cache_warnings());
         if !self.scenario.schedule.is_open() {

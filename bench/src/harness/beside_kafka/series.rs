@@ -5,7 +5,7 @@ use corelog_rig::report::thousands;
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
 
-use super::{FLOOR, Report, Round};
+use super::{BASELINE, Report, Round};
 
 pub(super) struct Series<'a> {
     /// Two or more reports, in order of increasing rate.
@@ -74,7 +74,7 @@ impl<'a> Series<'a> {
     pub fn lines(
         &self,
         of_round: fn(&Round) -> u64,
-        of_floor: fn(&Quantiles) -> u64,
+        of_baseline: fn(&Quantiles) -> u64,
     ) -> Vec<Line<'a>> {
         let mut lines: Vec<Line<'a>> = Vec::new();
         for (rate, report) in self.reports() {
@@ -88,7 +88,7 @@ impl<'a> Series<'a> {
             for side in &report.sides {
                 add(&side.name, side.rounds.iter().map(of_round).collect());
             }
-            add(FLOOR, report.floor.iter().map(of_floor).collect());
+            add(BASELINE, report.baseline.iter().map(of_baseline).collect());
         }
         lines
     }

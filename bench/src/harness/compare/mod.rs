@@ -36,8 +36,8 @@ pub struct Arguments {
     #[command(flatten)]
     target: Target,
     /// Length of each baseline measurement, if a stored run is repeated
-    #[arg(long, default_value_t = 1.0)]
-    floor_seconds: f64,
+    #[arg(long, alias = "floor-seconds", default_value_t = 1.0)]
+    baseline_seconds: f64,
     #[command(flatten)]
     turns: turns::Arguments,
 }
@@ -62,7 +62,8 @@ struct Sides {
     notes: Vec<String>,
     /// States how many of the measurements were noisy.
     quiet: String,
-    is_disturbed: bool,
+    #[serde(rename = "is_disturbed")]
+    is_noisy: bool,
     /// Whether no record was lost, changed or rejected.
     is_clean: bool,
     /// Whether the bench was saturated, which may have hidden a difference.
@@ -144,7 +145,7 @@ impl FigureName {
         };
         let ratio = Ratio::new(figure, &sides.blocks[0], &sides.blocks[1], sides.pairing)?;
         let threshold = threshold_percent.map_or(noise, |percent| percent / 100.0);
-        let verdict = match ratio.verdict(figure, threshold, sides.is_disturbed) {
+        let verdict = match ratio.verdict(figure, threshold, sides.is_noisy) {
             Verdict::Same if sides.is_bench_saturated => Verdict::Unknown,
             verdict => verdict,
         };
@@ -189,7 +190,7 @@ impl Report {
             Verdict::Unknown if sides.is_bench_saturated => {
                 "No verdict: the bench has set the limit.".to_owned()
             }
-            Verdict::Unknown if sides.is_disturbed => {
+            Verdict::Unknown if sides.is_noisy => {
                 "No verdict: run it again when the machine is quiet.".to_owned()
             }
             Verdict::Unknown => {
@@ -229,7 +230,7 @@ impl Report {
 
     fn page(&self) -> String {
         let sides = &self.sides;
-        let mut body = page::banner(&sides.quiet, sides.is_disturbed) + "<h1>A and B</h1>\n";
+        let mut body = page::banner(&sides.quiet, sides.is_noisy) + "<h1>A and B</h1>\n";
         body += &page::banner(&self.conclusion, self.status() != Status::Passed);
         body = page::paragraphs(body, &[format!("A: {}", sides.a), format!("B: {}", sides.b)]);
         body += &page::table(&self.table());
@@ -238,18 +239,18 @@ impl Report {
 }
 
 /// A comparison tolerates noise in up to a fifth of its measurements.
-pub(super) fn are_too_many(disturbed: usize, all: usize) -> bool {
-    disturbed * 5 > all
+pub(super) fn are_too_many(noisy: usize, all: usize) -> bool {
+    noisy * 5 > all
 }
 
 /// Describes whether too many of the measurements were noisy.
-pub(super) fn quiet(disturbed: usize, all: usize) -> String {
-    if are_too_many(disturbed, all) {
+pub(super) fn quiet(noisy: usize, all: usize) -> String {
+    if are_too_many(noisy, all) {
         format!(
-            "DISTURBED by the machine in {disturbed} of {all} measurements: the sides run at \
+            "NOISY machine in {noisy} of {all} measurements: the sides run at \
              different times, so only a factor of two counts."
         )
     } else {
-        format!("Quiet machine in {} of {all} measurements.", all - disturbed)
+        format!("Quiet machine in {} of {all} measurements.", all - noisy)
     }
 }

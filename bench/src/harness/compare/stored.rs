@@ -29,7 +29,7 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         None => {
             check_target(&a.outcome, &arguments.target)?;
             ensure!(
-                a.outcome.floor.is_some(),
+                a.outcome.baseline.is_some(),
                 "{} is the sum of several benches: repeat and merge them, and name both folders",
                 arguments.a
             );
@@ -38,7 +38,7 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
             run_once(
                 scenario,
                 &arguments.target,
-                arguments.floor_seconds,
+                arguments.baseline_seconds,
                 &Gate::default(),
                 &Together::default(),
                 &out.join("repeated"),
@@ -57,7 +57,7 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
     // With the same schedule, a spike or a fault falls into the same intervals in both runs.
     let is_paired =
         a.scenario.schedule == b.scenario.schedule && blocks[0].len() == blocks[1].len();
-    let disturbed_count = outcomes.iter().filter(|outcome| outcome.is_disturbed).count();
+    let noisy_count = outcomes.iter().filter(|outcome| outcome.is_noisy).count();
     let mut notes = differences(a, b);
     for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
         // A run may have missed an objective for a metric that is not compared, such as reader latency.
@@ -71,8 +71,8 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
         b: format!("{}, {}", stem(arguments.b.as_deref().unwrap_or("repeated")), b.scenario.title),
         io_backends: None,
         notes,
-        quiet: quiet(disturbed_count, outcomes.len()),
-        is_disturbed: disturbed_count > 0,
+        quiet: quiet(noisy_count, outcomes.len()),
+        is_noisy: noisy_count > 0,
         is_clean: outcomes
             .iter()
             .all(|run| run.is_clean() && run.verdict.refused + run.verdict.open == 0),

@@ -15,7 +15,7 @@ use corelog_rig::verdict::{BLOCKS_MIN, Block, Pairing};
 
 use super::{Noise, Sides, are_too_many, quiet};
 use crate::harness::host::Host;
-use crate::harness::outcome::is_disturbed;
+use crate::harness::outcome::is_noisy;
 use crate::harness::scenario::{parse_pair, shipped};
 use crate::harness::target::{Kind, Session, Target};
 use crate::harness::{scenario, stem};
@@ -61,7 +61,7 @@ struct Side {
     scenario: Scenario,
     session: Session,
     blocks: Vec<Block>,
-    disturbed_count: usize,
+    noisy_count: usize,
     bench_limits: Vec<String>,
     is_clean: bool,
 }
@@ -93,7 +93,7 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
     };
 
     let rounds = a.blocks.len();
-    let disturbed_count = a.disturbed_count + b.disturbed_count;
+    let noisy_count = a.noisy_count + b.noisy_count;
     let host = Host::look(a.session.folder());
     let mut notes = vec![format!(
         "{rounds} pairs of {} s in turns, on {}, commit {}.",
@@ -108,8 +108,8 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
         a: format!("{}, I/O by {}", a.name, a.io_backend()),
         b: format!("{}, I/O by {}", b.name, b.io_backend()),
         notes,
-        quiet: quiet(disturbed_count, 2 * rounds),
-        is_disturbed: are_too_many(disturbed_count, 2 * rounds),
+        quiet: quiet(noisy_count, 2 * rounds),
+        is_noisy: are_too_many(noisy_count, 2 * rounds),
         is_clean: a.is_clean && b.is_clean,
         is_bench_saturated,
         is_interrupted,
@@ -186,7 +186,7 @@ impl Side {
             scenario,
             session,
             blocks: Vec::new(),
-            disturbed_count: 0,
+            noisy_count: 0,
             bench_limits: Vec::new(),
             is_clean: true,
         })
@@ -210,7 +210,7 @@ impl Side {
     fn count(&mut self, measured: &Measured) {
         let times = measured.samples.totals.response.histogram();
         self.blocks.push(Block::new(times, measured.per_second(&self.scenario)));
-        self.disturbed_count += usize::from(is_disturbed(&self.scenario, &measured.conditions));
+        self.noisy_count += usize::from(is_noisy(&self.scenario, &measured.conditions));
         self.bench_limits.extend(measured.conditions.bench_limit());
     }
 

@@ -88,7 +88,7 @@ pub fn body(outcome: &Outcome) -> String {
     }
     body += "</div>\n";
     body = paragraphs(body, &text::longest_stages(outcome));
-    body += &floor(outcome);
+    body += &baseline(outcome);
     body += &cores(outcome);
     if !outcome.resources.is_empty() {
         body += &format!("<h2>Resources</h2>{}", table(&text::resources(outcome)));
@@ -98,7 +98,7 @@ pub fn body(outcome: &Outcome) -> String {
 
 fn head(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "closed loop" };
-    let mut html = banner(&outcome.first_line, outcome.is_disturbed);
+    let mut html = banner(&outcome.first_line, outcome.is_noisy);
     let Outcome { scenario, about: About { name, version, ack }, brokers, .. } = outcome;
     let (title, purpose) = (escape(&scenario.title), escape(&scenario.about));
     html += &format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n");
@@ -179,7 +179,7 @@ fn dashed(name: impl Into<String>, color: usize, points: Vec<(f64, f64)>) -> Lin
 
 fn percentiles(outcome: &Outcome) -> Chart {
     let figures = &outcome.figures;
-    let floor = outcome.floor.as_ref().map(|floor| &floor.same_load.curve);
+    let baseline = outcome.baseline.as_ref().map(|baseline| &baseline.same_load.curve);
     let count = figures.response.as_ref().map_or(figures.service.count, |spread| spread.count);
     let most = nines_max(count);
     let points = |curve: &[(f64, u64)]| percentile_points(curve, most);
@@ -187,7 +187,7 @@ fn percentiles(outcome: &Outcome) -> Chart {
         figures.response.as_ref().map(|it| line("response", 0, points(&it.curve))),
         Some(line("service", 2, points(&figures.service.curve))),
         figures.end_to_end.as_ref().map(|it| line("producer to reader", 3, points(&it.curve))),
-        floor.map(|curve| dashed("floor: one bare loop, unreplicated", 7, points(curve))),
+        baseline.map(|curve| dashed("baseline: one bare loop, unreplicated", 7, points(curve))),
     ];
     let lines: Vec<Line> = lines.into_iter().flatten().collect();
     Chart {
@@ -332,10 +332,10 @@ fn short_number(value: f64) -> String {
     }
 }
 
-fn floor(outcome: &Outcome) -> String {
-    let Some(floor) = &outcome.floor else { return String::new() };
+fn baseline(outcome: &Outcome) -> String {
+    let Some(baseline) = &outcome.baseline else { return String::new() };
     let mut html = String::from(
-        "<h2>Beside the floor of the same run</h2><p>The floor is the best that the machine can \
+        "<h2>Beside the baseline of the same run</h2><p>The baseline is the best that the machine can \
          do, measured just before the run. Ratios can be compared between machines; figures \
          cannot.</p>",
     );
@@ -344,13 +344,13 @@ fn floor(outcome: &Outcome) -> String {
     let gigabytes = |rate: f64| format!("{:.2} GB/s", rate / 1e9);
     let pair = |times: Quantiles| format!("{} p50, {} p99", show(times.p50), show(times.p99));
     for (name, value) in [
-        ("4 KiB written and flushed", pair(floor.commit)),
-        ("sequential writes", gigabytes(floor.sequential_write)),
-        ("100 B over the loopback and back", pair(floor.round_trip)),
-        ("loopback stream", gigabytes(floor.stream)),
-        ("wake-up of a thread on another core", pair(floor.wake_up)),
-        ("CRC32C", gigabytes(floor.checksum)),
-        ("copy in cache", gigabytes(floor.copy)),
+        ("4 KiB written and flushed", pair(baseline.commit)),
+        ("sequential writes", gigabytes(baseline.sequential_write)),
+        ("100 B over the loopback and back", pair(baseline.round_trip)),
+        ("loopback stream", gigabytes(baseline.stream)),
+        ("wake-up of a thread on another core", pair(baseline.wake_up)),
+        ("CRC32C", gigabytes(baseline.checksum)),
+        ("copy in cache", gigabytes(baseline.copy)),
     ] {
         let _ = write!(html, "<dt>{name}</dt><dd>{value}</dd>");
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use connections::{QuietConnections, SLOW_SECONDS_MAX};
+use corelog_rig::baseline::Options;
 use corelog_rig::brokers::{Brokers, base_config};
-use corelog_rig::floor::Options;
 use corelog_rig::latency::Latencies;
 use corelog_rig::load::Shape;
 use corelog_rig::load::admin::Admin;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use corelog_broker::IoBackend;
 use corelog_protocol::checksum::crc32c;
-use corelog_rig::floor::{Mode, Options};
+use corelog_rig::baseline::{Mode, Options};
 use corelog_rig::latency::{Latencies, Quantiles};
 use corelog_rig::load::{Pace, Shape};
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
-use corelog_rig::{floor, os};
+use corelog_rig::{baseline, os};
 use serde::{Deserialize, Serialize};
 
 use super::target::Session;
@@ -26,7 +26,7 @@ const IN_FLIGHT_MAX: usize = 16_384;
 
 /// Times in nanoseconds, rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Floor {
+pub struct Baseline {
     /// Latency of writing and fsyncing one block.
     pub commit: Quantiles,
     pub sequential_write: f64,
@@ -55,10 +55,10 @@ pub struct BareLoop {
 }
 
 /// `seconds` is the length of each measurement.
-pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<Floor> {
+pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<Baseline> {
     ensure!(
         (0.001..=3_600.0).contains(&seconds),
-        "--floor-seconds is {seconds}: choose a value from 0.001 to 3600"
+        "--baseline-seconds is {seconds}: choose a value from 0.001 to 3600"
     );
 
     // Create a driver only to validate the addresses and client settings before the slow measurements.
@@ -67,24 +67,24 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
     // The broker is idle during these measurements. Ctrl-C takes effect between the long ones.
     let folder = session.folder();
     let options = options(session, seconds);
-    let device = floor::disk::run(folder, &options)?;
+    let device = baseline::disk::run(folder, &options)?;
     session.check_interrupt()?;
 
     let shape = shape(scenario);
     let mode = mode(scenario);
-    let loaded = floor::run_loop(folder, mode, &shape, &options)?;
+    let loaded = baseline::run_loop(folder, mode, &shape, &options)?;
     session.check_interrupt()?;
 
     let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape.clone() };
-    let full = floor::run_loop(folder, mode, &full, &options)?;
+    let full = baseline::run_loop(folder, mode, &full, &options)?;
     session.check_interrupt()?;
 
     let best = device.bandwidth.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
     let window = Duration::from_secs_f64(seconds / 4.0);
-    Ok(Floor {
+    Ok(Baseline {
         commit: device.commit.summary(),
         sequential_write: best,
-        round_trip: floor::echo::run(&options)?.summary(),
+        round_trip: baseline::echo::run(&options)?.summary(),
         stream: stream(window)?,
         wake_up: wake_up(window, &options)?.summary(),
         checksum: rate_of(window, |bytes, _| u64::from(crc32c(bytes))),
@@ -105,7 +105,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<F
 /// Measures only the bare loop under the scenario's load, for as long as the scenario is measured.
 pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
     let options = options(session, scenario.seconds - scenario.warm_up_seconds);
-    let loaded = floor::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
+    let loaded = baseline::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
     Ok(loaded.latencies.summary())
 }
 

@@ -32,7 +32,7 @@ pub struct Device {
 }
 
 fn file_in(folder: &Path) -> PathBuf {
-    folder.join("floor.data")
+    folder.join("baseline.data")
 }
 
 /// Creates the data file unless it exists. The file is zero-filled and fsynced, and its directory entry is durable, so

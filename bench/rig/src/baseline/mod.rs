@@ -87,9 +87,9 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
         // Connecting without a hello stops a server that is still waiting for the load. Either side may have caused the
         // failure.
         _ = std::net::TcpStream::connect(target.address);
-        server
-            .join()
-            .with_context(|| format!("the floor's load failed ({error:#}), and its server too"))?;
+        server.join().with_context(|| {
+            format!("the baseline's load failed ({error:#}), and its server too")
+        })?;
     } else {
         server.join()?;
     }
@@ -108,7 +108,7 @@ impl<T: Send + 'static> Pinned<T> {
     }
 
     fn join(self) -> Result<T> {
-        self.0.join().unwrap_or_else(|_| bail!("a thread of the floor panicked"))
+        self.0.join().unwrap_or_else(|_| bail!("a thread of the baseline panicked"))
     }
 }
 

@@ -1,11 +1,11 @@
-//! `floor`: prints all measurements of [`corelog_rig::floor`].
+//! `baseline`: prints all measurements of [`corelog_rig::baseline`].
 
 use std::path::Path;
 
 use anyhow::Result;
 use clap::Args;
+use corelog_rig::baseline::{Mode, Options, disk, echo, run_loop};
 use corelog_rig::conditions::{self, Conditions, Watch};
-use corelog_rig::floor::{Mode, Options, disk, echo, run_loop};
 use corelog_rig::latency::Latencies;
 use corelog_rig::load::{Outcome, Shape};
 use corelog_rig::report::{Table, thousands};
