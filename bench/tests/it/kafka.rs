@@ -55,7 +55,9 @@ fn one_scenario_runs_against_both_ports_and_a_given_kafka_broker_with_one_report
         assert_eq!(side["name"], name);
         assert!(side["about"]["ack"].as_str().unwrap().contains(promise), "{side}");
         assert_eq!(side["rounds"][0]["acknowledged"], 500, "{printed}");
-        assert!(page.contains(name) && printed.contains(name));
+    }
+    for label in ["Corelog, native port", "Kafka (fsync)", "Kafka (default, no fsync)"] {
+        assert!(page.contains(label) && printed.contains(label), "{label}");
     }
     assert!(!page.contains(&address), "a report names no host");
     let client = corelog::Client::builder().address(other.address()).connect().unwrap();

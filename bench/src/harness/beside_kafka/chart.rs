@@ -13,7 +13,7 @@ use corelog_rig::latency::{median, show};
 use corelog_rig::report::thousands;
 
 use super::series::{Line, Series};
-use super::{Disturbances, ONE_ROUND, RESULT_FILE, Report, Round};
+use super::{Disturbances, ONE_ROUND, RESULT_FILE, Report, Round, label};
 use crate::harness::page::axis::Axis;
 use crate::harness::page::escape;
 
@@ -29,14 +29,13 @@ pub struct Arguments {
 }
 
 const PANELS_PER_ROW: usize = 2;
-const SERIES_NOTES_PER_LINE: usize = 3;
 
 /// All lengths are in pixels.
 const WIDTH: u32 = 800;
 const MARGIN: u32 = 14;
 /// Leaves space for the side labels.
-const PANELS_LEFT: f64 = 156.0;
-const PANEL_WIDTH: f64 = 320.0;
+const PANELS_LEFT: f64 = 176.0;
+const PANEL_WIDTH: f64 = 310.0;
 /// Space for the value label after the longest bar.
 const VALUE_WIDTH: f64 = 76.0;
 const LINE_HEIGHT: u32 = 17;
@@ -53,7 +52,7 @@ const SIDE_SHIFT: f64 = 2.5;
 const RANGE_FACTOR_MAX: f64 = 1.3;
 
 /// Maximum characters per line in the notes.
-const NOTE_LENGTH_MAX: usize = 120;
+const NOTE_LENGTH_MAX: usize = 130;
 /// Maximum characters per line in a panel title.
 const TITLE_LENGTH_MAX: usize = 39;
 
@@ -63,7 +62,6 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 .back { fill: #ffffff; stroke: #d1d9e0; }
 .load { font-size: 13px; font-weight: 700; }
 .best { font-weight: 700; }
-.warning { font-weight: 700; fill: #cf222e; }
 .soft { fill: #59636e; }
 .end { text-anchor: end; }
 .middle { text-anchor: middle; }
@@ -80,7 +78,6 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 @media (prefers-color-scheme: dark) {
   text { fill: #f0f6fc; }
   .back { fill: #0d1117; stroke: #3d444d; }
-  .warning { fill: #ff7b72; }
   .soft { fill: #a6adb7; }
   .range { stroke: #f0f6fc; }
 }
@@ -108,17 +105,17 @@ struct Figure {
 }
 
 const WRITERS: [Figure; 2] = [
-    latency("acknowledged, median", |round, _| Some(round.p50_ns as f64)),
-    latency("acknowledged, p99", |round, _| Some(round.p99_ns as f64)),
+    latency("median ack latency", |round, _| Some(round.p50_ns as f64)),
+    latency("p99 ack latency", |round, _| Some(round.p99_ns as f64)),
 ];
 
 const READERS: [Figure; 2] = [
-    latency("at a consumer, median", |round, _| Some(round.end_to_end_p50_ns? as f64)),
-    latency("at a consumer, p99", |round, _| Some(round.end_to_end_p99_ns? as f64)),
+    latency("median end to end", |round, _| Some(round.end_to_end_p50_ns? as f64)),
+    latency("p99 end to end", |round, _| Some(round.end_to_end_p99_ns? as f64)),
 ];
 
 const RATE: [Figure; 1] = [Figure {
-    name: "acknowledged (longer is better)",
+    name: "throughput (higher is better)",
     is_lower_better: false,
     of: |round, bytes| Some(round.per_second * bytes as f64 / 1e6),
     show: |megabytes| format!("{} MB/s", thousands(megabytes)),
@@ -132,7 +129,7 @@ const BACKLOG: [Figure; 2] = [
         show: thousands,
     },
     Figure {
-        name: "disk bytes per byte read",
+        name: "read amplification",
         is_lower_better: true,
         of: |round, _| round.disk_read_per_byte,
         show: |ratio| format!("{ratio:.2}"),
@@ -177,13 +174,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .with_context(|| arguments.out.display().to_string())?;
 
     println!("{}", arguments.out.display());
-    if let Some(warning) = overall_warning(&reports) {
+    if let Some(warning) = noise_warning(&reports) {
         println!("{warning}");
-    }
-    for report in &reports {
-        if let Some(note) = panel_note(report) {
-            println!("{}: {note}", report.scenario.title);
-        }
     }
     Ok(())
 }
@@ -196,28 +188,14 @@ fn read(folder: &Path) -> Result<Report> {
     ensure!(report.is_verified(), "{}: {}", name(), report.verification());
     Ok(report)
 }
-
-/// The note for a load that had too many noisy measurements to name a winner.
-///
-/// Sides are compared only within a load, so each load is judged on its own, as in its report.
-fn panel_note(report: &Report) -> Option<String> {
-    let counts = report.disturbances();
-    counts.prevent_comparison().then(|| format!("{} of {} disturbed", counts.noisy, counts.all))
-}
-
-/// The line that counts the noisy measurements of all loads, and explains the panel notes.
-fn overall_warning(reports: &[Report]) -> Option<String> {
-    let sides = reports.iter().flat_map(|report| &report.sides);
-    let Disturbances { noisy, all } = Disturbances::of(sides);
-    if noisy == 0 {
-        return None;
-    }
-
-    let mut warning = format!("The machine disturbed {noisy} of {all} measurements.");
-    if reports.iter().any(|report| report.disturbances().prevent_comparison()) {
-        warning.push_str(" In a load that is marked as disturbed, only a factor of two counts.");
-    }
-    Some(warning)
+/// Returns a warning if the host was noisy during any measurement.
+fn noise_warning(reports: &[Report]) -> Option<String> {
+    let Disturbances { noisy, all } =
+        Disturbances::of(reports.iter().flat_map(|report| &report.sides));
+    let is_grave = reports.iter().any(|report| report.disturbances().prevent_comparison());
+    let consequence = if is_grave { ", so treat differences below 2x as ties" } else { "" };
+    (noisy > 0)
+        .then(|| format!("The host was noisy in {noisy} of {all} measurements{consequence}."))
 }
 
 #[derive(Default)]
@@ -256,24 +234,21 @@ impl Picture {
     fn add_series(&mut self, series: &Series<'_>) {
         self.y += ROW_GAP + LINE_HEIGHT;
         self.add_text(PANELS_LEFT, self.y, "load", &series.title());
-        let note_at =
-            |(rate, report)| Some(format!("{} at {}/s", panel_note(report)?, thousands(rate)));
-        let notes: Vec<_> = series.reports().filter_map(note_at).collect();
-        for line in notes.chunks(SERIES_NOTES_PER_LINE) {
-            self.y += LINE_HEIGHT;
-            self.add_text(PANELS_LEFT, self.y, "soft", &line.join(", "));
-        }
-
         self.y += LINE_HEIGHT;
         let medians = series.lines(|round| round.p50_ns, |baseline| baseline.p50);
         let tails = series.lines(|round| round.p99_ns, |baseline| baseline.p99);
-        self.add_curves(PANELS_LEFT, WRITERS[0].name, series, &medians);
-        self.add_curves(PANELS_LEFT + PANEL_WIDTH, WRITERS[1].name, series, &tails);
+        self.add_curves(PANELS_LEFT, "median ack latency (lower is better)", series, &medians);
+        self.add_curves(
+            PANELS_LEFT + PANEL_WIDTH,
+            "p99 ack latency (lower is better)",
+            series,
+            &tails,
+        );
 
         let mut y = self.y;
         for line in &medians {
             y += LINE_HEIGHT + ROW_GAP;
-            self.add_text(f64::from(MARGIN), y, "side", line.side);
+            self.add_text(f64::from(MARGIN), y, "side", label(line.side));
             self.add_path(
                 &format!("M{MARGIN} {}h120", y + 6),
                 &format!("line {}", class_of(line.side)),
@@ -326,7 +301,6 @@ impl Picture {
         _ = writeln!(self.body, r#"<path d="{path}" class="{class}"/>"#);
     }
 
-    /// A note has its own line below the title, since a title may fill the panel's width.
     fn add_titles(&mut self, row: &[Report]) {
         let top = self.y + ROW_GAP;
         for (index, report) in row.iter().enumerate() {
@@ -335,11 +309,6 @@ impl Picture {
             for line in textwrap::wrap(&report.scenario.title, TITLE_LENGTH_MAX) {
                 y += LINE_HEIGHT;
                 self.add_text(left, y, "load", &line);
-            }
-
-            if let Some(note) = panel_note(report) {
-                y += LINE_HEIGHT;
-                self.add_text(left, y, "soft", &note);
             }
             self.y = self.y.max(y);
         }
@@ -368,7 +337,7 @@ impl Picture {
         }
 
         for side in sides {
-            self.add_line("side", side);
+            self.add_line("side", label(side));
         }
     }
 
@@ -411,49 +380,31 @@ impl Picture {
         }
     }
 
+    /// Adds the method and the machine. The report of each load has the details.
     fn add_notes(&mut self, reports: &[Report]) {
         let sides = || reports.iter().flat_map(|report| &report.sides);
-        let rounds = || sides().flat_map(|side| &side.rounds);
         let fewest = sides().map(|side| side.rounds.len()).min().unwrap_or(0);
-        let steal = rounds().map(|round| round.steal_percent).fold(0.0, f64::max);
         let most = sides().map(|side| side.rounds.len()).max().unwrap_or(0);
         let count = if fewest == most { most.to_string() } else { format!("{fewest} to {most}") };
-
-        let mut notes =
-            vec!["Less is better, except for rates. Each figure has its own scale.".to_owned()];
-        notes.push(match most {
+        let mut method = vec![match most {
             1 => ONE_ROUND.to_owned(),
-            _ => format!(
-                "Medians of {count} rounds in turns. Thin lines show their range, cut at the edge."
-            ),
-        });
+            _ => format!("Medians of {count} runs; whiskers show the range."),
+        }];
+        method.extend(noise_warning(reports));
+
+        let host = &reports[0].host;
+        let kind = if host.hypervisor { "Virtual machine" } else { "Machine" };
+        let mut setup = vec![format!("{kind}: {} x {}.", host.cores, host.processor)];
         if let Some(kafka) = sides().find(|side| side.name == super::AS_CONFIGURED) {
-            notes.push(
-                "Hollow or dashed: by default Kafka acknowledges without a flush to the disk."
-                    .into(),
-            );
-            notes.push(format!("{}, {}.", kafka.brokers, kafka.about.version));
+            setup.push(format!("{}.", kafka.brokers));
         }
         if let Some(redis) = sides().find(|side| side.name == super::REDIS) {
-            notes.push(format!("Redis {}: {}.", redis.about.version, redis.about.ack));
+            setup.push(format!("Redis {}.", redis.about.version));
         }
-        notes.extend(reports.iter().flat_map(Report::cache_warnings));
-        let host = &reports[0].host;
-        let kernel = host.kernel.split('-').next().unwrap_or_default();
-        let kind = match host.hypervisor {
-            true => format!("A virtual machine with up to {steal:.0} % of steal"),
-            false => "The machine".to_owned(),
-        };
-        notes.push(format!(
-            "{kind}: {} x {}, {:.0} GiB, Linux {}, {}.",
-            host.cores, host.processor, host.memory_gib, kernel, host.file_system
-        ));
 
+        let mut notes = vec![method.join(" "), setup.join(" ")];
+        notes.extend(reports.iter().flat_map(Report::cache_warnings));
         self.y += ROW_GAP;
-        if let Some(warning) = overall_warning(reports) {
-            let is_grave = reports.iter().any(|report| report.disturbances().prevent_comparison());
-            self.add_line(if is_grave { "warning" } else { "soft" }, &warning);
-        }
         for line in notes.iter().flat_map(|note| textwrap::wrap(note, NOTE_LENGTH_MAX)) {
             self.add_line("soft", &line);
         }
@@ -463,7 +414,7 @@ impl Picture {
         let (height, body) = (self.y + MARGIN, self.body);
         format!(
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img">
-<title>Corelog beside Kafka</title>
+<title>Corelog compared with Kafka</title>
 <style>
 {STYLE}</style>
 <rect x="0.5" y="0.5" width="{}" height="{}" rx="6" class="back"/>
@@ -504,7 +455,7 @@ mod tests {
     fn quiet_run_has_a_winner_and_no_warning() {
         let picture = Picture::of(&[report(0)]);
         assert!(picture.body.contains(BEST));
-        assert!(!picture.body.contains("disturbed"));
+        assert!(!picture.body.contains("noisy"));
     }
 
     #[test]
@@ -515,9 +466,8 @@ mod tests {
 
             let chart = Picture::of(&[report]).body;
             assert_eq!(chart.contains(BEST), is_tolerated);
-            assert_eq!(chart.contains("only a factor of two counts"), !is_tolerated);
-            assert_eq!(chart.contains(&format!(">{noisy} of 12 disturbed<")), !is_tolerated);
-            assert!(chart.contains(&format!(">The machine disturbed {noisy} of 12 measurements.")));
+            assert_eq!(chart.contains("treat differences below 2x as ties"), !is_tolerated);
+            assert!(chart.contains(&format!("noisy in {noisy} of 12 measurements")));
         }
     }
 
@@ -525,23 +475,17 @@ mod tests {
     fn noisy_load_has_no_winner_beside_a_quiet_load() {
         let picture = Picture::of(&[report(7), report(1)]);
         assert_eq!(picture.body.matches(BEST).count(), 1);
-        assert_eq!(picture.body.matches(r#"class="warning""#).count(), 1);
-        assert!(picture.body.contains(">7 of 12 disturbed<"));
         assert!(picture.body.contains(" 8 of 24 measurements"));
     }
 
     #[test]
-    fn warning_has_its_own_line_between_a_wrapped_title_and_the_figures() {
-        let mut noisy = report(7);
-        noisy.scenario.title = format!("{} wrapped", "a".repeat(TITLE_LENGTH_MAX));
-        let picture = Picture::of(&[report(0), noisy]);
+    fn figures_begin_below_the_longest_title_of_their_row() {
+        let mut long = report(0);
+        long.scenario.title = format!("{} wrapped", "a".repeat(TITLE_LENGTH_MAX));
+        let picture = Picture::of(&[report(0), long]);
 
-        let left = |text: &str| coordinate(&picture, 'x', text);
-        let baseline = |text: &str| coordinate(&picture, 'y', text);
-        let warning = ">7 of 12 disturbed<";
-        assert_eq!(left(warning), left(">wrapped<"));
-        assert_eq!(baseline(warning), baseline(">wrapped<") + LINE_HEIGHT);
-        assert_eq!(baseline(RATE[0].name), baseline(warning) + LINE_HEIGHT);
+        let y = |text: &str| coordinate(&picture, 'y', text);
+        assert_eq!(y(RATE[0].name), y(">wrapped<") + LINE_HEIGHT);
     }
 
     #[test]
@@ -571,7 +515,7 @@ mod tests {
         let picture = Picture::of(&[report(0), partial]);
 
         let baseline = |text: &str| coordinate(&picture, 'y', text);
-        assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka, as configured<"));
+        assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka (default, no fsync)<"));
     }
 
     #[test]
@@ -596,6 +540,6 @@ mod tests {
         report.sides.iter_mut().for_each(|side| side.rounds.truncate(1));
         let picture = Picture::of(&[report]);
         assert!(picture.body.contains(ONE_ROUND));
-        assert!(!picture.body.contains("Thin lines"));
+        assert!(!picture.body.contains("whiskers"));
     }
 }

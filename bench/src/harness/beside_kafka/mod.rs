@@ -30,6 +30,7 @@ use super::{baselines, compare, folder, page, results_folder, scenario};
 const RESULT_FILE: &str = "beside-kafka.json";
 const NATIVE_PORT: &str = "Corelog, native port";
 const KAFKA_PORT: &str = "Corelog, Kafka port";
+const FLUSHING: &str = "Kafka, flushing";
 const REDIS: &str = "Redis Streams";
 /// Name of the bare loop, which only receives, writes, fsyncs and responds.
 const BASELINE: &str = "Baseline (bare server)";
@@ -42,6 +43,15 @@ const ONE_ROUND: &str = "One round only, so it is unknown how much the figures v
 const DELETION_TIME: Duration = Duration::from_millis(500);
 /// Kafka has a folder for each partition.
 const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
+
+/// Returns the text that tables and charts show for a side. Its name identifies it in stored results, and never changes.
+fn label(side: &str) -> &str {
+    match side {
+        FLUSHING => "Kafka (fsync)",
+        AS_CONFIGURED => "Kafka (default, no fsync)",
+        _ => side,
+    }
+}
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -251,7 +261,7 @@ fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> 
     // Kafka usually runs without fsync, so a durable scenario gets two Kafka sides: one with the same guarantee, and
     // one with the usual settings.
     if level.is_durable() {
-        sides.push(start("Kafka, flushing", Kind::Kafka, &arguments.kafka, pids, level)?);
+        sides.push(start(FLUSHING, Kind::Kafka, &arguments.kafka, pids, level)?);
     }
     let in_memory =
         if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
@@ -324,7 +334,7 @@ impl Report {
 
     /// Builds a table with rows for each metric and a column for each side.
     fn table(&self) -> Table {
-        let names: Vec<_> = self.sides.iter().map(|side| side.name.as_str()).collect();
+        let names: Vec<_> = self.sides.iter().map(|side| label(&side.name)).collect();
         let mut table = Table::new(&format!("| {}", names.join(" | ")));
         let mut add = |name: &str, figure: fn(&Round) -> Option<f64>, show: fn(f64) -> String| {
             let (medians, ranges): (Vec<_>, Vec<_>) =
@@ -342,7 +352,7 @@ impl Report {
         add("producer to reader p50", |round| Some(round.end_to_end_p50_ns? as f64), nanos);
         add("producer to reader p99", |round| Some(round.end_to_end_p99_ns? as f64), nanos);
         add(
-            "broker's processor time per million",
+            "broker's CPU time per million",
             |round| round.cpu_seconds_per_million,
             |seconds| format!("{seconds:.1} s"),
         );
@@ -357,13 +367,16 @@ impl Report {
         let mut notes = vec![match rounds {
             1 => ONE_ROUND.to_owned(),
             _ => format!(
-                "Medians of {rounds} rounds in turns, with the lowest and the highest value."
+                "Medians of {rounds} alternating rounds, with the lowest and the highest value."
             ),
         }];
         for SideResult { name, about, brokers, .. } in &self.sides {
             notes.push(format!(
-                "{name}: {} {}, {brokers}. An acknowledgment means {}.",
-                about.name, about.version, about.ack
+                "{}: {} {}, {brokers}. An acknowledgment means {}.",
+                label(name),
+                about.name,
+                about.version,
+                about.ack
             ));
         }
         if !self.baseline.is_empty() {
@@ -404,7 +417,7 @@ impl Report {
     }
 
     fn page(&self) -> String {
-        let title = format!("{}, beside Kafka", self.scenario.title);
+        let title = format!("{}, compared with Kafka", self.scenario.title);
         let mut body = page::banner(&self.quiet, self.disturbances().prevent_comparison());
         body += &format!(
             "<h1>{}</h1>\n<p>{}</p>\n",
@@ -415,7 +428,7 @@ impl Report {
         body += &page::table(&self.table());
         body = page::paragraphs(body, &self.notes());
         let last_rounds =
-            self.sides.iter().filter_map(|side| Some((side.name.as_str(), side.rounds.last()?)));
+            self.sides.iter().filter_map(|side| Some((label(&side.name), side.rounds.last()?)));
         let count = last_rounds.clone().map(|(_, round)| round.acknowledged).max().unwrap_or(0);
         let curves = last_rounds.map(|(name, round)| (name, &round.curve[..]));
         let chart = page::percentiles_of_sides(self.time_name(), count, curves);

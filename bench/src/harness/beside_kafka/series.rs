@@ -53,8 +53,10 @@ impl<'a> Series<'a> {
         let scenario = &self.reports[0].scenario;
         let bytes = thousands(scenario.records.bytes as f64);
         match scenario.topics.count * scenario.topics.partitions {
-            1 => format!("latency against load: records of {bytes} B, one partition"),
-            count => format!("latency against load: records of {bytes} B, {count} partitions"),
+            1 => format!("latency by records per second: {bytes} B records, one partition"),
+            count => {
+                format!("latency by records per second: {bytes} B records, {count} partitions")
+            }
         }
     }
 
