@@ -170,7 +170,8 @@ impl Store {
                 self.pause(&error);
             }
         }
-        // After two key rotation steps, the existing client could no longer connect.
+        // Replace the client whenever the key changes. After two rotation steps, its certificate would no longer be
+        // accepted.
         let key_version = self.keyring.key_version();
         if std::mem::replace(&mut self.key_version, key_version) != key_version {
             self.close_client();

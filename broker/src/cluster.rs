@@ -142,7 +142,8 @@ impl LocalCluster {
             config.admin.listen = settings.admin.listen.shifted(number as usize - 1);
             config.kafka = settings.kafka.shifted((number as usize - 1) * kafka_ports);
             config.data = vec![folder.join(number.to_string())];
-            // The ports may differ at each startup, and the folder can only be moved together with all its brokers.
+            // Always accept a changed address, because the ports may differ at each startup. This is safe because the
+            // folder can only be moved with all of its brokers in it.
             config.is_moved = true;
             config.lists_all_brokers = true;
             config.cluster.broker = number;
@@ -173,7 +174,8 @@ impl LocalCluster {
         };
         let mut config = first.clone();
         if self.has_default_budget {
-            // Running brokers cannot give memory back, but the new one takes only its part of the larger cluster.
+            // Size the new broker's budget for the enlarged cluster. The running brokers keep their budgets, because
+            // they cannot give memory back.
             config.memory.shard_bytes = 0;
             let (sizing, _) = corelog_driver::check_sizing(&config, at + 1)?;
             config.memory.shard_bytes = sizing.shard_bytes;

@@ -129,7 +129,7 @@ pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Resu
 pub(crate) fn load_profile(path: &Path) -> Result<Profile, StartError> {
     let failed = |error| StartError::Directory { path: path.to_owned(), action: "read", error };
     let text = SecretString::from(fs::read_to_string(path).map_err(failed)?);
-    // `Profile::load` would change a relative path in it.
+    // Parse the text directly, because `Profile::load` would rewrite a relative path in the profile.
     Profile::from_toml(text.expose_secret())
         .map_err(|error| ConfigError(format!("{} is no valid {error}.", path.display())).into())
 }

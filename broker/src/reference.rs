@@ -62,7 +62,8 @@ fn reference_of_topic_configs_is_current() {
 
 /// Describes how a cluster with tiered storage treats a non-default value. Returns `None` if it honors the value.
 fn treatment(key: ConfigKey) -> Option<String> {
-    // "true" stands for any other value: `NoEffect` parses none, and none of its configs has this default.
+    // "true" serves as an arbitrary non-default value. `NoEffect` does not parse values, and none of its configs
+    // defaults to "true".
     Some(match NoEffect::of(key.name(), "true", true)? {
         NoEffect::Harmless(reason) => format!("Accepted: {reason}."),
         NoEffect::Costly(reason) => format!("Accepted with a warning: {reason}."),

@@ -36,7 +36,8 @@ pub struct Profile {
     origin: Option<Box<Origin>>,
 }
 
-/// A profile's file, and its settings as last loaded, which show which settings the application has overridden since.
+/// A profile's file, and the settings last loaded from it. Comparing these with the current settings shows which ones
+/// the application has overridden.
 #[derive(Clone, Debug)]
 struct Origin {
     path: PathBuf,

@@ -63,9 +63,9 @@ impl Disk {
 pub struct Disks(pub Vec<Disk>);
 
 impl Disks {
-    /// Picks the disk for a new replica of this size: the one with the lowest resulting utilization, preferring disks
-    /// where it fits. The lane's pool takes precedence over both criteria, so that replicas never spill into or out of
-    /// a reserved disk when a disk is full.
+    /// Picks the disk for a new replica of this size. Disks are ranked first by how well they match the lane's pool,
+    /// then by whether the replica fits, and last by the lowest resulting utilization. Because the pool comes first, a
+    /// full disk never makes replicas spill into or out of a reserved disk.
     #[must_use]
     pub fn best_for(&self, pool: Option<PoolName>, bytes: u64) -> Option<&Disk> {
         self.0
@@ -101,9 +101,9 @@ impl Disks {
 
     /// The next move that evens out utilization, as a lane and its new disk. Returns `None` if no move is worthwhile.
     ///
-    /// The target must stay a tenth below the source's current utilization, so that no move is undone by a later one. A
-    /// full disk also moves a replica to any disk that ends up with more free space. `is_source` selects the disks to
-    /// relieve.
+    /// After the move, the target's utilization must be more than a tenth below the source's current utilization, so
+    /// that no later move undoes this one. If the source is full, it is enough that the replica fits on the target.
+    /// `is_source` selects the disks that replicas may be moved off.
     #[must_use]
     pub fn next_move(
         &self,

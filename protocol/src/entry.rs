@@ -315,8 +315,9 @@ impl EntryHeader {
         KAFKA_START..ENTRY_HEADER_BYTES + self.body_len as usize
     }
 
-    /// Whether one replica wrote this entry for itself. A local entry carries the next entry's LSN and does not consume
-    /// one, so LSNs agree across replicas even though each replica starts its segments at different entries.
+    /// Whether this is a local entry, which one replica wrote only for its own files. A local entry has no LSN of its
+    /// own, and carries that of the next entry. LSNs therefore agree across replicas, even though each replica starts
+    /// its segments at different entries.
     #[inline]
     #[must_use]
     pub const fn is_local(&self) -> bool {
@@ -345,7 +346,7 @@ impl EntryHeader {
         self.lsn..self.next_lsn()
     }
 
-    /// Whether a read that starts at this LSN begins after the entry.
+    /// Whether the entry comes before a read that starts at this LSN, so that the read skips it.
     #[inline]
     #[must_use]
     pub const fn is_before(&self, lsn: Lsn) -> bool {

@@ -204,7 +204,7 @@ error_codes! {
     NotOneLane = 181, definite, final_;
     /// The lease of a job has ended, so a transaction cannot accept it.
     LeaseEnded = 182, definite, final_;
-    /// The producer has since used a newer connection, so this request may be a delayed one.
+    /// The producer has since used a newer connection, so this request may be an old one that was delayed in transit.
     StaleConnection = 183, definite, retry;
 
     // 104 to 127 are reserved for groups, 129 to 159 for queues.

@@ -129,8 +129,9 @@ impl ProducerId {
 
     /// Returns a new id: 24 bits of the time, in units of 64 ms, and 39 bits of `random`.
     ///
-    /// Brokers track the ids of evicted producers as a few ranges. The time component keeps a new id out of those
-    /// ranges, so that a retry of its first batch is not mistaken for a retry from an evicted producer.
+    /// When a broker evicts producers, it remembers their ids only as a few ranges. A purely random id could fall into
+    /// one of those ranges, and a retry of its first batch would then be mistaken for a retry from an evicted producer.
+    /// The time bits keep a new id out of the ranges.
     #[must_use]
     pub const fn draw(now: Wall, random: u64) -> Self {
         const RANDOM_BITS: u32 = 39;

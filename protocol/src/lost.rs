@@ -79,7 +79,8 @@ mod tests {
             body[bit / 8] ^= 1 << (bit % 8);
         }
         assert!(!header.is_lost(&body[..99]));
-        // The same bytes are not a lost body if the header's checksum shows that they are the original.
+        // If the checksum in the entry header matches these bytes, they are the original body, even though they look
+        // like the marker.
         let named =
             EntryHeader { body_crc: u32::from_be_bytes(*body.first_chunk().unwrap()), ..header };
         assert!(!named.is_lost(&body) && named.check_body(&body).is_ok());

@@ -41,8 +41,9 @@ pub struct PeerIdentity {
     /// increases soon after each startup and regularly while the broker runs, but only once the other brokers know the
     /// previous value. 0 if not reported.
     pub age: u32,
-    /// The metadata version at which this incarnation replaced another one. A broker with older metadata trusts this
-    /// value. 0 if this is the first incarnation with its broker id, or if the version is unknown.
+    /// The metadata version at which this incarnation replaced an earlier one with the same broker id. A receiver whose
+    /// metadata is older cannot know of the replacement yet, so it trusts this value. 0 if this is the first
+    /// incarnation with its broker id, or if the version is unknown.
     pub admitted_at: u64,
 }
 
@@ -68,7 +69,7 @@ pub enum PeerClaim {
     Empty,
     /// Like `Empty`, and the operator accepts losing the records that only the former directories had.
     EmptyAcceptingLoss,
-    /// The broker has the metadata of a cluster with version 3 or later. The receiver must not start a new one.
+    /// The broker has the metadata of a cluster with version 3 or later. The receiver must not start a new cluster.
     HasData,
 }
 
@@ -123,8 +124,8 @@ impl PeerRelation {
     }
 }
 
-/// Length of the control part of both messages. `admitted_at` follows if it is not 0. Both lengths are multiples of 8, so
-/// there is no padding.
+/// Length of the control part of both messages, without `admitted_at`. That field is appended only if it is not 0. The
+/// length is a multiple of 8 either way, so there is no padding.
 pub const PEER_HELLO_BYTES: usize = 48;
 
 /// `choice` is the claim of a hello, or the relation of a reply.

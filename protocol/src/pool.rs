@@ -25,8 +25,8 @@ pub const POOL_CONFIG: &str = "pool";
 pub const POOLS_MAX: usize = 16;
 /// Maximum number of existing lanes that a broker can assign to its pools.
 pub const GIVEN_LANES_MAX: usize = 64;
-/// By default, a broker leads at most this many ordinary lanes until its partition count calls for more. Each lane
-/// fsyncs separately, so more lanes would make a light load more expensive.
+/// By default, a broker leads at most this many ordinary lanes, until it has so many partitions that it needs more.
+/// Each lane fsyncs separately, so spreading a light load over more lanes would cost more fsyncs.
 pub const FIRST_LANES_MAX: u16 = 8;
 
 const NAME_BYTES_MAX: usize = 32;
@@ -136,8 +136,9 @@ impl LanePurpose {
 pub struct LaneClass {
     /// The lane's relation to a pool.
     pub purpose: LanePurpose,
-    /// Number of earlier lanes that differ in [`LanePurpose::made_for`]. The round-robin skips them, so that they do
-    /// not cause a shard to be left without a lane.
+    /// Number of earlier lanes whose [`LanePurpose::made_for`] differs from this lane's. They are not counted when
+    /// lanes are assigned to shards round-robin. Otherwise they would use up positions in the rotation, and could leave
+    /// a shard without a lane.
     pub skipped: u32,
 }
 
@@ -221,7 +222,8 @@ impl<'a> ShardLayout<'a> {
     pub fn shard_of(self, lane: LaneId, class: LaneClass) -> ShardId {
         let turn = LaneId(lane.0.saturating_sub(class.skipped));
         for (pool, range) in self.ranges() {
-            // `GivenTo` can change while the log is open, so only the broker's own list counts.
+            // Use the broker's own list of the pool's lanes, not `GivenTo`. A lane's `GivenTo` can change while its log
+            // is open, and an open log must stay on its shard.
             let turn_in_pool = match class.purpose.made_for() {
                 Some(name) => (name == pool.name).then_some(turn),
                 None => {

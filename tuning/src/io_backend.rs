@@ -57,7 +57,8 @@ pub fn try_io_uring() -> io::Result<()> {
     // glommio panics if it cannot list the cores.
     std::fs::metadata("/sys/devices/system/cpu/online")?;
 
-    // glommio panics if no locked memory is left for its first ring. A registered buffer counts against the same limit.
+    // glommio panics if no locked memory is left for its first ring. Test for that by registering a buffer, which
+    // counts against the same limit.
     let mut room = vec![0_u8; 128 << 10];
     let buffer = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
     // SAFETY: no operation uses the buffer, and it is unregistered before it is freed.

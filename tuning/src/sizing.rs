@@ -6,12 +6,12 @@ use crate::{Cgroup, Finding, Topic, Wanted, core_list};
 /// The budget at which a shard's buffers and caches reach their full size. A larger budget holds more groups and
 /// clients.
 pub const SHARD_BYTES_BASE: u64 = 256 << 20;
-/// Maximum default budget. One core must be able to load that much state after a failover.
+/// Maximum default budget. After a failover, a single core must be able to load this much state.
 const SHARD_BYTES_DEFAULT_MAX: u64 = 4 << 30;
 /// Minimum budget that lets two lanes each keep four write groups in flight.
 pub const SHARD_BYTES_MIN: u64 = 32 << 20;
-/// Open files needed per shard when choosing the default shard count. An idle shard holds about 30, and connections may
-/// take three quarters.
+/// Number of open files to allow per shard when choosing the default shard count. An idle shard has about 30 files
+/// open, and connections may take three quarters of the limit.
 const SHARD_OPEN_FILES: u64 = 256;
 
 /// The shards of a broker.
@@ -23,8 +23,9 @@ const SHARD_OPEN_FILES: u64 = 256;
 pub struct Sizing {
     /// One per shard.
     pub cores: Vec<usize>,
-    /// False if a CPU quota gives the process only a fraction of its cores and the settings specify no cores. In that
-    /// case, the pinned shards of all containers on the host would crowd onto its first cores.
+    /// Whether to pin the shards to their cores. False if the CPU quota is less than the number of allowed cores and
+    /// the settings specify no cores. With pinning, all such containers on a host would crowd their shards onto the
+    /// host's first cores.
     pub should_pin: bool,
     /// Memory budget of one shard.
     pub shard_bytes: u64,
@@ -71,9 +72,9 @@ impl Sizing {
 
 /// Returns the default budget per shard, for a broker with `shards` shards that may use `memory_bytes`.
 ///
-/// The shards share a quarter of the memory. The rest is for indexes, sockets and other programs. If that gives a shard
-/// less than [`SHARD_BYTES_BASE`], they take up to half. A budget is only an upper bound, because a shard allocates on
-/// demand.
+/// The shards share a quarter of the memory. The rest is for indexes, sockets and other programs. If that would give a
+/// shard less than [`SHARD_BYTES_BASE`], the shards may use up to half of the memory. A budget is only an upper bound,
+/// because a shard allocates on demand.
 pub fn default_shard_bytes(memory_bytes: Option<u64>, shards: u64) -> u64 {
     let Some(memory_bytes) = memory_bytes else { return SHARD_BYTES_BASE };
     let bytes_each = memory_bytes / shards.max(1);

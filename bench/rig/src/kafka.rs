@@ -315,7 +315,8 @@ pub fn fetched_topic(
     }
 }
 
-/// Commits the same offset for the first partitions of a topic, from outside the group.
+/// Builds a request that commits the same offset for the first partitions of a topic, without being a member of the
+/// group.
 pub fn commit(
     group: &str,
     topic: &str,

@@ -25,7 +25,7 @@ pub struct Scenario {
     #[serde(default)]
     pub warm_up_seconds: f64,
     pub schedule: Plan,
-    /// Files from release 0.4.0 use the former name.
+    /// Files from release 0.4.0 call this section `messages`.
     #[serde(default, alias = "messages")]
     pub records: Records,
     #[serde(default)]

@@ -121,8 +121,9 @@ impl Plan {
 /// computed from the start of its piece, so that rounding errors do not accumulate.
 fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
     let mut next_start = 0;
-    // The fraction of an interval that remains until the next record. Without it, each piece would begin with a record,
-    // and a series of short pieces would exceed its rate.
+    // When a piece ends, its next record is still a fraction of an interval away. Carry that fraction over to the next
+    // piece. Otherwise each piece would begin with a record, and a series of short pieces would exceed the intended
+    // rate.
     let mut next_phase = 0.0;
     Box::new(pieces.into_iter().flat_map(move |(end, per_second)| {
         let start = std::mem::replace(&mut next_start, end);

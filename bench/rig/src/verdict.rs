@@ -71,8 +71,8 @@ pub struct MedianPair {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Verdict {
-    /// There is no significant difference, and the measured difference is at most twice the threshold. The median pair
-    /// shows no difference either.
+    /// There is no significant difference, and the measured difference is at most twice the threshold. The median of
+    /// the per-pair ratios shows no difference either.
     Same,
     Better,
     Unknown,
@@ -161,8 +161,9 @@ impl Ratio {
     }
 
     /// A side is worse if the difference exceeds `threshold` and its whole confidence interval exceeds half the
-    /// threshold. For example, with 0.05, a latency ratio must be above 1.05 and its lower bound above 1.025. The
-    /// second condition is also met if the median pair's lower bound is above 1.05.
+    /// threshold. For example, with 0.05, a latency ratio must be above 1.05 and its lower bound above 1.025. For
+    /// paired blocks, the second condition is also met if the confidence interval for the median of the per-pair ratios
+    /// lies above 1.05.
     pub fn verdict(self, figure: Figure, threshold: f64, is_noisy: bool) -> Verdict {
         let threshold = if is_noisy { threshold.max(NOISY_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };
@@ -172,10 +173,11 @@ impl Ratio {
             ratio.middle > 1.0 + threshold && is_confirmed
         };
 
-        // A single stall can multiply a tail latency and leave the interval inconclusive. That must never count as "the
-        // same".
+        // A single stall can multiply a tail latency while widening the confidence interval so much that it proves
+        // nothing. Such a large difference must never be reported as "the same".
         let is_large = self.middle.max(1.0 / self.middle) > 1.0 + 2.0 * threshold;
-        // A stall on the better side can also make the overall values equal.
+        // A stall on the better side can also cancel out a real difference in the overall values. The median of the
+        // per-pair ratios still shows that difference.
         let may_be_hidden =
             self.median_pair_exceeds(threshold) || self.inverse().median_pair_exceeds(threshold);
 
@@ -318,7 +320,8 @@ mod tests {
             })
         };
 
-        // This stall stays above A's p99, except in draws that pick its measurement twice.
+        // This stall delays too few records to change A's p99, unless a bootstrap draw picks the stalled measurement
+        // twice.
         let a = stalled_once(150, 100 * p99);
         assert!(Ratio::new(P99, &a, &b, Pairing::Paired).unwrap().low < 1.0);
         assert_eq!(verdict(P99, &a, &b), Verdict::Worse);

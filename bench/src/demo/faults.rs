@@ -19,8 +19,9 @@ use super::screen::Screen;
 
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
-/// About 50 ms of load. The brokers' counters are not read simultaneously, so a broker that is behind by no more than
-/// this counts as caught up. The next kill proves that nothing is missing.
+/// A broker that is behind by at most this many bytes, about 50 ms of load, counts as caught up. The tolerance is
+/// needed because the brokers' counters are not read simultaneously. The next kill proves that the broker is not
+/// actually missing anything.
 const CAUGHT_UP_BYTES: u64 = 128 << 10;
 
 /// Each topic has a single durability level.
@@ -73,7 +74,7 @@ impl FaultSequence<'_> {
         );
         self.wait("three brokers again", load / 4);
 
-        // While another broker is down, every quorum needs the restarted one.
+        // Kill a different broker, so that every quorum depends on the one that was just restarted.
         let members = self.brokers.members();
         let other = members.into_iter().map(|at| self.brokers.id(at)).find(|id| *id != busiest);
         let other = other.context("there is no other broker")?;
@@ -147,8 +148,8 @@ impl FaultSequence<'_> {
         wait_for_service(self.run, self.brokers, &partitions).map(drop)
     }
 
-    /// Waits until the broker has replicated as many bytes as its peers have since it was killed. Each lane has one
-    /// leader and two followers, so all brokers replicate the same amount.
+    /// Waits until the restarted broker has replicated as many bytes as its peers replicated since the kill. The counts
+    /// are comparable because each lane has one leader and two followers, so all brokers replicate the same amount.
     fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         loop {

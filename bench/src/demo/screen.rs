@@ -83,7 +83,8 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         self.end_progress();
-        // The watchdog removes the files before it exits. The resulting errors must not replace its exit code.
+        // After an interrupt, the watchdog removes the demo's files, which makes the demo fail. Exit here, so that the
+        // exit code reports the interrupt rather than that failure.
         if self.interrupt.is_raised() {
             exit(&self.folder, EXIT_INTERRUPTED);
         }

@@ -156,8 +156,8 @@ fn visit(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The email address for an order. Two of the first orders in every 150 get a bad address, so that dead letters appear
-/// right away.
+/// The email address for an order. Orders 1 and 3 of every 150 get a bad address, so that dead letters appear right
+/// after the start.
 fn address(customer: u64, order: u64) -> String {
     let name = NAMES[customer as usize % NAMES.len()];
     match order % 150 {

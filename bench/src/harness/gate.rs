@@ -139,7 +139,8 @@ impl Gate {
         let mut checks: Vec<_> =
             self.objectives.iter().map(|objective| objective.judge(outcome, totals)).collect();
 
-        // A scenario with faults may have rejected or unacknowledged records, unless it has an objective.
+        // Rejected or unacknowledged records fail the run. They are tolerated only if the scenario has faults and no
+        // objective was given.
         let failed = outcome.verdict.refused + outcome.verdict.open;
         if failed > 0 && (outcome.scenario.faults.is_empty() || self.has_objectives()) {
             let finding =
@@ -183,8 +184,9 @@ impl Objective {
         (1.0 / (1.0 - self.quantile)).round() as u64
     }
 
-    /// Whether noise can explain the measured latency. A noisy machine may double a response time. Its longest stall
-    /// adds to that only for tail quantiles, because a stall delays few records.
+    /// Whether machine noise can explain the measured latency. A noisy machine may double a response time, so up to
+    /// twice the objective is allowed. For a tail quantile, the machine's longest stall is allowed on top of that.
+    /// Lower quantiles get no such allowance, because a stall delays only a few records.
     pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
         let stall_ns = if self.quantile >= 0.9 { machine.jitter_max_ns } else { 0 };
         reached_ns < 2 * self.nanos + stall_ns

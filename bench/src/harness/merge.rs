@@ -86,8 +86,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         folders.iter().map(|folder| Stored::read(folder)).collect::<Result<Vec<_>>>()?;
     check_parts(folders, &parts)?;
 
-    // The parts' objectives are not applied to the merged result. Unless a new objective is given, the merged result
-    // must not pass if any part did not.
+    // The objectives that the individual parts ran with are not evaluated again for the merged result. So unless a new
+    // objective is given, the merged result passes only if every part passed.
     let has_not_passed =
         |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
     let failed_part =

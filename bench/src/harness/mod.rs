@@ -163,8 +163,8 @@ fn run_scenario(arguments: RunArguments) -> Result<Status> {
             "a scenario with a trace is two files: run it, and take both from the folder of its result"
         );
 
-        // TOML allows no `[[faults]]` after an empty list. Serde must still write that list, because the
-        // fingerprints of stored results cover it.
+        // Remove the empty `faults` list from the output, because TOML would not let the user add `[[faults]]` after
+        // it. Serde cannot simply skip the list, because it is part of the fingerprints in stored results.
         print!("{}", toml::to_string(&scenario)?.replace("\nfaults = []\n", "\n"));
         return Ok(Status::Passed);
     }

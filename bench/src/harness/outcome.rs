@@ -286,8 +286,8 @@ impl Outcome {
         self.conditions.busiest_thread_percent =
             own.busiest_thread_percent.max(other.conditions.busiest_thread_percent);
 
-        // These fields describe a single bench. The shards' rates are kept, because they already include the load from
-        // all benches.
+        // Clear the fields that describe only a single bench. The shards' rates are kept, because they already include
+        // the load from all benches.
         self.baseline = None;
         self.ratios.clear();
         self.backlog = None;
@@ -324,7 +324,8 @@ impl Outcome {
         let pause = during
             .filter_map(|interval| Some(interval.response.or(interval.service)?.max))
             .max()?;
-        // The per-interval histograms round up more than the histogram of the whole run.
+        // The per-interval histograms are less precise and round up further, so cap the pause at the maximum of the
+        // whole run.
         Some(pause.min(self.figures.response.as_ref().unwrap_or(&self.figures.service).max))
     }
 

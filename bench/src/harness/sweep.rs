@@ -19,7 +19,8 @@ use super::target::{Session, Target};
 use super::{baselines, folder, page, results_folder, stem};
 
 const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
-/// A broker has kept up if its last response is late by at most this fraction of the trial.
+/// A broker has kept up if its last response arrives after the end of the trial by at most this fraction of the trial's
+/// length.
 const LATE_SHARE_MAX: f64 = 0.03;
 
 #[derive(Args)]
@@ -112,8 +113,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         };
         let (mut trial, mut measured) = measure()?;
 
-        // Bisection never revisits a failed rate, so repeat a slow trial if it was noisy. Noise never excuses a lost or
-        // rejected record.
+        // Bisection never revisits a rate that has failed, so repeat a trial that was too slow while the machine was
+        // noisy. A trial that lost or rejected records is not repeated, because noise cannot explain that.
         let is_only_slow = !trial.meets && measured.is_clean() && measured.is_all_acknowledged();
         if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| is_only_slow) {
             eprintln!("{:>12}/s  noisy ({disturbance}): once more", thousands(rate));
@@ -216,7 +217,8 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
     let totals = &measured.samples.totals;
     let reached = objective.latencies(totals).at(objective.quantile);
 
-    // A distant broker's last response is late too, even if the broker has no backlog.
+    // With a distant broker, the last response arrives after the end of the trial even if the broker has no backlog. So
+    // always allow it to be as late as the objective.
     let seconds = scenario.seconds - scenario.warm_up_seconds;
     let late_seconds = measured.samples.seconds_of(scenario) - seconds;
     let late_seconds_max = (LATE_SHARE_MAX * seconds).max(objective.nanos as f64 / 1e9);
@@ -257,8 +259,8 @@ impl Trial {
     }
 }
 
-/// Returns an explanation if the machine caused the lowest failing rate to fail. `trials` is sorted by rate, and
-/// `baseline` holds the bare loop's quantiles.
+/// Looks at the lowest rate that failed, and returns an explanation if the machine or the bench is to blame rather than
+/// the broker. `trials` is sorted by rate, and `baseline` holds the bare loop's quantiles.
 fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;
     if limit.bench_limit.is_some() {

@@ -162,9 +162,12 @@ impl Cores {
         Self { broker: broker.to_vec(), load: load.to_vec(), neighbour: load.to_vec() }
     }
 
-    /// The load gets the layout's client cores or, if there are none, the cores without a shard. If every core has a
-    /// shard, the load gets all cores, or only the pools' cores if its topics are in a pool. The noisy neighbour then
-    /// gets the cores of the ordinary shards.
+    /// Divides the cores according to a layout. The load runs on the layout's client cores or, if there are none, on
+    /// the cores without a shard.
+    ///
+    /// If every core has a shard, the load has to share cores with the broker. It then runs on the pools' cores if its
+    /// topics are in a pool, and on all cores otherwise. In both cases, the noisy neighbour runs on the cores of the
+    /// ordinary shards.
     fn of_layout(layout: &str, config: &Config, is_in_pool: bool) -> Result<Self> {
         let mut broker = config.cores.clone();
         if broker.is_empty() {

@@ -42,7 +42,7 @@ impl Producer {
         Ok(Self { connection, topic: topic.into(), transactional_id, identity })
     }
 
-    /// The number is also the sequence number.
+    /// Sends a record that contains `number`, which also serves as the batch's sequence number.
     fn send(&mut self, number: u64) -> Result<()> {
         let mut builder = kafka::batch_of(1, &number.to_le_bytes(), &[])?;
         kafka::stamp(&mut builder, &self.identity, number.try_into()?)?;

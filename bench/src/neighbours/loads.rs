@@ -65,7 +65,8 @@ pub enum Load {
 }
 
 impl Load {
-    /// Open file limit for this load. It is generous, because the broker inherits it and gives the load only a share.
+    /// Open file limit for this load. The limit is generous, because the broker inherits it and lets one application
+    /// use only a share of it.
     pub fn open_files(self) -> u64 {
         20 * self.clients() as u64
     }
@@ -177,7 +178,8 @@ impl Loads {
             Load::Storm => {
                 MetadataRequest { topics: None, ..Default::default() }.encode(&client_id)
             }
-            // A broker may trim a response to fit the socket buffers. The additional requests then fill them up.
+            // A broker may trim a response so that it fits into the socket buffers. Send the request several times, so
+            // that the buffers fill up anyway.
             Load::Frozen => {
                 fetch(vec![kafka::fetched_topic(BACKLOG, 0..BACKLOG_PARTITIONS, 0)]).repeat(8)
             }
@@ -238,7 +240,8 @@ impl Application<'_> {
     }
 
     fn run_client(&self, client: i32) {
-        // The victim must wait only for the broker, and not for the bench's own threads.
+        // Run at idle priority, so that the bench's own threads never take the CPU from the victim. Only the broker may
+        // delay the victim.
         _ = os::run_only_when_idle();
         while !self.state().is_stopped {
             if let Err(error) =

@@ -164,8 +164,8 @@ impl Running {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             self.operate();
 
-            // Operations that became due in the meantime are recorded with their wait time. Otherwise a long stall
-            // would be a single sample.
+            // Also record a latency for each operation that became due while this one was running. Otherwise a long
+            // stall would show up as a single sample.
             let now = Instant::now();
             while due <= now {
                 self.outcome.latencies.record(now - due);

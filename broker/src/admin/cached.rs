@@ -28,7 +28,7 @@ enum Load {
     #[default]
     Due,
     Running,
-    /// The value has changed since the load began.
+    /// A load is running, but the value has changed since it began.
     RunningOutdated,
     NotBefore(Instant),
 }

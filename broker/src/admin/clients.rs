@@ -73,7 +73,8 @@ impl Clients {
 
     /// Like [`Self::open_for`], but with a different timeout for requests and records.
     pub fn open_for_change(&self, viewer: &Viewer, patience: Duration) -> Result<OpenClient> {
-        // A requeued job may fit within the batch limit only when compressed, as its dead letter was.
+        // Compress, because a dead letter may have been stored compressed, and the requeued job could exceed the batch
+        // limit otherwise.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
         self.start(
             self.own_address,

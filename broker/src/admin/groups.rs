@@ -115,7 +115,8 @@ pub fn group(
     let mut topics: Vec<_> = lags.iter().map(|row| row.topic.clone()).collect();
     topics.dedup();
 
-    // A partition without an owner is unlisted if it has no committed offset.
+    // A partition that has neither an owner nor a committed offset has no row in `lags`, so count the partitions from
+    // the metadata.
     let view = site.view()?;
     let partitions: usize =
         topics.iter().filter_map(|topic| Some(view.topic(topic)?.assignments.len())).sum();

@@ -94,7 +94,8 @@ fn write_pools(page: &mut Exposition, results: &Results) {
 }
 
 fn write_disk_quotas(page: &mut Exposition, results: &Results) {
-    // A family without a series would be announced, and then be missing in Prometheus.
+    // Skip these families if there are no disk quotas. Otherwise the page would declare families without any series,
+    // and they would be missing in Prometheus.
     if results.view.access().disk_quotas().next().is_none() {
         return;
     }

@@ -98,7 +98,8 @@ const FILES: &[File] = &[
 impl Site {
     fn answer(self: &Arc<Self>, request: &Request) -> Result<Response> {
         let path = request.path.as_str();
-        // On a network, scrapers and probes use names that the broker cannot know.
+        // Unless the port is bound to loopback, skip the host check for probes and metrics. Their clients use host
+        // names that the broker cannot know.
         let is_for_machines = matches!(path, "/livez" | "/readyz" | "/healthz" | "/metrics");
         if self.address.ip().is_loopback() || !is_for_machines {
             host::check(request.host(), &self.settings.hosts)?;

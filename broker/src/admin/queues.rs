@@ -109,7 +109,7 @@ impl QueueList {
 
 impl QueueSum {
     pub fn load(admin: &Admin, topic: &str, queue: &str) -> Result<Self, Error> {
-        // Asking for one job makes the leaders count the delayed ones.
+        // The leaders count the delayed jobs only if the request asks for jobs, so ask for one.
         Ok(Self::of(topic, queue, &admin.describe_queue(topic, queue, 1)?))
     }
 }

@@ -1,6 +1,6 @@
-//! The console's only background work while nobody has it open: a thread that adds the health reports to the time
-//! series once a second. The thread also supplies this broker's group and queue backlogs for the reports, and expires
-//! idle scans.
+//! A thread that adds the health reports to the time series once a second. It also supplies this broker's group and
+//! queue backlogs for the reports, and expires idle scans. While nobody has the console open, this is the console's
+//! only background work.
 
 use std::io;
 use std::sync::Arc;

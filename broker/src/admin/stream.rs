@@ -45,7 +45,8 @@ impl<'a> Stream<'a> {
             }
             Some(())
         })?;
-        // A spare connection stays silent after its handshake.
+        // Wait for the first request byte, because a browser's spare connection may complete the handshake and then
+        // send nothing.
         io::BufRead::fill_buf(&mut stream).ok().filter(|bytes| !bytes.is_empty())?;
         Some(Self::Tls(Box::new(stream)))
     }

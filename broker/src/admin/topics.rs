@@ -128,7 +128,8 @@ pub fn list(
     Ok(TopicsView::of(page, site.has_quorum()?, actions::allowed(site, viewer, Target::Topics)))
 }
 
-// The console also sends the other parameters of its page, which an operation's input would refuse.
+// Unlike an operation's input, this struct accepts unknown fields, because the console sends all of its page's
+// parameters.
 #[derive(Deserialize, JsonSchema)]
 pub struct TopicQuery {
     /// Name of the topic.

@@ -1,6 +1,6 @@
-//! Attributes the latency of a slow request to causes. An interfering event is charged at most its overlap with the
-//! request, and only from the stages that it can delay. The rest of each stage is charged to the resource that the
-//! stage waits for.
+//! Attributes the latency of a slow request to causes. An interfering event is blamed for at most the time that it
+//! overlapped with the request, and only for time spent in the stages that it can delay. The rest of each stage is
+//! attributed to the resource that the stage waits for.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

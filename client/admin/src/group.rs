@@ -178,7 +178,8 @@ impl Operation for ShowLag {
                 ));
             }
 
-            // The group has read all records before an open transaction.
+            // Warn if an open transaction is all that holds the group back, meaning that the group has read every
+            // record before it.
             let open_count = lag.end.0.saturating_sub(lag.stable_end.0);
             if open_count > 0 && lag.lag == Some(open_count) {
                 held_back.push(HeldBack { topic, partition, stable_end: lag.stable_end });

@@ -39,7 +39,8 @@ impl Name {
         Ok(())
     }
 
-    /// The status of each partition. Asking for one job makes the leaders count the delayed ones.
+    /// The status of each partition. Asks for one job, because the leaders count the delayed jobs only if the request
+    /// asks for jobs.
     fn status(&self, session: &Session) -> Result<Vec<QueueStatus>> {
         Ok(session.admin.describe_queue(&self.topic, &self.queue, 1)?)
     }
@@ -105,7 +106,7 @@ results! {
         #[serde(flatten)]
         jobs: JobCounts = JobCounts::of(std::slice::from_ref(status)),
         unreadable: u64 = status.unreadable,
-        /// Waiting jobs that the leader has not read yet, and that may therefore be delayed.
+        /// Waiting jobs that the leader has not read yet, so it does not know whether they are delayed.
         uncounted: u64 = status.uncounted,
         out_of_memory: bool = status.is_out_of_memory,
     }
@@ -262,7 +263,8 @@ impl Change for AlterQueue {
         let old = session.admin.queue_settings(&self.name.topic, &self.name.queue)?;
         let new = self.settings.applied_to(old.clone());
 
-        // An abandoned job survives only as a dead letter.
+        // Without a dead-letter topic, a job that reaches the delivery limit is lost. The change is therefore
+        // destructive if it removes that topic, or lowers the limit while there is none.
         let limit = |deliveries_max| if deliveries_max == 0 { u32::MAX } else { deliveries_max };
         let gives_up_sooner = limit(new.deliveries_max) < limit(old.deliveries_max);
         if new.dead_letter_topic.is_empty()

@@ -166,7 +166,8 @@ impl Operation for AbortTransaction {
 
 impl Change for AbortTransaction {
     fn preview(&self, Session { admin, .. }: &Session) -> Result<Preview> {
-        // No broker counts the records of a transaction, so its extent stands in for their number.
+        // No broker counts the records of a transaction, so the preview reports the number of lanes or offsets that it
+        // spans instead.
         let (is_open, extent) = match self.target()? {
             Target::Id(id) => {
                 let status = admin.describe_transaction(id).map_err(of_id(id))?;

@@ -104,7 +104,7 @@ spelled_as_text! {
 
 /// Parses a duration: `500ms`, `10s`, `1h 30m`, `7d`.
 pub fn span(text: &str) -> Result<Duration, String> {
-    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds, which takes more digits.
+    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds. Limiting the number of digits rules that out.
     if text.bytes().filter(u8::is_ascii_digit).count() > 15 {
         return Err("the time has more than 15 digits".into());
     }

@@ -166,7 +166,7 @@ impl Cluster<'_> {
         }
         for planned in &moves {
             let leader = after.lane(planned.lane).and_then(|lane| lane.leader);
-            // An undrained broker gets its lanes back later.
+            // Print only the lanes whose leader has already changed. An undrained broker gets its lanes back later.
             if leader.is_some() && leader != planned.from {
                 self.output.line(&moved(planned, leader))?;
             }
@@ -281,7 +281,7 @@ fn status(context: &Context, output: &mut Output, session: &Session, all: bool) 
     let survey = survey(session, &context.broker).map_err(|error| {
         let is_unready = matches!(&error, corelog_admin::Error::Cluster(error)
             if matches!(error.code(), Some(ErrorCode::Recovering | ErrorCode::NoQuorum)));
-        // The usual advice would be this very command.
+        // If the broker is not ready, replace the usual advice, which would be to run this very command.
         let failure = Failure::from(error);
         if is_unready { failure.fix(LOGIN_WITHOUT_QUORUM_FIX) } else { failure }
     })?;

@@ -31,7 +31,8 @@ impl Context {
     /// Like `connect`, with additional client settings.
     pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client> {
         let builder = self.builder();
-        // Only a timeout that the user has set replaces the client's own, which is shorter than the default here.
+        // Override the client's connect timeout only if the user has set a timeout. The CLI's default timeout is longer
+        // than the client's connect timeout, so it is not applied here.
         let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
         set(builder).connect().map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => Failure::new(Exit::Input, error)
@@ -48,12 +49,14 @@ impl Context {
 
     /// Connects in order to run admin operations.
     pub fn session(&self) -> Result<Session> {
-        // A redriven job may fit the batch limit only when compressed, as its dead letter did.
+        // Redriving a job sends its dead letter again. The dead letter may have fit the batch size limit only because
+        // it was compressed, so compress here too.
         let client = self.connect_with(|builder| builder.compression(Compression::Zstd))?;
         Ok(Session::new(client, self.credentials(), self.timeout))
     }
 
-    /// Connects, does the work, and prints its warnings. `of_cluster` converts a cluster error.
+    /// Connects, runs `work`, and prints the warnings that the session has collected. `of_cluster` converts a cluster
+    /// error into a `Failure`.
     pub fn in_session<T>(
         &self,
         output: &Output,
@@ -87,7 +90,8 @@ impl Context {
 
     /// The context for requests to one broker of the cluster.
     pub fn of_member(&self, cluster: &ClusterStatusReply, member: &BrokerStatus) -> Self {
-        // A single broker may be behind a proxy, and not know its address.
+        // The only broker of a cluster may be behind a proxy and not know its public address, so keep the address that
+        // the user gave.
         let is_alone = cluster.brokers.len() == 1;
         if is_alone { self.clone() } else { self.at(member.address) }
     }

@@ -101,7 +101,8 @@ impl Failure {
         self
     }
 
-    /// For a command that describes a topic or group before it uses it. Suggests the permission that allows both steps.
+    /// Adjusts the advice for a command that describes a topic or group before using it. If the describe request was
+    /// denied, the advice suggests the permission for `operation`, which allows both steps.
     pub fn needing(self, operation: Operation) -> Self {
         match self.denial.as_deref().cloned() {
             Some(denial)

@@ -77,8 +77,8 @@ fn run(arguments: Arguments) -> Result<()> {
     let is_diagnosed = match command {
         // A warning would garble the screen.
         Command::Top(_) => false,
-        // The diagnosis queries the cluster status. An application's user usually lacks that permission, so the audit
-        // log would record a denial for every command that takes a while.
+        // The diagnosis queries the cluster status, which an application's user is usually not permitted to do. Skip it
+        // if a profile is in use, or the audit log would record a denial for every command that takes a while.
         Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
             context.profile.is_none()
         }

@@ -153,8 +153,8 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     table(&columns, cells)
 }
 
-/// Names and texts come from other clients, so deceptive characters are not passed to the terminal. An empty text is
-/// shown as `-`.
+/// Replaces deceptive characters with `?`, because names and texts come from other clients and must not mislead whoever
+/// reads the terminal. An empty text is shown as `-`.
 pub fn shown(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.replace(is_deceptive, "?") }
 }

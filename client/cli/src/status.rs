@@ -30,7 +30,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
     let addresses: Vec<_> =
         brokers.iter().flat_map(|brokers| &brokers.places).map(BrokerAddress::of).collect();
 
-    // Asking for groups would create their internal topic.
+    // Listing groups would create their internal topic, so list them only if that topic already exists.
     let has_groups = command.counters.is_none() && status.total("group_topic_exists") > Some(0);
     let groups = has_groups.then(|| crate::group::overview(&admin));
     if output.json {

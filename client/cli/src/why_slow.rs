@@ -62,8 +62,8 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
         }));
     }
 
-    // An account that has used up its share waits before the broker reads its request, so the causes below may not show
-    // that wait.
+    // Also list the largest accounts. When an account has used up its share, the broker delays reading its requests,
+    // and that delay may not appear among the causes below.
     if !accounts.is_empty() && slowest_us.is_some() {
         writeln!(
             output,

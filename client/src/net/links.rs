@@ -75,7 +75,8 @@ impl<T> Links<'_, T> {
     /// a socket.
     pub(crate) fn carry_out(&mut self, mut other: impl FnMut(Effect<T>)) {
         loop {
-            // All closes come before the next write, because the engine considers their unwritten bytes withdrawn.
+            // Process all effects before writing anything. Once the engine has closed a link, it assumes that the
+            // link's unwritten bytes will never be sent.
             for effect in self.effects.drain(..) {
                 match effect {
                     Effect::Connect { link, address, .. } => {

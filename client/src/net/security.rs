@@ -77,8 +77,9 @@ impl Security {
     }
 }
 
-/// A truncated file must not turn off TLS or the login. The user must not change either, because brokers deduplicate
-/// retries per user, so a batch could be stored twice.
+/// Whether a reloaded profile has the same kind of security as the old one. A truncated file must not turn off TLS or
+/// the login. The user must not change either, because brokers deduplicate retries per user, so a retry under another
+/// user could store a batch twice.
 fn is_same_kind(old: &Profile, new: &Profile) -> bool {
     let is_same_login = match (&old.login, &new.login) {
         (Some(Login::Password { user: old, .. }), Some(Login::Password { user: new, .. })) => {

@@ -13,7 +13,8 @@ use super::security::Security;
 use super::tls::{Cipher, Connector};
 use crate::engine::{LinkId, Outgoing};
 
-/// A broker without a cluster key closes a connection that begins with TLS.
+/// Error text for a connection that is closed during the TLS handshake, which is how a broker without a cluster key
+/// reacts to TLS.
 const CLOSED_IN_HANDSHAKE: &str =
     "the connection was closed during the TLS handshake; does the broker have a cluster key?";
 

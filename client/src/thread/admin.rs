@@ -312,7 +312,8 @@ impl Admin {
                     version = version.max(after.version);
                     (failing_since, since) = (None, Instant::now());
                 }
-                // The cause may be a new leader or a dead target, and the next plan may choose a different step.
+                // The precondition may have failed because of a new leader or a dead target broker. Plan again, since
+                // the new plan may choose a different step.
                 Err(Error::FailedPrecondition(reason)) => {
                     let since = failing_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= PRECONDITION_PATIENCE {

@@ -135,7 +135,8 @@ impl AsyncAdmin {
         configs: &[TopicConfig],
     ) -> Result<TopicInfo, Error> {
         let mut configs = configs.to_vec();
-        // In a request's settings, 30 days means "use the cluster's default".
+        // The broker reads a retention of 30 days in the settings as "use the cluster's default". To get exactly 30
+        // days, pass the value as a config too.
         let name_of_retention = "retention.ms";
         if settings.retention_ms == Some(RETENTION_MS_DEFAULT)
             && configs.iter().all(|config| config.name != name_of_retention)

@@ -19,8 +19,11 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Marks the thread while it holds the sockets. The thread sets the mark before it locks `woken`, and a waker reads
-    /// it afterwards, so either the thread sees the signal or the waker sees the mark.
+    /// Identifies the blocked thread while it is reading the sockets, in which case a waker must also interrupt its
+    /// wait on them.
+    ///
+    /// No wake-up is lost: the thread sets this mark before it checks `woken`, and a waker reads the mark after it sets
+    /// `woken`. So either the thread sees the signal, or the waker sees the mark.
     reading_thread: ThreadMark,
     socket_waker: Arc<mio::Waker>,
 }

@@ -107,7 +107,7 @@ impl Cell {
 
 fn take_result(mut state: MutexGuard<'_, State>) -> Result<Report, Error> {
     let before = std::mem::replace(&mut *state, State::Taken);
-    // Dropping a waker runs the application's code.
+    // Release the lock before the old state is dropped, because dropping a waker runs the application's code.
     drop(state);
     let State::Done(result, position) = before else { return Err(Error::Closed) };
     Arc::unwrap_or_clone(result).map_err(Failure::receive).map(|first| Report {

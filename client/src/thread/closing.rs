@@ -165,7 +165,8 @@ impl Drop for Inner {
             return self.shared.log_unreported_failures();
         }
 
-        // The process may exit before the other thread can report anything.
+        // Report the records in flight now, because the process may exit before the background thread can report
+        // anything.
         let records = self.shared.lock().engine.records_in_flight();
         if records > 0 {
             report_at_drop(format_args!(

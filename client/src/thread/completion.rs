@@ -17,7 +17,8 @@ use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
 pub struct Completion {
     inner: Arc<Inner>,
     answer: Arc<Signal<Result<AdminReply, Error>>>,
-    /// The worker that holds the request back until the first poll.
+    /// The worker in which this ack is lingering, if any. The first poll of this future makes the worker send it
+    /// immediately.
     lingers_in: Option<ConsumerId>,
 }
 

@@ -57,8 +57,9 @@ use crate::net::links::Links;
 use crate::net::security::Security;
 use crate::net::socket::{ReadHalf, Sockets};
 
-/// A timer that is no longer needed is only rearmed if it would fire within this time. This is less than the 1 ms for
-/// which a batch accumulates records, so one batch's timer also serves the next few, which saves system calls.
+/// If the OS timer is set earlier than necessary, it is moved only when it would fire within this time. This is less
+/// than the 1 ms for which a batch accumulates records, so the timer that was set for one batch stays in place for the
+/// next few batches, which saves system calls.
 const TIMER_SOON_NANOS: u64 = 400_000;
 
 /// State shared by all threads of a client.
@@ -318,7 +319,7 @@ impl Core {
         let signal = Arc::default();
         let senders = &mut self.notifications.senders;
         if senders.len() == senders.capacity() {
-            // Prune canceled sends. Reserving spare capacity keeps this rare.
+            // Remove the signals of canceled sends. Doubling the capacity afterwards keeps this scan rare.
             senders.retain(|sender| sender.strong_count() > 0);
             senders.reserve(senders.len());
         }

@@ -1,8 +1,9 @@
 //! [`Failures`]: counts the failed records whose result the application has not received, for `flush` and `close`.
 //!
-//! A failure counts as new until its handle or a flush returns it. A flush marks it as reported. Each producer also
-//! remembers the reported failures as of its own last flush, so if two parts of a program share a client, a flush in
-//! one never hides a failure from the other.
+//! A failure counts as new until its handle or a flush returns it. A flush adds the new failures to the client's
+//! reported totals. Each producer remembers those totals as of its own last flush, and its next flush returns
+//! everything that was added since. If two parts of a program share a client, a flush in one therefore never hides a
+//! failure from the other.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -294,9 +294,9 @@ impl std::ops::Deref for GroupConsumer {
     }
 }
 
-/// A stream of records, which ends only when the client is closed. Any adapter is safe, even one that reads ahead.
-/// However, a transaction commits every returned record, so use a plain loop with transactions or
-/// `assume_done_on_next_recv`.
+/// A stream of records, which ends only when the client is closed. Any stream adapter is normally safe, even one that
+/// reads ahead. However, transactions and `assume_done_on_next_recv` commit records without waiting for `done`, so use
+/// a plain loop with those.
 impl futures_core::Stream for GroupConsumer {
     type Item = Result<GroupRecord, GroupError>;
 

@@ -87,7 +87,7 @@ impl IoThread {
         }
         let (wake, now) = (core.engine.next_wake(), now.monotonic);
         core.io.is_asleep = true;
-        // A timer that has fired does not fire again.
+        // The timer fires only once, so forget its time if that has passed.
         core.io.sleeps_until.take_if(|at| *at <= now);
         match &self.shared.poller.standby {
             Some(standby) => core.io.set_timer(standby, wake, now),

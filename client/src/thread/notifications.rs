@@ -188,7 +188,8 @@ impl DeliveryTracker {
         self.open.retain(|open| *open != ticket);
     }
 
-    /// Adds a flush whose records are all finished. Their results belong to earlier tickets, or to the next one.
+    /// Adds a flush whose records are all finished. Some of their results may not have been taken yet, so the flush
+    /// waits for all tickets up to and including the next one.
     fn on_flushed(&mut self, signal: Arc<Signal<()>>) {
         self.flushes.push((Ticket(self.next), signal));
     }

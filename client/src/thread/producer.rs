@@ -48,7 +48,8 @@ impl Clone for Producer {
         if !self.has_unflushed.load(Ordering::Relaxed) {
             return Self::new(inner);
         }
-        // The clone may be flushed in place of the original, and must then get the same failures.
+        // The original has unflushed records, and the application may flush the clone instead. The clone must then
+        // report the same failures as the original would.
         Self { inner, seen: self.seen.clone(), has_unflushed: true.into() }
     }
 }
@@ -168,7 +169,8 @@ impl Producer {
         &self,
         callback: impl Fn(u64, Result<&Report, &Error>) + Send + Sync + 'static,
     ) -> CallbackProducer {
-        // Slow callbacks must slow down the reads, or their results would pile up without limit.
+        // Read only on the IO thread from now on. It also runs the callbacks, so slow callbacks slow down the reads,
+        // and results cannot pile up without limit.
         self.inner.shared.poller.stop_lending();
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }
@@ -219,7 +221,8 @@ impl Producer {
             AsyncClient { client }.close_within(timeout).await
         } else {
             let flushed = alarm::within(timeout, self.flush_async()).await;
-            // Do not mark the failures so far as reported, because their counts would not cover the pending records.
+            // On a timeout, return early and leave the failures so far unreported. Their counts would be incomplete,
+            // because some records are still pending.
             flushed.ok_or(Error::DeadlineExceeded { sent: true })?
         };
         self.report_failures().and(outcome)

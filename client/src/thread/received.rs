@@ -27,8 +27,9 @@ pub struct Received<D> {
     hold: Option<Hold>,
     member: ConsumerId,
     client: Weak<Shared>,
-    /// Keeps a dropped consumer in its group for the last automatic commit, because stream adapters drop a stream
-    /// before its last records.
+    /// Keeps the member in its group while this record exists, even if the consumer has been dropped. Stream adapters
+    /// drop a stream before its last records are processed, and the final automatic commit must still include those
+    /// records.
     _membership: Option<Arc<Membership>>,
 }
 
@@ -55,7 +56,8 @@ impl<D> Received<D> {
         let Some(client) = self.client.upgrade() else { return };
         let mut step = client.step();
         let core = &mut *step.core;
-        // Another member may have this id by now. It ignores the hold, since ids of assignments are never reused.
+        // The consumer id may have been reused by another member by now. That member ignores the hold, because
+        // assignment ids are never reused.
         core.engine.member(step.now, self.member, &mut core.effects, |member| report(member, hold));
         step.finish();
     }

@@ -1,8 +1,8 @@
 //! Sends dead letters back to their queue.
 //!
-//! A `redrive-…` queue on the dead-letter topic tracks which dead letters have been sent back. A redrive drains that
-//! queue: it accepts the dead letters that it has sent back, as well as selected ones that belong to other queues, and
-//! releases the rest for the next redrive.
+//! A redrive reads the dead-letter topic through a helper queue named `redrive-…`, which tracks the dead letters that
+//! have already been sent back. It accepts each dead letter that it has sent back. It also accepts dead letters that
+//! match the selection but came from another queue. It releases all others, so that the next redrive sees them again.
 
 use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
 use corelog_protocol::message::{
@@ -20,7 +20,8 @@ use crate::{
 
 /// Dead letters that a redrive leases at a time.
 const REDRIVE_RECORDS: u32 = 200;
-/// Delay for a dead letter that was not selected. It must outlast this redrive, and the next redrive cuts it short.
+/// Redelivery delay for a dead letter that was not selected. It must be long enough that the current redrive does not
+/// receive the letter again. The next redrive does not wait for it, but makes the letter due immediately.
 const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
 /// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default selects all.
@@ -54,7 +55,7 @@ pub struct Redriven {
 }
 
 impl DeadLetters {
-    /// Checks the conditions other than the times.
+    /// Checks all conditions except `since_ms` and `until_ms`.
     fn includes(&self, partition: u32, letter: &QueueRecord) -> bool {
         let reason = letter.header(REASON).unwrap_or_default();
         (self.places.is_empty() || self.places.contains(&(partition, letter.offset)))
@@ -63,7 +64,8 @@ impl DeadLetters {
 }
 
 impl AsyncAdmin {
-    /// Sends the selected dead letters of a queue back to their partitions, for this queue only.
+    /// Sends the selected dead letters of a queue back to their original partitions. Other queues on the topic do not
+    /// deliver them again.
     ///
     /// Each letter is sent back once. An interrupted call, or two calls at the same time, may send some twice.
     ///
@@ -71,7 +73,7 @@ impl AsyncAdmin {
     /// with [`Compression::Zstd`](crate::Compression::Zstd).
     ///
     /// # Errors
-    /// As for [`queue_settings`](Self::queue_settings), or the error of a record.
+    /// As for [`queue_settings`](Self::queue_settings), or the error from sending a record.
     pub async fn redrive(
         &self,
         topic: &str,
@@ -92,7 +94,8 @@ impl AsyncAdmin {
         }
         let partitions = match self.describe_topic(&dead).await {
             Err(Error::UnknownTopic(_)) => 0,
-            // The redrive also accepts letters of other queues, and this policy would then remove them.
+            // A redrive also accepts dead letters that came from other queues, without sending them back. With this
+            // cleanup policy, the topic would then delete them.
             Ok(info) if info.settings.cleanup.policy == CleanupPolicy::Queue => {
                 return Err(Error::InvalidArgument(
                     "a redrive would remove other dead letters from a topic with the policy \
@@ -122,10 +125,11 @@ impl AsyncAdmin {
     ) -> Result<(), Error> {
         self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
             .await?;
-        // Make the dead letters left by earlier calls due now, so that they come before any beyond `end`.
+        // Make the dead letters that earlier calls released due now. They are then delivered before any letter at or
+        // beyond `end`, where this call stops.
         self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
             .await?;
-        // Jobs that fail again during this call wait for the next one.
+        // If a job is sent back and fails again during this call, its new dead letter is left for the next redrive.
         let end = self.offsets(&letters.topic, partition, Position::End).await?.stable_end;
         let mut in_time = Offset(0)..end;
         for (bound, time_ms) in

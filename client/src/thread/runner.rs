@@ -145,7 +145,8 @@ impl JobRunner {
         handler: &mut impl FnMut(Job) -> F,
         context: &mut Context<'_>,
     ) -> Poll<QueueError> {
-        // If the worker dies, the isolated job gets the blame, so no other job may start alongside it.
+        // An isolated job is suspected of crashing workers, and is blamed if this worker dies. No other job may start
+        // alongside it, because that job could be the one that causes the crash.
         while running.len() < self.concurrency && (running.is_empty() || !worker.holds_isolated()) {
             let jobs =
                 match std::task::ready!(worker.poll(context, self.concurrency - running.len())) {

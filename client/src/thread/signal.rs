@@ -14,7 +14,8 @@ pub(super) struct Signal<V> {
 struct State<V> {
     value: Option<V>,
     waker: Option<Waker>,
-    /// Whether a thread has started waiting since the last value. If not, the system call to notify it is skipped.
+    /// Whether a thread has started waiting since a value was last set. If not, setting a value skips the system call
+    /// that wakes the waiter.
     has_blocked: bool,
 }
 

@@ -44,7 +44,7 @@ mod linux {
             let epoll = epoll::create(CreateFlags::CLOEXEC)?;
             let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
             let waker = eventfd(0, EventfdFlags::CLOEXEC)?;
-            // Edge-triggered, so that these two never have to be read.
+            // The timer and the waker are edge-triggered, so they never have to be read to clear their events.
             epoll::add(&epoll, &timer, NO_DATA, EventFlags::IN | EventFlags::ET)?;
             epoll::add(&epoll, &waker, NO_DATA, EventFlags::IN | EventFlags::ET)?;
             epoll::add(&epoll, &**sockets, NO_DATA, EventFlags::IN)?;

@@ -60,7 +60,8 @@ pub struct Job {
     handle: Option<Arc<Handle>>,
     receipt: Receipt,
     record: QueueRecord,
-    /// Present if a runner acknowledges the job unless its handler does. True once either of them has done so.
+    /// Set if the job is run by a runner, which acknowledges the job if the handler does not. The flag becomes true
+    /// once the runner or the handler has acknowledged it.
     is_answered: Option<Arc<AtomicBool>>,
 }
 
@@ -204,7 +205,7 @@ impl QueueWorker {
         self.handle.act(|worker| worker.holds_isolated()).unwrap_or(false)
     }
 
-    /// Returns any records that arrive from now on to the queue.
+    /// Stops fetching. Records that still arrive are given back to the queue.
     pub(super) fn stop_fetching(&self) {
         self.handle.act(|worker| worker.cancel());
     }
@@ -299,8 +300,8 @@ impl Job {
         self.finish(&Ack::Return)
     }
 
-    /// Extends the lease to at least `length` from now, even if this process is paused for that long. Held jobs are
-    /// renewed automatically and do not need this.
+    /// Extends the lease to at least `length` from now. The lease then holds even if this process is paused for that
+    /// long. Held jobs are renewed automatically and do not need this.
     pub fn renew(&self, length: Duration) -> Completion {
         self.handle().ack(&[self.receipt], &Ack::Renew(Some(length)))
     }
@@ -310,7 +311,8 @@ impl Job {
     /// the worker reconnects.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        // The clock is read first, so that the result is never too late.
+        // Read the clock before the remaining time, so that a delay between the two reads makes the deadline earlier
+        // rather than later.
         Instant::now()
             + self.handle().act(|worker| worker.time_left(self.receipt)).unwrap_or_default()
     }
@@ -347,7 +349,7 @@ impl Job {
         self.receipt
     }
 
-    /// From now on, dropping the job does not release it.
+    /// Makes the runner responsible for acknowledging the job. From now on, dropping the job does not release it.
     pub(super) fn leave_answer_to_runner(&mut self) -> Outstanding {
         let is_answered = Arc::clone(self.is_answered.insert(Arc::default()));
         Outstanding { handle: Arc::clone(self.handle()), receipt: self.receipt, is_answered }

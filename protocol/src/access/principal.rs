@@ -14,7 +14,8 @@ pub const PRINCIPAL_BYTES_MAX: usize = 512;
 const USER: &str = "User:";
 const ROLE: &str = "Role:";
 
-/// User names cannot contain `=`, so a token holder can never impersonate a password user.
+/// Prefix of the name of a token holder. User names cannot contain `=`, so a token holder can never impersonate a
+/// password user.
 const TOKEN_PREFIX: &str = "JWT=";
 
 /// An invalid name. The message states the violated rule and never quotes the name, which may come from an

@@ -83,7 +83,8 @@ pub enum QuotaEntity {
         /// Restricts the quota to this user's clients, or to each user's clients separately. With `None`, the clients
         /// of all users share the quota.
         user: Option<Principal>,
-        /// Kafka's `client.id`, or the name of a native client. [`WILDCARD`] is the default for each id.
+        /// Kafka's `client.id`, or the name of a native client. [`WILDCARD`] sets the default quota, which applies to
+        /// each id separately.
         id: Box<str>,
     },
     /// All matching topics combined.
@@ -91,8 +92,8 @@ pub enum QuotaEntity {
 }
 
 impl QuotaEntity {
-    /// The entities whose quotas may apply to a client, in Kafka's order of precedence. For each kind, the first quota
-    /// wins.
+    /// The entities whose quotas may apply to a client, in Kafka's order of precedence. For each kind of quota, the
+    /// first entity that has such a quota determines the limit.
     #[must_use]
     pub fn candidates(user: Option<&Principal>, client_id: Option<&str>) -> Vec<Self> {
         let clients_of = |user: Option<Principal>| {

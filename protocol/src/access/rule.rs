@@ -341,7 +341,8 @@ pub struct Denial {
     pub operation: Operation,
     /// The kind of the resource.
     pub kind: ResourceKind,
-    /// The name from the request, unchecked. Empty if the request had only an id, and the name must stay hidden.
+    /// The resource name as given in the request, not validated. Empty if the request identified the resource only by
+    /// id and the client must not learn its name.
     pub name: String,
 }
 

@@ -99,7 +99,8 @@ impl BatchBuilder {
         let offset_delta = self.header.record_count;
         let (inner, bytes) = record.encoded_bytes(delta, offset_delta);
         if offset_delta == self.records_max || self.buffer.len() + bytes > self.bytes_max {
-            // As the first record of a batch, the record has the shortest deltas.
+            // Check whether the record would fit into an empty batch, where its timestamp and offset deltas are 0 and
+            // take the least space.
             let alone = BATCH_HEADER_BYTES + record.encoded_bytes(0, 0).1;
             if alone > self.bytes_max {
                 return Err(PushError::TooLarge { bytes: alone, bytes_max: self.bytes_max });

@@ -26,7 +26,7 @@ impl Effort {
         Self::up_to(u64::MAX)
     }
 
-    /// The same limit for a caller that also copies or sorts each record.
+    /// Returns the same limit with a higher cost per record, for a caller that also copies or sorts each record.
     #[must_use]
     pub const fn with_copies(self) -> Self {
         Self { item_work: 100, ..self }

@@ -17,7 +17,7 @@ pub const BATCH_FORMAT: u8 = 2;
 /// The shortest record: length, attributes, both deltas, no key, no value and no headers take one byte each.
 pub const RECORD_BYTES_MIN: usize = 7;
 
-/// Maximum number of records in a batch. Limits the offsets that a few compressed bytes can claim.
+/// Maximum number of records in a batch. Without it, a tiny compressed batch could claim a huge range of offsets.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 
 /// Maximum number of offsets in a batch without records. A restore skips offsets with such a batch.

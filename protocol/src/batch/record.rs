@@ -258,7 +258,8 @@ fn take_part(inner: &mut &[u8]) -> Result<u64, RecordFault> {
     take_short_varint(inner).map_err(inside_record)
 }
 
-/// If a record ends within a number, its length field was wrong.
+/// Converts the error from reading a number inside a record. If the record ends in the middle of the number, the
+/// record's length field was wrong.
 #[inline]
 fn inside_record(fault: RecordFault) -> RecordFault {
     match fault {

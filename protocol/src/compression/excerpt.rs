@@ -1,4 +1,5 @@
-//! Extracts a short batch from one that is expensive to process, for a reader that must bound the work per step.
+//! Extracts a few records from a batch that is expensive to process, and returns them as a short batch. This is for
+//! readers that must bound their work per step.
 
 use super::{Codec, PackFault};
 use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchView, Compression, Effort};

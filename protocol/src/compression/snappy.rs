@@ -8,14 +8,15 @@ use snap::raw::{Decoder, Encoder, decompress_len};
 
 use super::PackFault;
 
-/// No raw block starts like this: its first element would be a back reference.
+/// Magic bytes of the stream format. A valid raw block cannot start with them, because they would decode to a back
+/// reference with nothing before it.
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
 const VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
 
 /// Uncompressed bytes per block of a stream, as in Kafka.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// The densest element in a block expands 3 bytes to 64.
+/// Upper bound on a block's compression ratio. At best, Snappy encodes 64 bytes in 3.
 const EXPANSION_MAX: usize = 22;
 
 /// Appends a stream to `out`. Returns false on failure, in which case the appended bytes are invalid.

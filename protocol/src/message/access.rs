@@ -62,8 +62,8 @@ pub enum AccessEdit {
     DeleteUser { name: String },
     /// Sets the verifier of one mechanism, and creates the user if necessary, as Kafka does.
     ///
-    /// If this replaces an existing verifier, it also removes any verifier that the other mechanism had before the
-    /// change.
+    /// If the user already has a verifier for this mechanism, the edit also removes the user's verifier for the other
+    /// mechanism, unless that one was set in the same change.
     SetVerifier { name: String, verifier: PasswordVerifier },
     /// Removes the verifier of one mechanism. A user that the change leaves without verifiers is deleted, along with
     /// its ACL rules and memberships. Fails with `UnknownUser`.
@@ -118,7 +118,8 @@ impl AccessEdit {
             | Self::DeleteUser { name }
             | Self::SetVerifier { name, .. }
             | Self::RemoveVerifier { name, .. } => {
-                // Errors show the subject, and a caller may have written `name:password`.
+                // Cut the name off after the first colon. The subject appears in error messages, and a caller may have
+                // passed `name:password` by mistake.
                 name.split_inclusive(':').next().unwrap_or_default()
             }
             Self::AddRule(rule) | Self::RemoveRule(rule) => rule.principal.as_str(),

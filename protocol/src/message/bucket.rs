@@ -26,7 +26,8 @@ pub fn check_bucket_url(url: &str) -> Result<(), &'static str> {
 
     let (scheme, place) = url.split_once("://").ok_or(SCHEMES)?;
     let (host, path) = place.split_once('/').unwrap_or((place, ""));
-    // A secret may contain a slash, so its `@` may look like a part of the path.
+    // In `user:secret@host`, the secret may contain a slash, which puts the `@` into what looks like the path. So
+    // search the path for an `@` too.
     let has_user = host.contains(':') || (!host.is_empty() && place.contains('@'));
     if has_user || place.contains(['?', '#']) {
         return Err(CREDENTIALS);
@@ -218,7 +219,8 @@ tables! {
         point_number: u64,
         /// Time of that restore point.
         point_time_ms: i64,
-        /// That restore point satisfies every `Checkpoint` request up to this metadata version.
+        /// The metadata version that the newest restore point covers. A `Checkpoint` request is complete once this
+        /// value reaches the version in its reply.
         point_version: u64,
         /// Result of the last inspection.
         integrity: BucketIntegrity,
@@ -226,7 +228,8 @@ tables! {
         finding: String,
         /// When the last inspection finished, or when the bucket was claimed.
         inspected_at_ms: i64,
-        /// The last verification satisfies every `Verify` request up to this metadata version.
+        /// The metadata version that the last verification covers. A `Verify` request is complete once this value
+        /// reaches the version in its reply.
         verified_version: u64,
         /// `None` if the broker has no current figures.
         activity: Option<BucketActivity>,

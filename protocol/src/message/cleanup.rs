@@ -14,8 +14,8 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The default retention: 30 days.
 ///
 /// In a request to create a topic, this value stands for the brokers' `log.retention_ms`, which an operator can change.
-/// The `retention.ms` config requests 30 days regardless of that setting, so the client adds it when its caller
-/// supplies explicit settings.
+/// To get 30 days regardless of that setting, a request must also contain the `retention.ms` config. The client adds
+/// this config when its caller passes explicit settings with this retention.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
 /// Which records a topic removes, as Kafka's `cleanup.policy`.

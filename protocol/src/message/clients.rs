@@ -55,8 +55,8 @@ tables! {
     AccountUse, AccountUseArgs {
         /// Such as `User:shop` or `billing-*@10.0.0.7`.
         account: String,
-        /// Percentage of the account's share in use, for the resource and shard where it is highest. At 100, the
-        /// account has to wait or is refused.
+        /// How much of its share the account is using, in percent. This is the highest value across all resources and
+        /// shards. At 100, the account's requests have to wait or are refused.
         share_percent: u8,
         /// Estimated CPU usage over the last 5 to 10 seconds. 100 is one core.
         work_percent: u32,

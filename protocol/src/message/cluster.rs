@@ -148,7 +148,8 @@ pub struct LaneStatus {
     pub moving_to: Option<BrokerId>,
     /// The replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`].
     pub replicas: Vec<ReplicaStatus>,
-    /// The previous replica set during a reassignment, as long as its quorum is still needed too. Otherwise empty.
+    /// During a reassignment, the previous replica set, for as long as the lane needs a quorum in both the old and the
+    /// new set. Otherwise empty.
     pub before: Vec<BrokerId>,
     /// Load as reported by the leader, or `None` if unknown. Right after a leader change, this is the previous leader's
     /// load.
@@ -211,7 +212,8 @@ pub struct ClusterStatusReply {
     pub has_more_lanes: bool,
     /// Target replication factor for each lane, if there are enough brokers.
     pub replicas_wanted: u8,
-    /// Rate at which a replica is copied to another broker or disk, on top of the lane's new records.
+    /// Rate at which a replica is copied to another broker or disk. The lane's new records are sent in addition to this
+    /// rate.
     pub copy_bytes_per_second: u64,
     /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
     pub cluster_version: u16,

@@ -206,8 +206,8 @@ impl FetchReply {
     }
 }
 
-/// Lowers a reply's last stable offsets, which initially equal the high watermarks. `ends` pairs each one with its log
-/// start offset.
+/// Applies the last stable offsets in `list` to a decoded reply. Each item of `ends` holds a partition's log start
+/// offset and the field to overwrite, which initially equals the high watermark.
 fn read_stable_ends<'a>(
     list: Option<Vector<'_, u64>>,
     ends: impl ExactSizeIterator<Item = (Offset, &'a mut Offset)>,
@@ -221,7 +221,8 @@ fn read_stable_ends<'a>(
     Ok(())
 }
 
-/// Writes the last stable offsets, unless they all equal their high watermark, which is the second of each pair.
+/// Writes the last stable offsets. Each item of `ends` holds a partition's last stable offset and its high watermark.
+/// If the two are equal for all partitions, the list is omitted.
 fn write_stable_ends<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     ends: impl ExactSizeIterator<Item = (Offset, Offset)> + DoubleEndedIterator + Clone,
@@ -313,8 +314,8 @@ pub struct OffsetsQuery {
     pub partition: PartitionId,
     /// An offset to look up, in addition to the partition's bounds.
     pub search: Option<OffsetSearch>,
-    /// The search skips offsets below this one. Combined with the earliest append time, this finds the age of this
-    /// offset.
+    /// The search skips offsets below this one. To get the age of the record at this offset, search for the earliest
+    /// possible append time.
     pub search_start: Offset,
 }
 
@@ -334,11 +335,12 @@ pub enum OffsetSearch {
     Timestamp(i64),
     /// The first of the records with the highest timestamp.
     HighestTimestamp,
-    /// The end of the leader's log, including uncommitted records. No replica has served this offset.
+    /// The end of the leader's log, including uncommitted records. No replica has served a record at this offset yet.
     LogEnd,
-    /// The lag of a consumer at `search_start`: the high watermark minus the number of records that it will receive,
-    /// and the age of the first of them. The result is not an offset to read from. Markers and aborted records may be
-    /// counted if they are deep in a backlog.
+    /// Measures the lag of a consumer at `search_start`. The resulting offset is the high watermark minus the number of
+    /// records that the consumer has yet to receive, so it is not a position to read from. The resulting age is that of
+    /// the first of these records. Only the start of a long backlog is inspected, so markers and aborted records
+    /// further on may be counted as lag.
     Backlog,
     /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,

@@ -187,14 +187,15 @@ macro_rules! tables {
     )* };
 }
 
-/// Turns structs that mirror a table into messages. The number after a name limits its nested tables.
+/// Turns structs that mirror a table into messages. The number after a name is the limit on that message's nested
+/// tables.
 macro_rules! messages {
     ($( $name:ident $(: $tables:expr)?, )*) => { $(
         impl $name {
             /// Reads a control part.
             pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
-                // Allow more visits, because an offset of 0 encodes as an 8-byte table, which is smaller than the
-                // verifier's charge for its vtable.
+                // Give the verifier a higher limit than usual. The verifier counts a shared vtable once for each table
+                // that uses it, and an offset of 0 is encoded as an 8-byte table, which is smaller than its vtable.
                 Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX $(+ $tables)?, 4)?)
             }
         }

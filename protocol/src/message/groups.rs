@@ -87,7 +87,8 @@ pub enum GroupState {
     Stable,
     /// Partitions are moving between members.
     Rebalancing,
-    /// The rebalance has made no progress for a whole session timeout, or members keep getting removed at one offset.
+    /// The rebalance has made no progress for a whole session timeout, or members keep getting removed from the group
+    /// while processing the same offset.
     Stuck,
 }
 
@@ -178,8 +179,8 @@ tables! {
         /// Time without a heartbeat after which the member is removed. 0 selects the broker's default. Only read when
         /// joining.
         session_timeout_ms: u32,
-        /// How long the member has to send a heartbeat after its connection closes. 0 selects the broker's default, or
-        /// the session timeout for a static member. Only read when joining.
+        /// After the member's connection closes, the time within which the member must send another heartbeat. 0
+        /// selects the broker's default, or the session timeout for a static member. Only read when joining.
         reconnect_grace_ms: u32,
         /// The member's previous id, if it is rejoining. A rejoin does not replace another member that has the same
         /// instance id.
@@ -207,15 +208,16 @@ tables! {
         epoch: i32,
         /// Time until the next heartbeat.
         interval_ms: u32,
-        /// The member is removed after this time without a heartbeat, or without releasing its revoked partitions.
+        /// The member is removed if it sends no heartbeat for this long, or takes longer than this to release its
+        /// revoked partitions.
         session_timeout_ms: u32,
         /// All partitions that the member may read. It must release the rest. `None` if the assignment matches what the
         /// member reported.
         assignment: Option<Vec<GroupPartition>>,
         /// How long the member keeps its partitions after sending the request, even if its connection closes.
         lease_ms: u32,
-        /// When the group was created, in ms since the Unix epoch. Records appended at or after this time are new to
-        /// the group.
+        /// When the group was created, in ms since the Unix epoch. It tells a member which records were appended after
+        /// the group's creation: those with this append time or a later one.
         began_ms: i64,
         /// Partitions with this id or a higher one were created after the group.
         first_new_partition: PartitionId,

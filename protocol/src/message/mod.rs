@@ -246,11 +246,12 @@ fn read_root<'a, T>(control: &'a [u8], tables_max: usize) -> Result<T::Inner, Ma
 where
     T: 'a + Follow<'a> + Verifiable,
 {
-    // Tables that share a vtable are each charged for it. Twice the length is enough unless the tables are tiny.
+    // The verifier counts a shared vtable once for each table that uses it, so it may count more bytes than the control
+    // part has. A limit of twice the length is enough unless the tables are tiny.
     read_root_within::<T>(control, tables_max, 2)
 }
 
-/// The verifier may visit up to `visits_max` times the control's length. The first 256 bytes are free.
+/// The verifier may visit at most `visits_max` times as many bytes as the control part has, plus 256.
 fn read_root_within<'a, T>(
     control: &'a [u8],
     tables_max: usize,

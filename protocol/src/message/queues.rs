@@ -21,8 +21,8 @@ use crate::malformed::MalformedError;
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
 /// Estimated heap size of a record, excluding its key, value and headers.
 const RECORD_HEAP_BYTES: usize = 224;
-/// Maximum number of headers in one reply, given that the [`QueueRecord::heap_bytes`] of its records add up to at most
-/// 16 MiB.
+/// Maximum number of headers in one reply. It follows from the limit of 16 MiB on the total [`QueueRecord::heap_bytes`]
+/// of the reply's records.
 const REPLY_HEADERS_MAX: usize = (16 << 20) / size_of::<QueueHeader>();
 /// Maximum number of queues on one topic.
 pub const QUEUES_PER_TOPIC_MAX: usize = 64;
@@ -292,11 +292,11 @@ tables! {
         /// The part of `waiting` that is not due yet. A record may drop out of this count early, by up to 2 % of its
         /// delay.
         delayed: u64,
-        /// Upper bound on the part of `waiting` whose due times the leader has not read yet. The leader reads them only
-        /// while requests ask for `oldest` records.
+        /// Upper bound on the number of `waiting` records whose due times the leader has not read yet. The leader scans
+        /// the backlog for due times only while status requests keep asking for `oldest` records.
         uncounted: u64,
-        /// How long the next record has been due and waiting for a worker. This also depends on requests that ask for
-        /// `oldest` records.
+        /// How long the next record has been due and waiting for a worker. Like `uncounted`, this relies on the scan
+        /// for due times, which runs only while status requests keep asking for `oldest` records.
         overdue_ms: u64,
         /// Whether the queue is holding back records because its state has used up its share of `memory.shard_bytes`.
         is_out_of_memory: bool,
@@ -324,9 +324,10 @@ tables! {
         worker: u64,
         /// Sequence number of this fetch among the worker's fetches from this partition.
         number: u64,
-        /// The first fetch whose reply the worker will never get. Its lease ends, and does not count as a delivery.
+        /// Start of the range of fetch numbers whose replies were lost. The broker ends the leases from those fetches,
+        /// and does not count them as deliveries.
         lost_start: u64,
-        /// One past the number of the last such fetch.
+        /// Exclusive end of the range that begins at `lost_start`.
         lost_end: u64,
         /// Whether the worker holds an isolated record from any partition, and so must not get a second one.
         holds_isolated: bool,
@@ -357,7 +358,8 @@ tables! {
 
     /// The outcome of acknowledgments, and newly leased records.
     QueueFetchReply, QueueFetchReplyArgs {
-        /// Records whose lease had already ended, as ascending indexes into all the offsets in the request's `acks`.
+        /// The records whose acknowledgment was refused because their lease had already ended. Each value is an index
+        /// into the list of all offsets that the request's `acks` cover. In ascending order.
         refused: Vec<u32>,
         /// Id of the lease on `records`. Later leases of a partition have higher ids.
         lease: u64,
@@ -377,8 +379,8 @@ tables! {
         causes: Vec<LeaseEnd>,
         /// Time between receiving the request and sending this reply, rounded down.
         waited_ms: u32,
-        /// If set, the reply contains a single record that may have crashed earlier workers. If this worker dies too,
-        /// the record is blamed.
+        /// If set, the reply contains a single record, which is suspected of having crashed earlier workers. If this
+        /// worker dies too, the crash is attributed to that record.
         is_isolated: bool,
     };
 

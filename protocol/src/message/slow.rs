@@ -43,8 +43,8 @@ pub enum SlowOutcome {
     Acknowledged,
     /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
     Failed,
-    /// The batch was refused for lack of memory. The reported time covers all consecutive refusals, up to the next
-    /// retry.
+    /// The batch was refused for lack of memory. The reported time runs from the first of a series of consecutive
+    /// refusals to the retry after the last one.
     Refused,
     /// The shard stalled under load. The reported time is the longest that a request may have waited in its socket.
     Unread,

@@ -67,8 +67,8 @@ pub struct SpaceReply {
     pub topics: Vec<TopicSpace>,
     /// If more topics follow, request them by passing this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
-    /// With [`Space::in_bucket`], the number of lanes included in the topic sizes. The first request starts counting a
-    /// lane, and a later request gets the result.
+    /// With [`Space::in_bucket`], the number of lanes included in the topic sizes. The first request only starts
+    /// measuring a lane's size in the bucket, so repeat the request until all lanes are included.
     pub lanes_counted: u32,
 }
 

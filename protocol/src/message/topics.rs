@@ -189,8 +189,8 @@ pub struct PartitionPlace {
     pub partition: PartitionId,
     /// The lane that stores the partition.
     pub lane: LaneId,
-    /// The lane's leader. 0 if the lane currently has no leader or, when `brokers` is empty, if the responding broker
-    /// leads it.
+    /// The lane's leader, or 0 if the lane currently has no leader. If `brokers` is empty, 0 instead means that the
+    /// responding broker is the leader.
     pub broker: BrokerId,
     /// The leader's shard for this lane. Clients put it into the preamble.
     pub shard: ShardId,

@@ -237,8 +237,8 @@ tables! {
         timeout_ms: u32,
         /// When the unfinished transaction began, in ms since 1970. 0 if there is none.
         began_ms: i64,
-        /// For each lane in which that transaction is unfinished, the id of the first partition that it wrote to in
-        /// that lane.
+        /// One partition id for each lane in which the transaction is unfinished: that of the first partition that the
+        /// transaction wrote to in that lane.
         partitions: Vec<u32>,
     };
 

@@ -27,7 +27,8 @@ pub struct Watch {
 pub struct WatchedPartition {
     /// The partition.
     pub partition: PartitionId,
-    /// The next offset that the client would fetch. If a fetch would not wait there, the partition counts as changed.
+    /// The next offset that the client would fetch. The partition is reported as changed if a fetch at this offset
+    /// would return without waiting.
     pub offset: Offset,
 }
 

@@ -30,8 +30,8 @@ pub fn steps_to_begin<'a>(
 
     for (at, step) in steps.iter().enumerate() {
         let (id, targets) = match *step {
-            // A single-replica lane has two replicas while it is being moved. Plans finish one such move before
-            // starting the next.
+            // A step to exactly two replicas is part of moving a single-replica lane. Such steps are excluded here,
+            // because a plan finishes one such move before it starts the next.
             Operation::Replace { lane, ref replicas } if replicas.len() != 2 => {
                 let is_new =
                     |id: &BrokerId| status.lane(lane).is_some_and(|it| it.replica(*id).is_none());
@@ -76,8 +76,9 @@ impl Copies {
             let targets: Vec<BrokerId> = replicas.map(|replica| replica.broker).collect();
             copies.add(lane, &targets);
 
-            // A replica that starts over on another disk also copies the lane. It does not count against its leader,
-            // because one follower that never catches up would otherwise block all repairs.
+            // A replica that is being rebuilt on another disk also copies the lane, so count every replica that is not
+            // caught up. Count the copy only against the receiving broker. If it counted against the leader too, one
+            // follower that never catches up would block all repairs.
             for replica in lane.replicas.iter().filter(|replica| !replica.is_caught_up) {
                 if !copies.is_free(lane, &[replica.broker]) && !is_on_dead_disk(status, replica) {
                     *copies.received.entry(replica.broker).or_default() += 1;

@@ -15,7 +15,7 @@ use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 pub struct Repair {
     /// At most one step for each lane.
     pub steps: Vec<Operation>,
-    /// Why some lane has no step.
+    /// If a lane with a lost replica got no step, the reason.
     pub obstacle: Option<NoPlan>,
 }
 

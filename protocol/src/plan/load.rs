@@ -70,8 +70,9 @@ impl Model {
         transfers
     }
 
-    /// Next transfer that relieves one of the most loaded cores. The higher load of the two cores must fall by at least
-    /// a tenth of the maximum, so that no transfer is undone by the next and the sequence terminates.
+    /// The next leadership transfer that relieves one of the most loaded cores. Afterwards, both the source and the
+    /// target core must have less load than the source had before, by at least a tenth of the busiest core's load. This
+    /// margin ensures that no transfer is undone by the next one, so the sequence terminates.
     pub(super) fn next_load_transfer(&self, pool: Option<PoolName>) -> Option<(LaneId, BrokerId)> {
         let loads = self.loads();
         let transfers = self.transfers();
@@ -94,9 +95,12 @@ impl Model {
         })
     }
 
-    /// The next chain of transfers. The first core in the chain is among those that lead the most lanes, and ends up
-    /// leading one fewer. The last core leads one more, but still fewer than the first did. Intermediate cores hand off
-    /// a lane before they receive one, so a plan that is recomputed after each step continues the chain.
+    /// The next chain of leadership transfers that evens out the lane counts. In a chain, each core passes one lane to
+    /// the next core.
+    ///
+    /// The first core is among those that lead the most lanes, and ends up with one fewer. The last core gains a lane,
+    /// but still leads fewer than the first core did. The transfers are ordered so that each core in between gives up a
+    /// lane before it receives one. A plan that is recomputed after each step therefore continues the same chain.
     pub(super) fn next_leadership_chain(&self) -> Option<Vec<(LaneId, BrokerId)>> {
         let mut counts: BTreeMap<Core, usize> = BTreeMap::new();
         let mut leads: BTreeMap<BrokerId, usize> = BTreeMap::new();
@@ -115,15 +119,16 @@ impl Model {
         let leads_of = |broker: BrokerId| leads.get(&broker).copied().unwrap_or(0);
         let transfers = self.transfers();
 
-        // No chain can end at a core with fewer lanes than the least loaded one. This bound lets a balanced cluster
-        // skip all searches.
+        // Find the lowest lane count of any possible target. Only a core that leads at least two more lanes than that
+        // can start a chain, so a balanced cluster needs no search at all.
         let fewest = transfers.values().flatten().map(|(_, to)| count_of(*to)).min()?;
         let mut too_crowded = crowded.iter().take_while(|(_, count)| fewest + 1 < *count);
         let chain = too_crowded.find_map(|&(from, count)| {
             chain_from(&transfers, from, |core| count_of(core) + 1 < count)
         });
 
-        // The cores are balanced, but the leftover lanes should not all be on one broker.
+        // The cores are balanced, but if the lanes do not divide evenly, some cores lead one extra lane. Spread those
+        // extra lanes across the brokers.
         chain.or_else(|| {
             crowded.iter().find_map(|&(from, count)| {
                 let most = self.per_core(leads_of(from.0), from.0);

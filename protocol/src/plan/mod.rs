@@ -172,7 +172,8 @@ pub fn plan_removal(
             steps.push(wait);
         }
         let Some(at) = at else { continue };
-        // A single-replica lane has two replicas while it moves, so this one needs no replacement.
+        // A lane with at most two replicas is a single-replica lane that is being moved. It keeps its other replica, so
+        // the one on this broker needs no replacement.
         if lane.replicas.len() <= 2 {
             model.remove(lane.lane, broker);
         } else {
@@ -204,8 +205,8 @@ pub fn plan_removal(
 /// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only leadership steps could remain, and
 /// [`NoPlan::SpaceNotKnown`] likewise for disk steps.
 pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
-    // A controller that has just lost contact with all other brokers still responds. With nowhere to move replicas to,
-    // everything would look balanced.
+    // A controller that has just lost contact with all other brokers still responds, and reports them as dead. The plan
+    // would then find no broker to move replicas to, and would wrongly report the cluster as balanced.
     let live_count = status.brokers.iter().filter(|broker| broker.is_alive == Some(true)).count();
     if live_count == 1 && status.lanes.iter().any(|lane| lane.replicas.len() >= 3) {
         return Err(NoPlan::ControllerUnreachable);
@@ -302,7 +303,7 @@ struct Model {
 #[derive(Default)]
 struct Lane {
     class: LaneClass,
-    /// Also `None` if no broker has the lane's pool any longer.
+    /// The lane's pool. `None` for an ordinary lane, or if no broker has the lane's pool any longer.
     pool: Option<PoolName>,
     replicas: Vec<BrokerId>,
     leader: Option<BrokerId>,
@@ -368,7 +369,8 @@ impl Model {
         self.lanes.values().filter(|lane| lane.replicas.contains(&broker)).count()
     }
 
-    /// Number of the broker's replicas on the core to which this lane is, or would be, assigned there.
+    /// Number of replicas that the broker has on the core that runs this lane, or that would run it if the broker had a
+    /// replica.
     fn copies_beside(&self, id: LaneId, broker: BrokerId) -> usize {
         let held = self.lanes.iter().filter(|(_, lane)| lane.replicas.contains(&broker));
         held.filter(|(other, _)| self.core(**other, broker) == self.core(id, broker)).count()
@@ -411,8 +413,8 @@ impl Model {
         })
     }
 
-    /// Number of lanes in which the broker is a follower of this lane's preferred leader. If that leader fails, the
-    /// broker may have to take over all of them.
+    /// Number of lanes that have the same preferred leader as this lane, and have `broker` as a follower. If that
+    /// leader fails, `broker` may have to take over all of them.
     fn follows(&self, lane: &Lane, broker: BrokerId) -> usize {
         let of_leader =
             self.lanes.values().filter(|other| other.replicas.first() == lane.replicas.first());

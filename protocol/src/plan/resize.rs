@@ -25,7 +25,8 @@ pub fn plan_replicas(status: &ClusterStatusReply, count: u8) -> Result<Vec<Opera
         steps.push(Operation::SetReplicas { count });
     }
     for lane in &status.lanes {
-        // A single new replica is part of a move, which may continue if it is able to finish.
+        // Cancel a running reassignment if the lane already has enough replicas. The exception is a reassignment that
+        // adds just one replica on a live broker: that is a move, and it is allowed to finish.
         let is_down = |new: &ReplicaStatus| {
             status.broker(new.broker).is_none_or(|it| it.is_alive != Some(true))
         };

@@ -20,7 +20,7 @@ pub struct PlannedTransfer {
 pub enum Standing {
     /// The cluster is in the state that the operation aims for.
     Done,
-    /// These lanes are unfinished. The list may be empty while only the metadata leader has yet to move.
+    /// These lanes are unfinished. The list may be empty if all that remains is to move the metadata leader.
     InProgress { lanes: Vec<LaneId> },
     /// The operation was canceled: it took too long, or a later request superseded it.
     Canceled,
@@ -90,7 +90,8 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             _ => Standing::Canceled,
         },
         Operation::Replace { lane, ref replicas } => match status.lane(lane) {
-            // A different reassignment is running. A request for the current replicas would cancel it.
+            // A different reassignment has superseded this one. Check this first, because a request for the current
+            // replicas cancels any running reassignment.
             Some(it) if it.adding.iter().any(|new| !replicas.contains(&new.broker)) => {
                 Standing::Canceled
             }
@@ -177,7 +178,8 @@ fn disk_move_standing(
         return Standing::Canceled;
     };
     match replica.files.moving_to_disk {
-        // A replica from a lost disk has yet to copy the lane.
+        // The replica must also be caught up. If its old disk was lost, it is assigned to the new disk before it has
+        // copied the lane.
         None if replica.files.disk == disk && replica.is_caught_up && lane.is_serving => {
             Standing::Done
         }

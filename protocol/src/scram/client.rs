@@ -49,8 +49,8 @@ impl ClientExchange {
 
     /// Responds to the server's challenge with the client's proof.
     ///
-    /// `cached` must have been derived from `password`. If it is missing or has different parameters, PBKDF2 runs and
-    /// replaces it.
+    /// `cached` must have been derived from `password`. If `cached` is empty or its parameters differ from the
+    /// challenge's, this function runs PBKDF2 and stores the result in `cached`.
     pub fn respond(
         &mut self,
         challenge: &[u8],

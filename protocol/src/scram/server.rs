@@ -127,9 +127,9 @@ impl ServerExchange {
         Ok(format!("v={}", BASE64.encode(server_signature)).into_bytes())
     }
 
-    /// librdkafka before 2.6.1 (and therefore Debian's kcat) repeats its own nonce before the one that it was sent.
-    /// That is safe to accept: the server's fresh nonce is still there, and the proof covers the bytes as they were
-    /// sent.
+    /// Whether the nonce in the client's last message belongs to this exchange. librdkafka before 2.6.1 (and therefore
+    /// Debian's kcat) sends its own nonce a second time, followed by the nonce from the challenge. That is safe to
+    /// accept: the server's fresh nonce is still there, and the proof covers the bytes as they were sent.
     fn is_own_nonce(&self, nonce: &str) -> bool {
         nonce == self.both_nonces
             || nonce.strip_prefix(self.first.nonce.as_str()) == Some(self.both_nonces.as_str())

@@ -97,7 +97,8 @@ impl Layout {
         let mut layout = Self::read(path)?;
         let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;
 
-        // A virtual machine may lose spare cores, and the rest of the layout must still be applied at its next boot.
+        // Ignore `other_cores` that no longer exist. A virtual machine may boot with fewer cores than before, and the
+        // rest of the layout must still be applied.
         layout.host.other_cores.retain(|id| host.topology.core(*id).is_some());
         let HostSettings { interrupt_cores, client_cores, .. } = &layout.host;
         let mut named = layout.broker_cores();

@@ -1,6 +1,6 @@
 //! The baseline: the least that a broker of this kind could cost on this machine. It uses the same CPU pinning as the
-//! broker and a file in the same state, but none of the broker's runtime. The broker's results are reported as ratios
-//! to the baseline from the same run.
+//! broker and prepares its file the same way, but runs none of the broker's runtime. The broker's results are reported
+//! as ratios to the baseline from the same run.
 //!
 //! [`echo`] measures a round trip, and [`disk`] measures the device. [`run_loop`] is a bare loop on one core that
 //! receives batches, validates them, copies them once, writes them in groups and acknowledges them. It has no topics,
@@ -84,8 +84,8 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
     if let Err(error) = &outcome {
-        // Connecting without a hello stops a server that is still waiting for the load. Either side may have caused the
-        // failure.
+        // The server may still be waiting for the load to connect, so stop it with a connection that sends no hello.
+        // The failure may have started in the load or in the server, so report both errors.
         _ = std::net::TcpStream::connect(target.address);
         server.join().with_context(|| {
             format!("the baseline's load failed ({error:#}), and its server too")

@@ -67,8 +67,8 @@ pub struct Brokers {
     /// Reserves a Kafka listener port for each broker, if Kafka ports were requested.
     kafka_ports: Option<Network>,
     program: Program,
-    /// Resolved before [`Self::separate_disks`], because afterwards a process in a chroot gets its own path as seen
-    /// from outside the chroot.
+    /// The path is resolved before [`Self::separate_disks`] is called. After that call, a process that runs in a chroot
+    /// would get its path as seen from outside the chroot.
     program_path: PathBuf,
     /// Contains one folder per broker.
     pub folder: PathBuf,
@@ -244,8 +244,9 @@ impl Brokers {
         Ok(())
     }
 
-    /// From now on, starts a broker as an operator would: with a line such as `corelogd --data data`, in its folder.
-    /// The rig then writes no configuration, so the line must make the broker listen at its address in the network.
+    /// Makes all later starts of the broker use a command line, as an operator would. The line, such as
+    /// `corelogd --data data`, runs in the broker's folder. The rig then writes no configuration file, so the line
+    /// itself must make the broker listen at the address that the network assigned to it.
     pub fn set_command_line(&mut self, at: usize, line: &str) {
         self.nodes[at].command_line = Some(line.to_owned());
     }
@@ -454,7 +455,8 @@ impl Drop for Brokers {
 }
 
 /// Removes the bench's and the tests' environment variables from a command, because a broker would mistake them for
-/// misspelled settings. Also removes the variables with the user's own cluster and S3 keys, which no test may access.
+/// misspelled settings. Also removes the variables that point to the user's own cluster or hold the user's S3 keys,
+/// because no test may use those.
 pub fn withhold_variables(command: &mut Command) {
     for name in ["CORELOG_LOG", "CORELOG_PROGRAMS", "CORELOG_BROKER", "CORELOG_PROFILE"] {
         command.env_remove(name);

@@ -31,7 +31,7 @@ pub struct Corelog {
     replicas: usize,
     /// Creates and describes topics.
     client: Client,
-    /// Topics that may have been created: the brokers did not reject the request.
+    /// The topics that may exist, which are all those whose creation did not definitely fail.
     created: Mailbox<String>,
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
@@ -311,8 +311,9 @@ fn core_of(leader: Leader) -> u32 {
     broker.saturating_mul(CORES_PER_BROKER).saturating_add(u32::from(leader.shard.0))
 }
 
-/// Waits until the consumer's client knows the leaders of these partitions. A client that looked up ten thousand topics
-/// under load would lag from the start, and keep the broker busy responding.
+/// Waits until the consumer's client knows the leaders of these partitions. Otherwise the client might have to look up
+/// ten thousand topics during the run, which would make it lag from the start and keep the broker busy with the
+/// lookups.
 fn wait_until_found<'a>(
     consumer: &Consumer,
     partitions: impl Iterator<Item = (&'a String, u32)>,
@@ -377,7 +378,7 @@ impl Reader for Receiver {
                 Ok(())
             }
             Err(error) => {
-                // The partition is stalled until the next seek.
+                // After an error, the consumer stops reading the partition until the next seek.
                 let partition = (number(&error.topic)?, error.partition);
                 let next = Offset(self.next.get(&partition).copied().unwrap_or(0));
                 self.consumer.seek(&error.topic, error.partition, Position::Offset(next));

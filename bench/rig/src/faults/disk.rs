@@ -57,8 +57,9 @@ fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Adds a segment's entries to the log, after removing the entries that it supersedes. Files below `sequence_min` were
-/// replaced by a rewritten segment, but a crash may have left them behind.
+/// Adds a segment's entries to the log, after removing the entries that the segment supersedes. Skips a file whose
+/// sequence number is below `sequence_min`. Such a file was replaced by a rewritten segment, but a crash may have left
+/// it behind.
 fn read_segment(
     bytes: &[u8],
     log: &mut Log,

@@ -42,7 +42,7 @@ impl Fault {
     pub const PLANNED: [Self; 4] = [Self::Restart, Self::Transfer, Self::Drain, Self::Replace];
 }
 
-/// Injects and heals faults. Its seed determines every detail that a [`Fault`] leaves open.
+/// Injects and heals faults. Any detail that a [`Fault`] does not specify is chosen randomly from the seed.
 pub struct Injector {
     pub random: Random,
     /// Ongoing faults, each with the index of its broker.
@@ -86,7 +86,8 @@ impl Injector {
                 // A broker with 4 MiB segments reserves 48 MiB for metadata and for entries that free space.
                 brokers.fill_disk(at, Some(self.random.below(60) << 20))?;
                 if self.random.below(2) == 0 {
-                    // Startup needs a new segment, so the broker may not respond until there is space.
+                    // Startup needs a new segment, so the broker may not respond until there is space. Launch it
+                    // without waiting.
                     brokers.kill(at)?;
                     brokers.launch(at)?;
                 }

@@ -16,7 +16,8 @@ pub struct Outage {
     pub length: Duration,
     /// Number of the fault.
     pub fault: usize,
-    /// Time from the fault to the last acknowledgment before the outage; 0 if that came before the fault.
+    /// Time from the fault to the last acknowledgment before the outage, or 0 if that acknowledgment came before the
+    /// fault.
     pub after: Duration,
 }
 

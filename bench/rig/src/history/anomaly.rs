@@ -16,7 +16,8 @@ pub enum Reader {
     /// Reads while the run is in progress.
     #[strum(to_string = "the consumer")]
     Consumer,
-    /// Reads everything through the leaders after the run. What it reads defines what the cluster holds.
+    /// Reads everything through the leaders after the run. The checker treats the result as the true contents of the
+    /// cluster.
     #[strum(to_string = "the last reader")]
     Last,
     /// The log on the disk of a stopped broker.
@@ -43,10 +44,10 @@ pub enum Anomaly {
     /// Stored after a later record of the same stream, in the same partition.
     #[error("reordered: {id} at {location}, after record {after} of its stream")]
     Reordered { id: RecordId, location: Location, after: u64 },
-    /// Stored before a record that was acknowledged before this one was sent.
+    /// Stored ahead of the record `other`, although `other` had already been acknowledged when this record was sent.
     #[error("overtook: {id} at {location} was sent after the ack of {other} at {other_location}")]
     Overtook { id: RecordId, location: Location, other: RecordId, other_location: Location },
-    /// Damaged, stored under the wrong key, or not yet sent to this topic when it was read.
+    /// The record is damaged or has the wrong key, or it was read from a topic that it had not been sent to yet.
     #[error("phantom: {reader} read {} at {location}: damaged, or not sent there", or_unknown(.id, "record"))]
     Phantom { id: Option<RecordId>, location: Location, reader: Reader },
     /// Visible after a definite failure.
@@ -73,8 +74,8 @@ pub enum Anomaly {
     /// A disk and the cluster have different records at this offset.
     #[error("divergence: {location}, on {reader}")]
     Divergence { location: Location, reader: Reader },
-    /// A disk's entry at this LSN differs from the log with the latest epoch, and is not part of a former leader's
-    /// uncommitted tail.
+    /// A disk's entry at this LSN differs from the entry in the log with the latest epoch, and is not part of a former
+    /// leader's uncommitted tail.
     #[error("forked: lane {lane}, LSN {lsn}, on {reader}")]
     Forked { lane: u32, lsn: u64, reader: Reader },
     /// Acknowledged as durable on a quorum, but found on fewer disks than that.

@@ -13,7 +13,7 @@ use super::{
 const QUORUM: u64 = 2;
 
 impl History {
-    /// Records that the reader gave up. The records that it is missing then count as unread rather than lost.
+    /// Called when a reader gives up. The records that the reader did not get then count as unread rather than lost.
     pub fn on_read_failed(&mut self, reason: String) {
         self.result.unread.push(reason);
     }
@@ -130,7 +130,8 @@ impl History {
         Some(sent.due)
     }
 
-    /// In streaming mode, checks and drops a stream's oldest records, up to the first one whose outcome is still open.
+    /// In streaming mode, checks and drops a stream's oldest records. Stops at the first record that is not settled
+    /// yet. A record is settled once it has been refused, or both acknowledged and read.
     pub(super) fn forget(&mut self, stream: u32) {
         let is_settled = |sent: &mut Sent| match sent.reply {
             Some((_, Reply::Acknowledged { .. })) => sent.found.is_some(),

@@ -2,9 +2,9 @@
 //! tails of former leaders.
 //!
 //! An entry is identified by LSN and epoch. The reference log is the one whose last entry has the highest epoch, with
-//! ties broken by the highest LSN. A quorum elected its leader, so it contains everything that was ever acknowledged.
-//! Any other log matches it up to some LSN. The entries after that LSN have older epochs, and are truncated when the
-//! broker becomes a follower again:
+//! ties broken by the highest LSN. The leader of that epoch was elected by a quorum, so the reference contains
+//! everything that was ever acknowledged. Any other log matches the reference up to some LSN. The entries after that
+//! LSN have older epochs, and are truncated when the broker becomes a follower again:
 //!
 //! ```text
 //!   A  1 1 1 1 2 2 3 3 3     the reference
@@ -96,7 +96,8 @@ fn tail(log: &Log, reference: &Log, mut fork: impl FnMut(u64)) -> Option<u64> {
                     fork(lsn);
                 }
             }
-            // A log that was rebuilt from a snapshot begins with its leader's oldest segment.
+            // The reference may begin later than this log, because a log that was rebuilt from a snapshot starts at its
+            // leader's oldest segment. Earlier entries cannot be compared.
             None if tail.is_none() && reference.keys().next().is_none_or(|first| lsn < *first) => {}
             _ => {
                 if tail.is_none() && last_epochs[0] == last_epochs[1] {
@@ -185,7 +186,7 @@ mod tests {
         let mut other = log(&[1, 1, 2]);
         other.get_mut(&1).unwrap().checksum = Some(7);
         assert_eq!(outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]).2, [(3, 1)]);
-        // A fork is also detected before a tail.
+        // A fork is also detected in a log that ends with an uncommitted tail.
         let mut other = log(&[1, 1, 1, 1]);
         other.get_mut(&0).unwrap().checksum = Some(7);
         let (left, in_tails, forks) = outcome([log(&[1, 1, 2, 2]), log(&[1, 1, 2]), other]);

@@ -102,7 +102,7 @@ struct Progress {
     next: u64,
     /// The highest sequence number so far in each stream.
     newest: BTreeMap<u32, u64>,
-    /// The record that was sent last among those read so far, with its send time.
+    /// Among the records read so far, the one that was sent last, with its send time.
     latest: Option<(u64, RecordId, Location)>,
 }
 
@@ -245,8 +245,8 @@ impl History {
         self.result.in_tails += compared.in_tails;
     }
 
-    /// Declares that only planned operations took place during this period. They must not lose any acknowledged record,
-    /// at any level, or cause an error.
+    /// Declares that only planned operations took place during this period. Such operations must not cause an error or
+    /// lose an acknowledged record, at any durability level.
     pub fn expect_no_loss(&mut self, planned: Range<u64>) {
         self.planned = planned;
     }

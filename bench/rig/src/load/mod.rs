@@ -73,7 +73,7 @@ pub struct Target {
     pub address: SocketAddr,
     /// The shard that the preamble names.
     pub shard: ShardId,
-    /// Connection `n` writes to partition `n` modulo their number.
+    /// Connection `n` writes to the partition at index `n % partitions.len()`.
     pub partitions: Vec<PartitionId>,
     /// Must not be `none`, which has no responses.
     pub level: Durability,
@@ -92,7 +92,8 @@ impl Target {
         loop {
             for &address in addresses {
                 let mut admin = Admin::connect(address)?;
-                // This fails until the brokers have formed a cluster, and again once the topic exists.
+                // Creation fails until the brokers have formed a cluster, and also once the topic exists. So keep the
+                // error for later, and check whether the topic can be described.
                 refused = admin.create_topic(topic, partitions).err().or(refused);
                 let Ok(info) = admin.describe_topic(topic) else { continue };
                 let Some(first) = info.places.first() else { continue };

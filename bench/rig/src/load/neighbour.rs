@@ -143,7 +143,8 @@ impl<'a> Running<'a> {
     /// Keeps a shard busy for the first `busy_percent` ms of every 100 ms.
     fn look_up(&self, mut socket: TcpStream, partition: PartitionId) -> Result<()> {
         os::pin_to_any(self.site.cores)?;
-        // The measured producer must wait only for the broker, and not for this thread.
+        // Run at idle priority, so that this thread never takes the CPU from the measured producer. Only the broker may
+        // delay that producer.
         _ = os::run_only_when_idle();
 
         let lookup =

@@ -49,7 +49,8 @@ pub fn inflict(
             FaultKind::Join => {
                 let joined = brokers.add()?;
                 let client = brokers.admin_client()?;
-                // The plan leaves out a broker that the controller does not know yet.
+                // Wait until the controller sees the new broker as alive, because the balance plan would otherwise
+                // leave it out.
                 let plan = |status: &ClusterStatusReply| match status.broker(brokers.id(joined)) {
                     Some(broker) if broker.is_alive == Some(true) => plan_balance(status),
                     _ => Err(NoPlan::SpaceNotKnown { broker: brokers.id(joined) }),

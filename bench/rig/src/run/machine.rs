@@ -14,7 +14,7 @@ use crate::scenario::Bounds;
 /// Kernel threads and interrupts also work for the run, but their time is not accounted to any process. This estimates
 /// that time as a fraction of the processes' CPU time.
 const KERNEL_SHARE: f64 = 0.25;
-/// A run that uses this share of its CPUs delays its own threads.
+/// Once a run uses this percentage of its CPUs, its own threads start to delay each other.
 const OWN_DELAY_PERCENT: f64 = 25.0;
 const SATURATED_PERCENT: f64 = 90.0;
 

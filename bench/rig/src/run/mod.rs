@@ -308,7 +308,8 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     let mut in_order = reading::InOrder::default();
     loop {
         let is_last = run.has_reached(Phase::Draining);
-        // Take the reads first but record them last, so that the matching sends have already been recorded.
+        // Drain the reads before the sends, but record them after the sends. That way, the send of every record that
+        // was read has already been recorded.
         run.read.take(&mut read);
         for outbox in &run.outboxes {
             outbox.deliveries.take(&mut delivered);
@@ -384,7 +385,7 @@ pub struct Measured {
 }
 
 impl Measured {
-    /// The results of all readers but those that `checked` covers.
+    /// The results of the catch-up, fan-out and backlog readers. The verifying consumer's result is in `checked`.
     pub fn further_readers(&self) -> impl Iterator<Item = &CatchUp> {
         self.catch_up.iter().chain(&self.fan_out).chain(&self.backlog)
     }
@@ -428,8 +429,9 @@ pub fn measure(
     let has_fault = |kind| scenario.faults.iter().any(|fault| fault.what == kind);
     let is_killed = has_fault(FaultKind::Kill);
 
-    // The CPU time of other programs can be isolated only if the set of our own processes is fixed. Kernel writeback of
-    // another broker's page cache would also count as noise.
+    // The CPU time of other programs is the total minus that of our own processes, so it can be computed only if those
+    // processes stay the same throughout the run. It is not computed for brokers that the bench did not start, because
+    // the kernel's writeback of their page cache would be counted as noise.
     let is_fixed = processes.started().is_some() && !is_killed && !has_fault(FaultKind::Join);
     let ids = processes.ids().filter(|_| is_fixed);
     let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());

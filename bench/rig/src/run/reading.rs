@@ -196,7 +196,7 @@ pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
         work_on(run, pass.poll(&mut *reader)?);
     }
 
-    // A slow consumer is behind on purpose.
+    // A slow consumer is expected to be behind when the run ends, so let it read the remaining records.
     if run.scenario.readers.work_us > 0 {
         return pass.read_to_end(&mut *reader, wanted, 0);
     }

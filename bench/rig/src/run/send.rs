@@ -126,8 +126,8 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                // If the schedule far exceeds the broker's rate, too many records remain to process them all after
-                // Ctrl-C.
+                // Count the remaining records as unsent. If the schedule far exceeds the broker's rate, there are so
+                // many that Ctrl-C must be able to cut this loop short.
                 for due in next.into_iter().chain(schedule) {
                     if self.run.interrupt.is_raised() {
                         break;
@@ -182,7 +182,8 @@ impl<'a> Sender<'a> {
         let Stream { topic, keys, level } = self.run.streams[stream as usize];
         let id = RecordId { stream, sequence };
         let key = self.run.content.write(id, scenario.records.bytes, &mut self.value);
-        // The caller of an unbounded run may wait on any partition, so every partition must get records.
+        // The caller of an unbounded run may wait for an acknowledgment from any partition, so spread the records over
+        // all partitions.
         let is_spread = keys == 0 && scenario.seconds.is_infinite();
         let partition =
             is_spread.then(|| (sequence % u64::from(scenario.topics.partitions)) as u32);

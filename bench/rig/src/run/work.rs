@@ -14,7 +14,8 @@ impl WorkMeter {
         Self { counters, sums: Vec::new() }
     }
 
-    /// Adds the work since the previous reading. A core that is missing in one reading counts from 0 in the next.
+    /// Adds the work done since the previous reading. If a core was missing from the previous reading, its counters are
+    /// taken to have started from 0.
     pub fn add(&mut self, counters: Vec<ShardWork>) {
         for work in super::since(&counters, &self.counters) {
             match self.sums.iter_mut().find(|sum| sum.name == work.name) {

@@ -48,7 +48,8 @@ const GRID_HEIGHT: u32 = 170;
 const GRID_PADDING: f64 = 20.0;
 /// Offset between the lines of two sides, so that their ranges do not hide each other.
 const SIDE_SHIFT: f64 = 2.5;
-/// Ranges are clipped at this multiple of the longest bar, so that one outlier round does not shrink all bars.
+/// The range drawn for a bar is clipped at this multiple of the longest bar, so that one outlier round does not shrink
+/// all bars.
 const RANGE_FACTOR_MAX: f64 = 1.3;
 
 /// Maximum characters per line in the notes.

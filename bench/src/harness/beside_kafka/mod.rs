@@ -44,7 +44,8 @@ const DELETION_TIME: Duration = Duration::from_millis(500);
 /// Kafka has a folder for each partition.
 const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 
-/// Returns the text that tables and charts show for a side. Its name identifies it in stored results, and never changes.
+/// Returns the label that tables and charts show for a side. The label can differ from the side's name, which
+/// identifies the side in stored results and must never change.
 fn label(side: &str) -> &str {
     match side {
         FLUSHING => "Kafka (fsync)",
@@ -390,7 +391,7 @@ impl Report {
         notes
     }
 
-    /// Names the sides whose backlog is not known to be cold.
+    /// Returns a warning for each side that may have served its backlog from a cache instead of from disk.
     fn cache_warnings(&self) -> Vec<String> {
         let is_unknown = |round: &Round| {
             round.backlog_per_second.is_some() && round.disk_read_per_byte.is_none()

@@ -79,8 +79,8 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
         "one side is an open loop and the other a closed one: they have no figure in common"
     );
 
-    // A layout without the pool serves the topics on its ordinary shards. If both layouts lack the pool, the brokers
-    // reject the topics.
+    // If only one of the layouts has the pool, the other side serves the topics on its ordinary shards. If neither has
+    // it, keep the pool in the scenario, so that the brokers reject the topics.
     match (a.has_its_pool(), b.has_its_pool()) {
         (false, true) => a.scenario.topics.pool = None,
         (true, false) => b.scenario.topics.pool = None,

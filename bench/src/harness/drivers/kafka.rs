@@ -56,7 +56,7 @@ pub struct Kafka {
     records: Records,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
-    /// Topics that may have been created: the brokers did not reject the request.
+    /// The topics that may exist, which are all those whose creation the brokers did not reject.
     created: Mailbox<String>,
     /// The run's topics, once they exist.
     plan: OnceLock<TopicPlan>,
@@ -195,7 +195,8 @@ impl Kafka {
 /// Overrides the bench's settings with the scenario's. Producers ignore consumer settings, and vice versa.
 fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientConfig> {
     for (name, value) in records.client_settings() {
-        // These must be set through options, because the report describes them. librdkafka has two names for each.
+        // These settings must come from the bench's own options, because the report describes the run from those
+        // options. librdkafka has two names for each setting.
         let option = match name {
             "acks" | "request.required.acks" => Some("--durability"),
             "linger.ms" | "queue.buffering.max.ms" => Some("--linger"),
@@ -390,8 +391,8 @@ impl Producer for Sender {
 
 struct Receiver {
     consumer: BaseConsumer,
-    /// Holds the partitions until the first poll, because a client starts fetching as soon as it is assigned, which a
-    /// catch-up reader must not do.
+    /// The partitions are assigned only at the first poll. A client starts fetching as soon as it has an assignment,
+    /// and a catch-up reader must not start early.
     unassigned: Option<TopicPartitionList>,
     /// Maps topic names to topic numbers.
     numbers: BTreeMap<String, u32>,
@@ -402,7 +403,8 @@ impl Reader for Receiver {
         if let Some(partitions) = self.unassigned.take() {
             self.consumer.assign(&partitions)?;
         }
-        // All records of a poll are timestamped at the first call of `take`, so they must all have arrived by then.
+        // Collect the records before passing any of them on. All records of a poll get the time of the first `take`
+        // call, so they must all have arrived by then.
         let mut records = Vec::new();
         while records.len() < READ_MAX {
             let Some(message) = self.consumer.poll(timeout).transpose()? else { break };

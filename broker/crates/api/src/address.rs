@@ -60,7 +60,8 @@ impl Failing {
 }
 
 impl FailedLogins {
-    /// Counts a failure. A success does not reset the count, because an attacker may have one valid account.
+    /// Counts a failed login. A successful login does not reset the count, because an attacker with one valid account
+    /// could then reset it between guesses.
     pub fn add(&mut self, address: IpAddr, now: Monotonic) {
         let network = Network::from(address);
         if !self.by_network.contains_key(&network) {

@@ -172,8 +172,8 @@ impl AuditEvent {
         let decision = Principal::parse(&actor.principal).ok().map(|principal| {
             metadata.access().decide(&principal, actor.address, operation, kind, name)
         });
-        // A request for all names can be denied because of a single exception, which the decision for `*` does not
-        // find.
+        // Name a rule only if its decision matches the result. A request that covers all names can be denied by a rule
+        // for a single name, and the lookup for `*` does not find that rule.
         let agrees = |found: &Decision<'_>| found.is_allowed() == (result == AuditResult::Allowed);
         let rule = match decision.filter(agrees) {
             Some(Decision::Rule(rule)) => rule.to_string(),

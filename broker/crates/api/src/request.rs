@@ -51,8 +51,8 @@ pub enum Dialect {
         /// Whether a compressed batch is decompressed and validated.
         check_compressed: bool,
         /// Whether an earlier batch for this producer and partition, on the same connection, is pending or was
-        /// rejected. If so, this batch must not be appended as the first batch that the lane has seen from its
-        /// producer.
+        /// rejected. If so, and the lane has not seen this producer yet, the lane must not accept this batch as the
+        /// producer's first.
         follows_unconfirmed: bool,
         /// Whether a transactional batch may add its lane to the transaction, as in version 2 of Kafka's transaction
         /// protocol.
@@ -90,8 +90,9 @@ impl FetchDialect {
         }
     }
 
-    /// Upper bound on the size of the reply, which only its first batch may exceed. A native client may enforce the
-    /// same frame limit as the broker, unless it has asked for more.
+    /// Upper bound on the size of the reply. Only a reply's first batch may exceed it. A native reply is kept within
+    /// the broker's frame limit, because the client may enforce the same limit, unless the fetch itself asks for more
+    /// bytes.
     pub fn reply_bytes_max(&self, fetch: &Fetch, frame_bytes_max: usize) -> usize {
         match self {
             Self::Native => frame_bytes_max.max(fetch.bytes_max.min(FETCH_BYTES_MAX) as usize),
@@ -152,7 +153,8 @@ pub enum TopicEdit {
     Alter(TopicAlter),
 }
 
-/// All shards report on the same page of topics, although their views may differ.
+/// One page of a space report. It names a range of topic ids, so that all shards report on the same topics even if
+/// their views differ.
 #[derive(Clone, Debug)]
 pub struct SpacePage {
     /// Pauses or resumes the cleaner first. `None` leaves it unchanged.

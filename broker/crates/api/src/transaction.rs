@@ -40,8 +40,8 @@ pub struct Coordination {
 
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// `current` is set if the sender already holds the id, in which case it must not take the id back from a
-    /// successor.
+    /// `current` is set if the sender already held the transactional id. If another producer has taken over the id
+    /// since then, this request must not take it back.
     Init { timeout_ms: u32, current: Option<ProducerEpoch> },
     /// Version 1 of Kafka's protocol: adds the lanes of these partitions to the transaction.
     Add { producer: ProducerEpoch, partitions: Vec<PartitionId> },
@@ -98,8 +98,8 @@ pub enum CommitMessage {
         token: u64,
         decided_end: Offset,
     },
-    /// The transaction with this number includes the lane, and was open when the journal was committed up to
-    /// `journal_end`.
+    /// The lane has joined the transaction with this number. The transaction was still open when the coordinator's
+    /// journal was committed up to `journal_end`.
     Joined {
         producer: ProducerEpoch,
         lane: LaneId,

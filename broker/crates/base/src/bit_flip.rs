@@ -2,9 +2,9 @@
 
 /// Flips each bit of `bytes` in turn, and returns the first result that `decode` accepts.
 ///
-/// The CRC32C of a 64-byte header has a Hamming distance of 6, so a header that this function corrects is the original.
-/// This is safe only where a header is known to have been written, because anywhere else the bytes may be a record's
-/// contents.
+/// The CRC32C of a 64-byte header has a Hamming distance of 6, so a correction that passes the checksum is the original
+/// header. Call this only at a position where a header is known to have been written, because anywhere else the bytes
+/// may be a record's contents.
 pub fn correct<const N: usize, T>(
     mut bytes: [u8; N],
     decode: impl Fn(&[u8]) -> Option<T>,

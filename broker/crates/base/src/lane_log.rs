@@ -10,8 +10,8 @@ use crate::io::disk::OpId;
 pub trait LaneLog {
     /// End of the log up to which every entry is durable and readable.
     fn readable_end(&self) -> Position;
-    /// End of the durable and readable entries starting at `committed`. Unreadable entries below `committed` are
-    /// ignored, because a quorum stored them and they are being repaired in place.
+    /// Scans forward from `committed`, and returns the LSN at which the durable and readable entries end. Unreadable
+    /// entries below `committed` are ignored, because a quorum stored them and they are being repaired in place.
     fn durable_from(&self, committed: Lsn) -> Lsn;
     /// The LSN after the last entry that is unreadable or not yet replaced. `None` if there is no such entry, and
     /// `u64::MAX` if the bound is unknown.
@@ -30,9 +30,9 @@ pub trait LaneLog {
     fn epoch_list(&self) -> &EpochList;
     /// Which batches the disk has space for.
     fn disk_state(&self) -> DiskState;
-    /// Whether the disk is full and has rejected an append that the disk reserve could not take, in which case another
-    /// replica should lead. Group and queue state alone is no reason to step down, because it keeps filling and freeing
-    /// the last segments.
+    /// Whether the disk is full and the log has rejected an append other than group and queue state. If so, another
+    /// replica should lead. A rejection of group and queue state alone is no reason to step down, because that state
+    /// keeps filling and freeing the last segments.
     fn has_refused_records(&self) -> bool {
         self.disk_state().is_full()
     }

@@ -29,8 +29,9 @@ pub const WRITE_GROUP_LINGER_NS: u64 = 4_000_000;
 /// with the next write, and more than 4 only add latency.
 pub const WRITE_GROUPS_IN_FLIGHT_MAX: usize = 4;
 
-/// Frame size limits, counting control table and payload together. In order: the limit before the hello and the login,
-/// which must fit a token with many claims; the lowest setting; the default; and the hard limit.
+/// The next four constants are frame size limits, which count control table and payload together. The first applies
+/// before the hello and the login, and must fit a token with many claims. The others are the lowest allowed setting,
+/// the default, and the hard limit.
 pub const FRAME_BYTES_PRE_HELLO: usize = 16 << 10;
 pub const FRAME_BYTES_MIN: usize = 4 << 10;
 pub const FRAME_BYTES_DEFAULT: usize = 1 << 20;
@@ -125,8 +126,8 @@ pub const PEER_SEND_BYTES_MAX: usize = 8 << 20;
 pub const REDIAL_MS_MIN: u64 = 20;
 pub const REDIAL_MS_MAX: u64 = 1_000;
 
-/// Extra connections, beyond the client limits, that are accepted from the hosts of known brokers. This keeps clients
-/// on those hosts from locking a broker out.
+/// Extra connections, beyond the client limits, that are accepted from the hosts of known brokers. Without them,
+/// clients on such a host could use up all connections and lock out the broker that runs there.
 pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 
 /// Brokers whose identity a shard remembers from their last greeting.
@@ -138,8 +139,8 @@ pub const SLICE_WORK: u64 = 250_000;
 /// Amount of subscription and assignment work after which a shard's groups wait for the next turn.
 pub const GROUP_SLICE_WORK: u64 = 4 * SLICE_WORK;
 
-/// Maximum work for opening a batch within a step. This covers 1 MB of 100 B records, the default batch size of
-/// librdkafka.
+/// Maximum work for unpacking a batch within a step. That is enough for 1 MB of 100 B records, and 1 MB is librdkafka's
+/// default batch size.
 pub const BATCH_WORK_MAX: u64 = 1_500_000;
 
 /// Maximum work in one step (I25). Only a single large message, pattern, assignment or queue snapshot can take more.
@@ -224,8 +225,9 @@ pub const GROUP_TICK_MS: u64 = 50;
 /// A stopping shard waits this long for pending work before it drops it.
 pub const STOP_GRACE_MS: u64 = 5_000;
 
-/// A stopping broker in a cluster keeps sending metadata group messages for this long. Its log no longer accepts
-/// entries, and as long as a leader sends heartbeats, the other members do not elect a new one.
+/// A stopping broker in a cluster leaves the metadata group after this long at the latest. It must not stay longer: its
+/// log no longer accepts entries, yet if it is the leader, its heartbeats keep the other members from electing a new
+/// one.
 pub const STOP_METADATA_GROUP_MS: u64 = 500;
 
 /// A stopping broker waits this long for other brokers to take over leadership of its lanes.
@@ -272,7 +274,8 @@ const _: () = assert!(REPLICAS_DEFAULT % 2 == 1 && REPLICAS_DEFAULT <= REPLICAS_
 const _: () = assert!(REDIAL_MS_MIN <= REDIAL_MS_MAX);
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
 const _: () = assert!(2 * (SLICE_WORK + BATCH_WORK_MAX) <= STEP_WORK_MAX);
-// In a turn, the waiting groups get a slice, and so do the requests before and after them.
+// Groups can use up to three slices in one turn: one for the waiting groups, one for the requests before them, and one
+// for the requests after them.
 const _: () = assert!(3 * GROUP_SLICE_WORK <= STEP_WORK_MAX);
 const _: () = assert!(FETCH_BYTES_MAX as usize <= FRAME_BYTES_HARD);
 const _: () = assert!(SHARD_MEMORY_BYTES_MIN >= 2 * SEND_BYTES_MAX);

@@ -29,7 +29,7 @@ pub struct RemovedJobs {
 fields!(RemovedJobs { runs, words } if |jobs| jobs.words.iter().all(|(index, _)| *index <= OFFSET_MAX / WORD));
 
 impl RemovedJobs {
-    /// The records that add the offsets of `set` to `known`.
+    /// Builds the records for the offsets that are in `set` but not yet in `known`.
     pub fn records(set: &OffsetSet, known: &OffsetSet) -> Vec<Self> {
         let runs = set.runs().map(|run| known.next_missing(run.start)..run.end);
         let runs: Vec<_> = runs.filter(|run| !run.is_empty()).collect();

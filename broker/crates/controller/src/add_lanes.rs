@@ -34,16 +34,17 @@ const SPREAD_BYTES_PER_REPLICA: u64 = 32 << 20;
 pub(crate) fn replication_factor(state: &State) -> usize {
     let most = usize::from(state.new_topic_replicas());
     let wanted = state.settings().replicas.map_or(most, usize::from);
-    // Round down to an odd number, because a single-replica lane has two replicas while it moves to another broker.
+    // A single-replica lane has two replicas while it moves to another broker. Rounding down to an odd number keeps
+    // such a move from raising the replication factor.
     crate::replicas_possible(wanted, most)
 }
 
 /// Returns the operation that gives each of the broker's shards a lane to lead, if the broker has gained shards. Only
 /// the first [`FIRST_LANES_MAX`] ordinary shards of each broker count, and the rest are left to [`for_topic`].
 ///
-/// Nothing is added once there are as many lanes as shards and they cover all of this broker's counted shards,
-/// regardless of how the leaders are spread. A broker without replicas is either new or about to be removed, and is
-/// left to the operator.
+/// No lanes are added if the cluster already has as many lanes as counted shards, and a lane maps to each of this
+/// broker's counted shards. It does not matter then which brokers lead those lanes. A broker without replicas gets no
+/// lanes either. It is new or about to be removed, so it is left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
@@ -194,7 +195,8 @@ fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&
         Some(_) => observed.candidates(state).filter(has_replicas).collect(),
         None => vec![observed.own],
     };
-    // A restarting broker would miss out on its lanes, and its rack on their replicas.
+    // Wait for all brokers. A broker that is restarting would get none of the new lanes, and its rack could get none of
+    // their replicas.
     (brokers.len() >= state.brokers().filter(has_replicas).count()).then_some(brokers)
 }
 
@@ -250,7 +252,8 @@ pub fn for_many_partitions(
         return None;
     }
 
-    // All brokers get their lanes in one command. Otherwise the next partitions would all go to the first of them.
+    // Add the lanes of all brokers in one command. Otherwise the next partitions would all go to the broker that got
+    // its new lanes first.
     let first = LaneId(state.lanes().len() as u32 + 1);
     let mut grown = state.clone();
     let mut lanes: Vec<Arc<[LaneReplica]>> = Vec::new();

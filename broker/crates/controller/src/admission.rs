@@ -7,8 +7,9 @@
 //! hello with a claim ─► admitted ─► registered ─► gets a snapshot with that registration, and votes on the metadata
 //!                                             └─► copies each lane, and then counts in that lane's elections
 //! ```
-//! Admission and registration are separate commands. The registration's entry durably tells each voter that the
-//! admission is committed, so a quorum rejects the previous incarnation before the new one votes.
+//! Admission and registration are separate commands. A voter that stores the registration's log entry also records
+//! durably that the admission is committed. So by the time the new incarnation can vote, a quorum already rejects the
+//! previous one.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::REDIAL_MS_MAX;
@@ -21,8 +22,8 @@ use super::operation::LiveCluster;
 use super::state::{Outcome, State};
 use super::supervision::PROGRESS_VALID_FOR;
 
-/// How long the previous incarnation must have been unreachable. After this long, no valid progress report dates from
-/// when it was running.
+/// How long the previous incarnation must have been unreachable. By then, all progress reports from the time when it
+/// was running have expired.
 const SILENCE_MIN: Nanos = Nanos::from_secs(5);
 
 /// How long empty brokers wait before founding a cluster. A running member of an existing cluster dials them within
@@ -118,9 +119,9 @@ fn voting_replicas(lane: &LaneRecord) -> impl Iterator<Item = &LaneReplica> {
     lane.replicas.iter().chain(lane.previous_replicas.as_deref().unwrap_or_default())
 }
 
-/// Whether none of the lanes waiting for this broker has a replica on another unreachable broker. Such a replica may
-/// still have the records that an operator would give up. `answers` returns whether a broker is running, either with
-/// its data or with an empty disk.
+/// Looks at the lanes that are waiting for this broker, and returns whether all their other voting replicas are on
+/// running brokers. If not, an unreachable replica may still have the records that the operator is about to give up.
+/// `answers` returns whether a broker is running, either with its data or with an empty disk.
 pub fn is_every_copy_at_hand(
     state: &State,
     id: BrokerId,
@@ -145,7 +146,8 @@ pub(super) fn command(
         return Err(Outcome::Applied);
     }
 
-    // If this command commits while the previous incarnation is unreachable, the metadata has a quorum without it.
+    // Only the lanes' quorums need checking, not the metadata's. If this command commits while the previous incarnation
+    // is unreachable, that proves that the metadata group has a quorum without it.
     let is_possible = if state.is_removed(id) {
         !cluster.members.all().contains(&member_id(id))
     } else {
@@ -171,8 +173,8 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
         return true;
     }
     let Some(progress) = failover.progress(lane, now) else { return false };
-    // The previous incarnation was already unreachable at the leader's previous report, so it has acknowledged nothing
-    // above `needed`.
+    // `needed` is the end of the log in the leader's previous progress report. The previous incarnation was already
+    // unreachable at that time, so it cannot have acknowledged anything above `needed`.
     let Some(needed) = failover.earlier_end(lane.id) else { return false };
 
     let has_caught_up = |replica: &&LaneReplica| {

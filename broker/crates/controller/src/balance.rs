@@ -143,9 +143,11 @@ impl<'a> LoadDistribution<'a> {
         Some(Self { state, cores, lanes })
     }
 
-    /// Returns the cores whose load is within a tenth of the highest and exceeds the lowest by more than a quarter of
-    /// the mean, busiest first. Returns no cores if the whole cluster is nearly idle, because an operator may then have
-    /// distributed the lanes by count.
+    /// Returns the overloaded cores, busiest first. A core is overloaded if its load is within a tenth of the highest
+    /// load, and also exceeds the lowest load by more than a quarter of the mean.
+    ///
+    /// Returns no cores if the whole cluster is nearly idle, because an operator may then have distributed the lanes by
+    /// count.
     fn overloaded(&self, pool: Option<PoolName>, noise: u64) -> Vec<Core> {
         let mut loads = self.cores.clone();
         loads.retain(|core, _| pool_of(self.state, *core) == pool);
@@ -170,8 +172,8 @@ impl<'a> LoadDistribution<'a> {
         cores.into_iter().map(|(core, _)| *core).collect()
     }
 
-    /// Finds the transfer from this core that minimizes the higher load of the two cores involved. Returns `None`
-    /// unless that load is at least a tenth below this core's current load.
+    /// Finds the best transfer away from this core. Each candidate is rated by the load that the busier of the two
+    /// cores would have afterwards. Returns `None` unless that load is at least a tenth below this core's current load.
     fn best_transfer(&self, from: Core, noise: u64) -> Option<(LaneId, BrokerId)> {
         let most = *self.cores.get(&from)?;
         let is_led_there = |lane: &LaneRecord| {

@@ -7,8 +7,8 @@
 //! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     on each broker
 //! ```
 //! Each broker leads one block of consecutive lanes. Its shards each lead the same number of lanes, except that on a
-//! large host some lead none at first. The other replicas go to the brokers that so far follow this leader in the
-//! fewest lanes, so that when a broker fails, its lanes fail over to as many brokers as possible.
+//! large host some lead none at first. A lane's followers are placed on the brokers that have the fewest replicas of
+//! this leader's lanes so far. When a broker fails, its lanes therefore fail over to as many brokers as possible.
 
 use std::sync::Arc;
 
@@ -52,16 +52,18 @@ fn first_lane_count(shards: u16, lanes_per_shard: u16) -> u32 {
     u32::from(used_shards * LANES_PER_SHARD_DEFAULT.min(FIRST_LANES_MAX / used_shards))
 }
 
-/// A broker, and its share of one leader's lanes.
+/// A broker, with the number of replicas that it has been given in one leader's lanes.
 struct Follower<'a> {
     broker: &'a BrokerRecord,
     replicas: u32,
-    /// Number of lanes in which it is the second replica, which leads next if the logs are equal.
+    /// Number of those lanes in which this broker is the second replica. The second replica becomes the next leader if
+    /// all logs are equal.
     seconds: u32,
 }
 
-/// Chooses the replicas of a lane: the leader, then brokers in racks with the fewest replicas of the lane. Among those,
-/// the broker with the fewest of this leader's lanes per core comes first.
+/// Chooses the replicas of a lane, starting with the leader. Each follower comes from a rack that has the fewest
+/// replicas of this lane. Among those brokers, the one with the fewest replicas of this leader's lanes per core is
+/// chosen.
 fn choose<'a>(
     leader: &'a BrokerRecord,
     followers: &mut [Follower<'a>],

@@ -113,8 +113,8 @@ impl BrokerRecord {
         ShardLayout::new(self.shards, &self.options.pools)
     }
 
-    /// Whether a broker that reports these values is running on an old copy of its disks, which lacks the promises that
-    /// it has made since.
+    /// Whether a broker that reports these values is running on an old copy of its disks. Such a copy lacks the
+    /// promises that the broker has made since the copy was taken.
     pub fn is_disk_rollback(&self, life: u64, age: u32) -> bool {
         life != self.life && age < self.age
     }

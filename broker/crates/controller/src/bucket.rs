@@ -33,8 +33,8 @@ pub struct BucketRecord {
     /// The generation most recently claimed by this cluster, or by the cluster that it was created from. 0 if there is
     /// none.
     pub generation: u64,
-    /// A random id from the bucket's first claim, which is not a cluster id. Only a bucket with this founder has the
-    /// objects that the lanes refer to.
+    /// A random id that was generated for the bucket's first claim. Despite its type, it is not the id of a cluster.
+    /// Only a bucket with this id has the objects that the lanes refer to.
     pub founder: ClusterId,
     pub points: Points,
     /// While set, no restore point expires and no object is deleted.
@@ -97,13 +97,14 @@ pub struct Inspections {
     pub condition: BucketCondition,
     /// End of the last inspection, or the time of the claim.
     pub ended_at: Wall,
-    /// Metadata versions at which an operator last requested a verification, and at which the last complete
-    /// verification began.
+    /// `verify_wanted_at` is the metadata version at which an operator last requested a verification. `verified_at` is
+    /// the version at which the last complete verification began.
     pub verify_wanted_at: u64,
     pub verified_at: u64,
     /// The nonces of the objects whose loss an operator has accepted.
     pub accepted: Vec<u64>,
-    /// For each lane, the number of its last erasure that has left no object in the bucket.
+    /// For each lane, the number of the last erasure that is also complete in the bucket, so that no object with the
+    /// erased data remains there.
     pub erased: Vec<(LaneId, u64)>,
 }
 
@@ -214,8 +215,8 @@ pub enum Successor {
     Claim {
         generation: u64,
     },
-    /// The newest restore point in a listing. It belongs to another cluster only if this cluster did not assign its
-    /// number.
+    /// The newest restore point found by listing the bucket. This is evidence of another cluster only if this cluster
+    /// did not assign that number.
     ListedPoint {
         number: u64,
     },
@@ -335,7 +336,8 @@ impl BucketRecord {
             BucketRole::Attaching { url: url.into(), attempt: version, consent, settings: None };
         match old {
             _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
-            // An owner must detach before changing its URL, so that the objects can be copied completely.
+            // An owner must detach before changing its URL. It then stops writing, so that a copy of its objects to the
+            // new location is complete.
             Some(old) if old.is_owner() => {
                 (*old.url == *url).then(|| Self { settings, ..old.clone() })
             }
@@ -353,8 +355,8 @@ impl BucketRecord {
         }
     }
 
-    /// Like [`Self::attach`], except that a failure leaves the settings unchanged, and an owner whose claim is missing
-    /// makes a new claim.
+    /// Like [`Self::attach`], with two differences. The settings stay unchanged if attaching fails. And if the cluster
+    /// owns the bucket but its claim is missing, it makes a new claim.
     fn attach_again(
         &self,
         url: &str,
@@ -550,7 +552,8 @@ impl Inspections {
         }
     }
 
-    /// One more repair attempt follows, so that a pack that has reappeared is listed before any sweep.
+    /// Accepts the loss of the missing records. One more repair attempt follows, so that a pack that has reappeared in
+    /// the meantime is listed again before a sweep can delete it.
     fn give_up_lost(&mut self) -> bool {
         let BucketCondition::Defective(defects @ Defects { stage: DefectStage::Lost, .. }) =
             &mut self.condition

@@ -196,8 +196,8 @@ impl Change {
                 Some(_) => Ok(Command::TopicDelete { name: name.clone() }),
                 None => Err(Outcome::UnknownTopic),
             },
-            // No other topic can take the name before this command applies, because a creation is proposed only while
-            // the name is free.
+            // Deleting by name is safe here. A creation is proposed only while its name is free, so no other topic can
+            // take this name before the command applies.
             Self::TopicDeleteById { topic } => match state.topic_with_id(*topic) {
                 Some(topic) => Ok(Command::TopicDelete { name: topic.name.clone() }),
                 None => Err(Outcome::UnknownTopic),
@@ -205,7 +205,8 @@ impl Change {
             Self::TopicAlter { name, changes, edits } => state.topic_alter(name, *changes, edits),
             Self::TopicExtend { name, lane, creator } => {
                 let command = state.topic_extend(name, *lane)?.with_creator(creator.as_ref());
-                // The sender retries its request, so commands rejected by a quota would fill the log.
+                // Try the command on a copy of the state first. The sender retries its request, so proposing commands
+                // that a quota rejects would fill the log.
                 match state.clone().apply(&command) {
                     refused @ Outcome::AccessRefused(_) => Err(refused),
                     _ => Ok(command),
@@ -213,7 +214,8 @@ impl Change {
             }
             &Self::TopicSetOrdered { topic, is_ordered } => match state.topic_with_id(topic) {
                 None => Err(Outcome::UnknownTopic),
-                // The sender retries its request until its own view has the change.
+                // Nothing to propose. This is common, because the sender retries its request until its own view has the
+                // change.
                 Some(found) if found.has_ordered_queue == is_ordered => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },
@@ -226,7 +228,8 @@ impl Change {
             Self::Charged { account, change } => {
                 let command = Box::new(change.command(state, observed)?);
                 let charged = Command::Charged { account: account.clone(), command };
-                // The account may retry its request indefinitely, and rejected commands would fill the log.
+                // Try the command on a copy of the state first. The account may retry its request indefinitely, and
+                // rejected commands would fill the log.
                 match state.clone().apply(&charged) {
                     Outcome::ShareUsedUp => Err(Outcome::ShareUsedUp),
                     _ => Ok(charged),

@@ -28,9 +28,9 @@ pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ReplicaAnswers {
     newest: FenceAnswer,
-    /// Lowest readable end across all responses. Each response bounds what the replica had acknowledged before, so the
-    /// lowest one counts. `None` if all responses came during a repair, because the entries under repair may have been
-    /// acknowledged.
+    /// The lowest readable end across the replica's responses. Each response is an upper bound on what the replica had
+    /// acknowledged before the fence, so the lowest is the tightest bound. Responses sent during a repair are ignored,
+    /// because the entries under repair may have been acknowledged. `None` if there is no other response.
     readable_end_min: Option<Position>,
     acked_bound_min: Position,
 }
@@ -105,8 +105,9 @@ impl Fence {
         let answers = |one: &LaneReplica| self.answers.get(&one.broker);
         let is_covered = |answered: &ReplicaAnswers| answered.acked_bound_min <= position;
         let decided = set.iter().filter(|one| answers(one).is_some_and(is_covered));
-        // All replicas have responded, none has a readable entry above `position`, and none is still repairing its log.
-        // If such an entry had been committed, it would have to be corrupt on a whole quorum.
+        // The log also qualifies if all replicas have responded, none has a readable entry above `position`, and none
+        // is still repairing its log. A committed entry above `position` would then have to be corrupt on a whole
+        // quorum.
         let has_no_more = |one: &LaneReplica| {
             let is_whole = |answered: &ReplicaAnswers| {
                 !answered.newest.is_repairing
@@ -114,7 +115,8 @@ impl Fence {
             };
             answers(one).is_some_and(is_whole)
         };
-        // That conclusion fails if a quorum has lost files: it may have had a committed entry that no other replica has.
+        // That reasoning does not hold if a quorum of replicas has lost files. The lost files may have held a committed
+        // entry that no other replica has.
         let has_lost = |one: &&LaneReplica| {
             answers(one).is_some_and(|answered| answered.newest.has_lost_files)
         };
@@ -150,8 +152,8 @@ impl Fence {
             may_lead.then_some((one.broker, position))
         };
 
-        // A failed leader appends an epoch start each time, so its log is always the longest. It must therefore be
-        // ranked last explicitly.
+        // A leader that was appointed but never served appends an epoch start on each attempt, so its log is always the
+        // longest. It would keep winning unless it is explicitly ranked last.
         let failure = |id: BrokerId| {
             failed_leaders.iter().position(|failed| *failed == id).map_or(0, |at| at + 1)
         };

@@ -12,7 +12,7 @@ use corelog_protocol::ids::BrokerId;
 /// A broker lags if an entry committed this long ago is not durable there.
 pub const LAG_PATIENCE: Nanos = Nanos::from_secs(3);
 
-/// An index that a broker has to reach, and the latest time at which it can have been committed.
+/// An index that a broker has to reach, and a time by which that index was known to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Owed {
     index: u64,

@@ -122,8 +122,8 @@ pub fn can_decide_without(
 /// The unreachable learner that would replace this voter if it were removed now. `None` if a reachable one can, or if
 /// no replacement is needed.
 ///
-/// Without a successor the number of voters would become even, so the same majority would have to be reached with one
-/// voter fewer.
+/// Without a successor, the number of voters would become even. A majority would then need as many votes as before, but
+/// from one voter fewer.
 pub fn unreachable_successor(
     broker: BrokerId,
     members: &Members,
@@ -165,9 +165,9 @@ impl Facts<'_> {
         };
 
         let takes_its_place = next.first().copied().filter(|_| is_short);
-        // Wait for a successor, because a reachable learner will catch up soon. While all learners are unreachable,
-        // keep a reachable voter if it makes the number of voters odd, because the even number would survive one
-        // failure fewer.
+        // There are two reasons to wait for a successor. If a learner is reachable, it will catch up soon. If all
+        // learners are unreachable, keep a reachable voter that makes the number of voters odd, because without it the
+        // group would survive one failure fewer.
         let is_soon = learners.iter().any(|id| (self.is_alive)(*id));
         let are_odd = !(leaving.len() + voters.len()).is_multiple_of(2);
         let is_needed = !learners.is_empty() && are_odd && (self.is_alive)(goes);
@@ -177,7 +177,8 @@ impl Facts<'_> {
 
         let stay = leaving.iter().chain(voters).copied().filter(|id| *id != goes);
         let left: Vec<BrokerId> = stay.chain(takes_its_place).collect();
-        // The remaining voters could not even commit a correction.
+        // If no majority of the remaining voters is alive, the group could commit nothing afterwards, not even a change
+        // that undoes this one.
         if !is_majority_alive(&left, self.is_alive) {
             return None;
         }

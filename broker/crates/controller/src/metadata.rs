@@ -78,8 +78,8 @@ impl Metadata {
         self.placement_version_min = self.last_uncommitted_placement(recovered);
     }
 
-    /// Version of the last command that changes this broker's replicas and is not known to be committed, or 0 if there
-    /// is none.
+    /// Looks at the recovered commands that are not known to be committed, and returns the version of the last one that
+    /// changes this broker's replicas. Returns 0 if there is none.
     fn last_uncommitted_placement(&self, recovered: &Recovered) -> u64 {
         let placements = |state: &State| -> Vec<_> {
             let lanes = state.lanes().iter();
@@ -146,7 +146,7 @@ impl Metadata {
             let Some(before) = self.state.lane(lane.id) else { continue };
             let new_leader = lane.leader_id().filter(|leader| before.leader_id() != Some(*leader));
 
-            // A snapshot does not name the leaders of the skipped epochs, so those epochs count as led elsewhere.
+            // A snapshot does not say who led the epochs that it skips, so assume that another broker led them.
             if before.epoch != lane.epoch || new_leader.is_some_and(|leader| leader != self.me) {
                 Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
             }

@@ -161,12 +161,13 @@ fn move_replica(
     let target =
         working(to).ok_or(FailedPrecondition::UnknownDisk { broker, disk: to.0.into() })?;
 
-    // The controller would move the replica back immediately.
+    // Reject a disk that is wrong for the lane's pool, because the controller would immediately move the replica back.
     if disks.is_misplaced(record.pool(), target) {
         return Err(FailedPrecondition::DiskReserved { lane, broker });
     }
     let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|files| files.accepts_loss);
-    // The replica starts empty, so another one must have the records. Only a serving leader proves that.
+    // If the source disk has failed, the replica starts empty on the new disk, so another replica must have the
+    // records. Only a leader that is serving on another broker proves that.
     let is_served =
         |cluster: LiveCluster<'_>| cluster.failover.progress(record, cluster.now).is_some();
     let is_led_elsewhere =

@@ -12,7 +12,8 @@ use corelog_protocol::pool::PoolName;
 use crate::add_lanes::{LaneLimits, brokers_for_new_lanes, shard_total, spread};
 use crate::{BrokerRecord, Command, Observed, State};
 
-/// The next command that gives each shard of a pool a lane to lead, or records a listed lane.
+/// Returns the next command that the pools need. It either adds lanes, so that each shard of a pool has one to lead, or
+/// records which pool the brokers have listed an ordinary lane in.
 pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -> Option<Command> {
     if state.settings().version < CLUSTER_VERSION_0_5 || state.lanes().is_empty() {
         return None;

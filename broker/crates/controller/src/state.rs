@@ -525,8 +525,8 @@ impl State {
             return Outcome::Invalid;
         };
 
-        // The topic may have gained partitions since the command was proposed. Those correspond to the start of the
-        // list, because the partition count never decreases.
+        // The topic may have gained partitions since the command was proposed. Skip their lanes, which are at the start
+        // of the command's list because the partition count never decreases.
         let passed = had.saturating_sub(lanes_from) as usize;
         let lanes = lanes.get(passed..).unwrap_or(&[]);
         if lanes_from > had || !self.are_known(lanes) {

@@ -20,7 +20,8 @@ pub(super) const FENCE_RETRY_AFTER: Nanos = Nanos::from_secs(1);
 /// A reachable leader is replaced if it goes this long without reporting that it is serving. Either it cannot start, or
 /// one of its shards is hung.
 pub(super) const SERVE_TIMEOUT: Nanos = Nanos::from_secs(3);
-/// Both delays double with each consecutive failure, at most four times.
+/// The delays that start at `FENCE_RETRY_AFTER` and `SERVE_TIMEOUT`. Each doubles with every consecutive failure, at
+/// most four times.
 const FENCE_BACKOFF: Backoff =
     Backoff { first: FENCE_RETRY_AFTER, longest: Nanos(16 * FENCE_RETRY_AFTER.0) };
 const SERVE_BACKOFF: Backoff =
@@ -116,25 +117,27 @@ pub(super) struct TransferOffer {
     pub at: Monotonic,
 }
 
-/// The latest reports from lane leaders. A report may come from a former leader, or arrive before this broker has
-/// applied the command that appointed its sender, so its epoch is checked only when the report is used.
+/// The latest reports from lane leaders. A report may come from a former leader, or from a new leader whose appointment
+/// this broker has not applied yet. A report's epoch is therefore compared with the lane's when the report is used, not
+/// when it arrives.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LeaderReports {
     pub offer: Option<TransferOffer>,
-    /// The transfer whose successor has every entry.
+    /// A leader and a transfer number, set when that leader reports that the transfer's target has every entry.
     pub transfer_ready: Option<(Leadership, u64)>,
     /// A broker that has reported that it does not lead this epoch, or no longer does.
     pub stepped_down: Option<Leadership>,
     progress: Option<(Leadership, LaneProgress, Monotonic)>,
     /// The log end in the previous progress report, if the same leader sent both that report and the latest one.
     pub earlier_end: Option<Lsn>,
-    /// This is the previous leader's load until the current leader has measured its own.
+    /// The lane's most recently measured load. After a leader change, it is the previous leader's until the new leader
+    /// has measured its own.
     pub load: Option<LaneLoad>,
 }
 
 impl LeaderReports {
     pub fn on_progress(&mut self, from: BrokerId, progress: LaneProgress, now: Monotonic) {
-        // A leader may not know yet that it was replaced.
+        // Ignore a report from an older epoch, whose sender may not know yet that it was replaced.
         if self.progress.as_ref().is_none_or(|(known, ..)| known.epoch <= progress.epoch) {
             let from = Leadership { broker: from, epoch: progress.epoch };
             let earlier = self.progress.replace((from, progress, now));
@@ -323,8 +326,9 @@ impl LaneSupervision {
                 .adding_replicas()
                 .filter_map(|replica| round.brokers.unreachable_at(replica.broker));
             let until = added.map(|at| at + REASSIGN_SILENCE_MAX).min().unwrap_or(NEVER);
-            // During a reassignment, a leader offers a transfer only if it is draining or its disk is full. That
-            // cancels the reassignment, and the leader then repeats its offer.
+            // During a reassignment, a leader offers a leadership transfer only if it is draining or its disk is full.
+            // Such an offer cancels the reassignment. The leader keeps repeating the offer, so the transfer can start
+            // afterwards.
             let is_over =
                 round.now >= until || self.choose_transfer_target(leader, round).is_some();
             return Check { command: is_over.then_some(cancel), next: until };
@@ -382,7 +386,8 @@ impl LaneSupervision {
             && let Some(Leadership { epoch, .. }) =
                 self.reports.stepped_down.filter(|leader| leader.epoch >= lane.epoch)
         {
-            // The log already used this epoch while it was the lane's only replica.
+            // The replica has already used this epoch while it was the lane's only one, so fence the lane with a later
+            // epoch.
             return Check::propose(
                 Command::LaneFence { lane: lane.id, epoch: epoch.next() },
                 round.now,
@@ -421,7 +426,8 @@ impl LaneSupervision {
         }
 
         if lane.is_leaving_one_copy() {
-            // The only replica is damaged, so the lane goes back to serving as a single-replica lane.
+            // The lane was about to get more replicas, but its only existing one is damaged and cannot be elected.
+            // Cancel the reassignment, so that the lane serves as a single-replica lane again.
             let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };
             return Check::propose(cancel, round.now);
         }

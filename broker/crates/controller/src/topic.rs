@@ -159,7 +159,7 @@ pub struct Topic {
     /// the policy is `queue`.
     pub queues_digest: u32,
     /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, before cluster version
-    /// 3, or if the account that holds the topic is out of config space.
+    /// 3, or if the account that is charged for the topic has used up its share of config bytes.
     pub queue_marks: Vec<u64>,
 }
 
@@ -239,7 +239,8 @@ impl Topic {
 
     /// How much of each partition stays on local disk when tiered storage is enabled. `None` means all of it.
     pub fn local_retention(&self) -> Option<LocalRetention> {
-        // An admin chooses the bucket and may write to it, so the audit log must never be read from there.
+        // An admin chooses the bucket and could tamper with its contents, so the audit log stays on local disk and is
+        // never read from the bucket.
         let is_audit_log = *self.name == *AUDIT_TOPIC;
         if is_audit_log || self.configs.get(ConfigKey::REMOTE_STORAGE_ENABLE) == Some("false") {
             return None;

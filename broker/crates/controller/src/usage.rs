@@ -45,7 +45,8 @@ impl Usage {
         let lane = state.lane(usage.lane).filter(|lane| lane.placement(from).is_some())?;
         let before = self.replicas.insert((lane.id, from), usage);
         if before.is_some_and(|before| before.directory != usage.directory) {
-            // The last disk report still counts the old files.
+            // The replica has moved to another disk. Drop the broker's last disk report, which still counts the old
+            // files.
             self.disks.remove(&from);
         }
 
@@ -53,8 +54,9 @@ impl Usage {
         let all = lane.replicas_in_all_sets().map(|replica| self.erasure(lane, replica.broker));
         let all: Vec<ErasureProgress> = all.collect::<Option<_>>()?;
 
-        // A lagging follower may still receive batches of a deleted topic, so every log must reach the highest start
-        // LSN.
+        // Each replica reports where its log ended when the erasure began. A lagging follower may still receive batches
+        // of a deleted topic from before that position, so the erasure is finished only when every log has reached the
+        // highest of these LSNs.
         let start_lsn = all.iter().map(|progress| progress.start_lsn).max()?;
         let is_over =
             all.iter().all(|progress| progress.bytes_left == 0 && progress.end >= start_lsn);
@@ -99,7 +101,8 @@ impl Usage {
         self.disks.get(&broker).filter(|_| !state.lanes().iter().any(has_moved)).map(Vec::as_slice)
     }
 
-    /// The working disks of a broker, with its replicas in all sets.
+    /// The working disks of a broker, each with the replicas on it. This includes replicas that a reassignment is
+    /// adding or removing.
     pub fn disks(&self, state: &State, broker: &BrokerRecord) -> Disks {
         let reported = self.disks.get(&broker.id).map_or(&[][..], Vec::as_slice);
         let disk = |directory: &DirectoryId| {
@@ -156,8 +159,8 @@ impl Usage {
         let is_movable = |id: LaneId| {
             let is_free =
                 |lane: &LaneRecord| lane.disk_move.is_none() && lane.replica(broker.id).is_some();
-            // Moving a failed replica restarts it empty, and its files may be the only ones that still hold some
-            // records.
+            // Do not move a damaged replica. It would restart empty on the new disk, and its current files may hold the
+            // only copy of some records.
             let is_intact = self.replica(id, broker.id).is_some_and(|files| !files.is_damaged);
             state.lane(id).is_some_and(is_free) && is_intact
         };

@@ -64,13 +64,15 @@ impl View {
         Self { single_broker: Some(own), ..self }
     }
 
-    /// Sets the version of the last change to this broker's replicas that an earlier process may have applied.
+    /// Sets the metadata version of the last change to this broker's replicas that the broker may have applied before
+    /// it restarted.
     pub fn with_placement_version_min(self, placement_version_min: u64) -> Self {
         Self { placement_version_min, ..self }
     }
 
-    /// Whether an earlier process of this broker may have moved, converted or deleted replicas based on a newer version
-    /// than this view's. Raft keeps the commands across a restart, but forgets that the last ones were committed.
+    /// Whether this view may be older than a change that the broker carried out before it restarted, such as moving,
+    /// converting or deleting a replica. This can happen because Raft keeps its commands across a restart, but forgets
+    /// that the last ones were committed.
     pub fn may_have_stale_placement(&self) -> bool {
         self.version() < self.placement_version_min
     }
@@ -186,8 +188,8 @@ impl View {
         Some(self.lane_shard(link.lane, own))
     }
 
-    /// Lanes with a replica on this shard, sorted by id. Includes the previous replica set, which still counts, and the
-    /// target set, which is being added.
+    /// Lanes with a replica on this shard, sorted by id. During a reassignment, this includes replicas in the previous
+    /// set, which still counts, and in the target set, which is being added.
     pub fn lanes_of(
         &self,
         shard: ShardId,

@@ -59,8 +59,8 @@ use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
 use crate::process::{log_queue, security, watchdog};
 
-/// How often the data directories' age counter is incremented. Restoring a disk copy that is newer than this may go
-/// unnoticed.
+/// How often the data directories' age counter is incremented. If a disk is restored from a copy made less than this
+/// long ago, the broker may not notice.
 const AGE_INTERVAL: Nanos = Nanos::from_secs(600);
 /// Backoff between checks of whether the cluster has registered the current age.
 const AGE_CHECKS: Backoff = Backoff { first: Nanos::from_secs(2), longest: AGE_INTERVAL };
@@ -347,8 +347,8 @@ impl Driver {
     /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. Shards that have
     /// not stopped after `runtime.stop_ms_max` are aborted with a log line.
     pub fn stop(mut self) {
-        // A broker that is shutting down closes its links, so the monitor would report all other brokers as
-        // unreachable.
+        // Stop the monitor first. Shutting down closes the links to the other brokers, and the monitor would report
+        // them all as unreachable.
         self.monitor_thread = None;
         for shard in &self.shards {
             shard.handle.send(Command::Stop);
@@ -392,7 +392,8 @@ impl Driver {
     pub fn set_clock_ahead(&self, time: Duration) {
         crate::disk::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
-        // A shard handles commands in order, and reads its wall clock once per millisecond.
+        // Wait for the change to take effect. A shard handles commands in order, so once it returns its counters it has
+        // handled the command above. It then rereads its wall clock within a millisecond.
         self.counters();
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -449,7 +450,8 @@ impl Driver {
 
     /// Stops all executors, and unlocks the directories once they have exited.
     fn end(&mut self) {
-        // An executor that has exited sends no heartbeats. One that hangs is handled below.
+        // Stop the watchdog, which would mistake an executor that has exited for a hung one. An executor that really
+        // hangs is handled below.
         self.watchdog = None;
         self.keyring_threads.clear();
         self.space_thread = None;
@@ -491,11 +493,13 @@ impl Driver {
 
 /// Whether each shard is pinned to its core.
 pub(crate) fn should_pin(config: &Config, sizing: &Sizing) -> bool {
-    // A shard that is not pinned would inherit the housekeeping cores.
+    // Always pin if cores are configured. With housekeeping cores, an unpinned shard would inherit them from the thread
+    // that starts it.
     if !config.cores.is_empty() || !config.runtime.housekeeping_cores.is_empty() {
         return true;
     }
-    // A sandbox may forbid the call, so probe with one that changes nothing.
+    // A sandbox may forbid pinning. Find out by setting the affinity to the cores that are already allowed, which
+    // changes nothing.
     let tried = corelog_tuning::pin_thread(&corelog_tuning::allowed_cores());
     let warn = |error: &io::Error| tracing::warn!(%error, "the shards are not pinned: allow sched_setaffinity");
     sizing.should_pin && tried.inspect_err(warn).is_ok()

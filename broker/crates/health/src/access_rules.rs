@@ -99,8 +99,8 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Finds a Deny rule whose subject is probably reversed or truncated. Such a rule is not reported if the usual form of
-/// the name is denied at least as broadly.
+/// Finds a Deny rule whose certificate subject is probably reversed or truncated, so that it matches no client. The
+/// rule is not reported if other Deny rules block the usual form of the subject at least as broadly.
 fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let naming = state.certificate_naming(own)?;
     let denies = || state.access().rules().filter(|rule| rule.permission == Permission::Deny);

@@ -76,7 +76,8 @@ fn check_disk(
     let repair =
         if report.disks.len() > 1 { format!("{repair}; or {rebuild}") } else { repair.into() };
 
-    // Free space is low below a tenth of used plus free space, or below the size of the reserve.
+    // Free space counts as low if it is less than a tenth of the used and free space together, or less than the size of
+    // the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
     let holds = &mut *evaluation.holds;
@@ -456,7 +457,8 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
                 "queue {name:?} of topic {topic} holds back {jobs} in partition {index}: its \
                  retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
-            // No setting raises the 32 MiB, and adding partitions would not move any of the waiting jobs.
+            // The advice suggests neither a setting nor more partitions, because the 32 MiB limit is fixed and new
+            // partitions would not take over any waiting jobs.
             let advice = "see `corelog queue describe`; retry failed jobs now with `corelog queue release`, \
                 or remove waiting ones with `corelog queue cancel`";
             evaluation.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);

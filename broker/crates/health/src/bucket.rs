@@ -107,7 +107,8 @@ pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> Buc
     let (bucket_state, url, reason) = match &record.role {
         BucketRole::Attaching { url, .. } => (BucketState::Attaching, &**url, ""),
         BucketRole::Owner => (BucketState::Owner, &*record.url, ""),
-        // The first attachment has failed, so no record depends on a bucket.
+        // The first attempt to attach a bucket has failed. No record is stored there, so report that the cluster has no
+        // bucket.
         BucketRole::ReadOnly { reason } if record.generation == 0 => {
             (BucketState::None, "", &**reason)
         }

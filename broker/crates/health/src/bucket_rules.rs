@@ -112,7 +112,7 @@ fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
 
 fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
-    // An operator who has detached the bucket wants this state.
+    // A read-only bucket is not a problem if the operator has detached it on purpose.
     if let BucketRole::ReadOnly { reason } = &record.role
         && !record.is_detached()
     {

@@ -84,7 +84,8 @@ impl LaneMeter {
             ranked.extend(topics.into_iter().enumerate().map(|(rank, topic)| (rank, lane, topic)));
         }
 
-        // List every lane's busiest topic before any lane's second, so that a quiet core is not left out.
+        // The list is truncated, so put every lane's busiest topic before any lane's second. Otherwise the lanes of a
+        // lightly loaded core could be left out entirely.
         ranked.sort_by_key(|(rank, _, (_, traffic))| (*rank, Reverse(load(*traffic))));
         let loads = ranked.into_iter().take(TOPIC_LOADS_MAX).map(|(_, lane, (topic, traffic))| {
             let Traffic { records_in, bytes_in, bytes_out, .. } = traffic.per_second(elapsed);

@@ -21,7 +21,8 @@ const GRACE: Nanos = Nanos::from_secs(5);
 const DIAL: Nanos = Nanos::from_secs(1);
 const MISSING: Nanos = Nanos::from_secs(10);
 const CLOCK_OFF_MS: u64 = 2_000;
-/// An account with 10,000 topics stays below this.
+/// An account is reported when it uses more than this percentage of its share. An account with 10,000 topics stays
+/// below it.
 const METADATA_SHARE_PERCENT: usize = 90;
 
 pub fn apply(evaluation: &mut Evaluation<'_>) {
@@ -34,7 +35,8 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     let unreachable = find_unreachable(evaluation);
     evaluation.unreachable.clone_from(&unreachable);
     if is_cut_off(evaluation) {
-        // The other brokers may be healthy, so any problem reported about them or about quorums would be a guess.
+        // This broker is the one that is cut off, and the others may be healthy. Report only that, because any problem
+        // reported about them or about quorums would be a guess.
         report_cut_off(evaluation);
     } else {
         report_unreachable(evaluation);
@@ -54,7 +56,7 @@ fn check_metadata_shares(evaluation: &mut Evaluation<'_>) {
         shares.filter(|share| share.held * 100 > share.ceiling * METADATA_SHARE_PERCENT).collect();
     nearly_full.sort_by_key(|share| Reverse(share.held));
 
-    // An evaluation keeps only the first problem for each resource.
+    // An evaluation keeps only the first problem for each resource, so the largest account is the one reported.
     for Share { account, resource, held, ceiling } in nearly_full {
         let name = resource.name();
         let summary =
@@ -404,7 +406,7 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
         .extend((evaluation.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
 
     let [mut metadata, mut lost, mut at_risk] = <[Affected; 3]>::default();
-    // A broker whose metadata has failed knows no voters.
+    // Skip empty sets, which occur when this broker's metadata has failed and it knows no voters.
     for (lane, mut brokers) in
         replica_sets(evaluation).into_iter().filter(|(_, brokers)| !brokers.is_empty())
     {

@@ -51,7 +51,8 @@ impl DiskQuotas {
 /// One broker's part of the usage, for its report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LedBytes {
-    /// Sum of the epochs of all lanes. Reports with the same sum agree on the leaders (I7), so they count no lane twice.
+    /// The sum of the epochs of all lanes. Two reports with the same sum agree on who leads each lane (I7), so adding
+    /// them up counts no lane twice.
     pub epoch_sum: u64,
     pub uses: Vec<DiskQuotaUse>,
 }
@@ -71,7 +72,8 @@ impl PartitionSizes {
             return LedBytes::default();
         }
 
-        // Only some observations have an inventory. All have the partitions that have just grown.
+        // Replace all sizes if the observations include full inventories, which only some do. Then apply the sizes of
+        // recently grown partitions, which every observation includes.
         if shards.iter().all(|shard| shard.inventory.is_some()) {
             let inventories = shards.iter().flat_map(|shard| &shard.inventory);
             self.0 = inventories.flat_map(|inventory| &inventory.partitions).copied().collect();

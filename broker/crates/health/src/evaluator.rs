@@ -25,7 +25,8 @@ use super::{
 
 /// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
-/// The most time that one evaluation can count for. A broker that was paused must not mistake its peers for silent.
+/// The most that the evaluator's clock advances between two evaluations. Otherwise a broker whose process was paused
+/// would conclude that its peers had been silent.
 const EVALUATION_MAX: Nanos = Nanos::from_millis(1_500);
 
 #[derive(Debug, Default)]
@@ -174,7 +175,7 @@ impl Evaluator {
             uneven_load: self.uneven_load.clone(),
             bucket: self.bucket.clone(),
             topic_loads: None,
-            // The shard knows the id, and adds it.
+            // The shard fills in the cluster id.
             cluster: String::new(),
         }
     }
@@ -207,7 +208,8 @@ impl Evaluator {
     fn is_in_sync(&self, facts: &ClusterFacts) -> bool {
         let is_behind = self.out_of_sync(facts).iter().any(|(_, broker)| *broker == self.me);
 
-        // A lane without a leader lists no follower as out of sync.
+        // Also require that every lane is being served. A lane without a leader reports no follower as out of sync,
+        // which would look like being in sync.
         let reports = self.brokers.values().filter_map(KnownBroker::current_report);
         let served: BTreeSet<LaneId> =
             reports.flat_map(|report| report.served.iter().copied()).collect();

@@ -77,12 +77,13 @@ impl Lag {
         let Follower { leader_end, durable_end, .. } = self.latest;
         self.unreached.push_back((now, leader_end));
 
-        // Keeps only the latest overdue end.
+        // Of the log ends that are already overdue, keep only the latest.
         while self.unreached.get(1).is_some_and(|(at, _)| now - *at >= BEHIND) {
             self.unreached.pop_front();
         }
 
-        // A log may have been truncated below an earlier end.
+        // Drop the ends that the follower has reached, and those that no longer exist because the leader's log was
+        // truncated.
         self.unreached.retain(|(_, end)| Some(*end) > durable_end && *end <= leader_end);
     }
 

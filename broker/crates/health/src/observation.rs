@@ -92,7 +92,8 @@ pub struct ClusterFacts {
     pub reports: Vec<(BrokerId, (Wall, Vec<u8>))>,
 }
 
-/// A voting follower of a lane that this shard leads, or any replica on this shard, whose disk can fall behind its own log.
+/// A replica whose lag is tracked. It is either a voting follower of a lane that this shard leads, or a replica on this
+/// shard, in which case the lag is how far its disk is behind its in-memory log.
 #[derive(Clone, Copy, Debug)]
 pub struct Follower {
     pub lane: LaneId,

@@ -23,7 +23,8 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
         return;
     }
 
-    // Only a broker that has joined with empty disks gets here. Any other one refuses to start.
+    // Pools need a newer cluster version. A broker with existing data refuses to start in this situation, so only one
+    // that joined with empty disks can get this problem.
     let is_too_old = facts.view.state().settings().version < CLUSTER_VERSION_0_5;
     if is_too_old && !facts.own_record.options.pools.is_empty() {
         let summary = format!(

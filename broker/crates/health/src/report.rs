@@ -21,7 +21,8 @@ const FORMAT: u8 = 1;
 pub const REPORT_BYTES_MAX: usize = 512 << 10;
 /// Maximum length of each list of topics.
 pub const TOPICS_MAX: usize = 200;
-/// The health checks take time proportional to disks times faults.
+/// Limits the disks in a report, because the health checks take time proportional to the number of disks times the
+/// number of faults.
 const DISKS_MAX: usize = 256;
 const FAULTS_MAX: usize = 4_096;
 const CERTIFICATE_WARNING_SECONDS: u64 = 30 * 86_400;
@@ -96,7 +97,8 @@ pub enum Fault {
         lane: LaneId,
         directory: u16,
     },
-    /// A replica on empty data directories that replaced lost ones has not copied its entries yet.
+    /// A replica is starting from empty data directories that replaced lost ones, and has not finished copying its
+    /// entries yet.
     FirstCopy {
         lane: LaneId,
     },

@@ -1,4 +1,4 @@
-//! Combines the observations of a broker's shards into its report, and keeps the traffic by partition and lane.
+//! Combines the observations of a broker's shards into its report, and tracks the traffic per partition and per lane.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ pub struct Reporter {
     partition_sizes: PartitionSizes,
     /// The topics with queues whose first partition this broker leads. A report includes only the start of this list.
     pub queue_topics: Vec<TopicId>,
-    /// Only a client can find these, so the admin port supplies them.
+    /// Computing these takes client requests, so the admin port's sampler supplies them.
     pub backlogs: Backlogs,
     /// Time and totals of the previous report.
     previous: (Monotonic, Vec<Totals>),

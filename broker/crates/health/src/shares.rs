@@ -15,8 +15,9 @@ const BEGIN_PERCENT: u8 = 80;
 const END_PERCENT: u8 = 70;
 /// Requests and connections come in bursts, so they are judged over periods of this length.
 const PERIOD: Nanos = Nanos::from_secs(10);
-/// A shortage of borrowed memory also ends when its holder releases this many times its holding in one period. The
-/// factor is above one because waiting fetches are renewed periodically.
+/// A shortage of borrowed memory also ends if the memory is turning over: within one period, the largest holder
+/// releases this many times the amount that it holds. The factor is above one because even a fetch that is only waiting
+/// is renewed periodically, which releases its memory.
 const END_TURNOVER: u64 = 3;
 
 /// One of the ledgers of a shard.
@@ -79,7 +80,7 @@ impl ResourceUse {
 
     /// How close the resource is to the first rejection, from 0 to 100.
     pub fn fill_percent(&self) -> u8 {
-        // The last eighth is only for small accounts.
+        // Treat the ledger as full at seven eighths, because the last eighth is reserved for small accounts.
         let of_ledger = percent(self.held, self.capacity - self.capacity / 8);
         match self.largest {
             Holder::Account { held, room, .. } => of_ledger.max(share_percent(held, room)),
@@ -106,7 +107,8 @@ impl Holder {
         Self::Account { account, held: held as u64, room: room as u64, released, main_use }
     }
 
-    /// Whether this is the same holder as `before`, and it has since released less than `turnover` times its holding.
+    /// Whether the largest holder is the same as in `before`, and has since released less than `turnover` times the
+    /// amount that it holds.
     fn stands_still(&self, before: &Self, turnover: u64) -> bool {
         match (self, before) {
             (
@@ -168,7 +170,8 @@ impl Shortages {
             self.periods.entry(key).or_insert_with(|| begin(used.resource == Resource::Stored));
 
         if now - period.began_at >= PERIOD {
-            // A bulk producer fills its share and is throttled, which is not a problem because its bytes keep moving.
+            // A bulk producer normally fills its share and gets throttled. That is not reported as a shortage as long
+            // as its memory keeps being released and reused.
             let turnover = if period.is_short { END_TURNOVER } else { 1 };
             let is_flowing = used.resource == Resource::Borrowed
                 && used.refusals == period.at_start.refusals

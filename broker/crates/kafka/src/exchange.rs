@@ -39,7 +39,8 @@ use crate::message::{
 use crate::translate::{EncodedTopics, TopicList};
 use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, translate};
 
-/// Maximum number of in-flight calls in [`Broker::call_all`]. A shard queues up to 84 deletions per account.
+/// Maximum number of in-flight calls in [`Broker::call_all`]. It is below the 84 deletions that a shard queues per
+/// account.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
 
 /// Estimated heap bytes of a waiting translation, excluding its request.
@@ -165,7 +166,8 @@ impl Exchange {
         random: Random,
         shard: Surroundings<'_>,
     ) -> Result<Self, DecodeError> {
-        // A translation copies the request's arrays and builds a response of about the same size.
+        // Decoding may use only a quarter of the available memory, because the translation then copies the request's
+        // arrays and builds a response of about the same size.
         let heap_bytes_max = (shard.room_bytes / 4).max(SMALL_REQUEST_BYTES);
         let (header, mut reader) = RequestHeader::read(bytes, heap_bytes_max)?;
 
@@ -240,8 +242,8 @@ impl Exchange {
     /// Whether the client may hang after this response. If no request follows, the shard closes the connection, which
     /// wakes the client up.
     ///
-    /// librdkafka's next step is to send the offsets to the group coordinator. After an outage, it may wait for a
-    /// connection that it has already abandoned.
+    /// This applies to AddOffsetsToTxn from librdkafka, whose next step is to send the offsets to the group
+    /// coordinator. After an outage, librdkafka may wait for a connection that it has already abandoned.
     pub fn may_leave_client_hanging(&self) -> bool {
         self.broker.header().key == AddOffsetsToTxnRequest::KEY
             && self.client_family().is_librdkafka()
@@ -298,8 +300,8 @@ impl Exchange {
         Some(denial)
     }
 
-    /// Must be called after each poll. A topic list refers to its exchange, so leaving it in the exchange would leak
-    /// both through a reference cycle.
+    /// Takes the work that the translation is waiting for. Must be called after each poll: a topic list holds a
+    /// reference to its exchange, so leaving the list here would create a reference cycle and leak both.
     pub fn take_need(&mut self) -> Option<Need> {
         self.broker.mailbox().need.take()
     }
@@ -512,7 +514,8 @@ impl Broker {
         let take = || self.mailbox().results.remove(&call);
         let result = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
 
-        // The reply is already in memory, so it is counted while the translation waits for enough memory to continue.
+        // The reply is already in memory, so count it even if that exceeds the budget. The translation then waits until
+        // memory is available again.
         let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
         if !self.try_reserve(bytes) {
             self.mailbox().held_bytes += bytes;
@@ -563,8 +566,8 @@ impl Broker {
         self.mailbox().calls.push_back((number, request));
     }
 
-    /// Yields so that the shard can serve its other clients. Call this before each millisecond of work that a small
-    /// request can cause.
+    /// Yields so that the shard can serve its other clients. If a small request can cause a lot of work, call this
+    /// about once per millisecond of that work.
     pub async fn take_turn(&self) {
         self.wait_for(Need::Turn).await;
     }

@@ -75,8 +75,8 @@ enum State {
     Forgotten,
 }
 
-/// The state of the shard's watch on a partition. The watch may outlive the `Watched` state, because a long poll reads
-/// all partitions.
+/// The state of the shard's watch on a partition. It is tracked separately from `State`, because a long poll makes all
+/// partitions due while their watches stay in place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WatchState {
     None,
@@ -213,7 +213,8 @@ impl Session {
         });
     }
 
-    /// Takes the due partitions that the client has read to their last known end. Returns those that need a new watch.
+    /// Moves the partitions that the client has read to their last known end from the due queue to the `Watched` state.
+    /// Returns those that need a new watch.
     pub fn take_finished(&mut self) -> Vec<WatchedPartition> {
         let read_committed = self.expected.is_some_and(|expected| expected.read_committed);
         let mut finished = Vec::new();

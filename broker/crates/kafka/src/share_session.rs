@@ -82,7 +82,8 @@ struct UsedPartition {
     /// Numbers of the fetches whose records the client will never acknowledge. Kept until they have been reported to
     /// the leader.
     lost: Range<u64>,
-    /// The last epoch in which another broker may have led the partition, as of the last fetch request.
+    /// The last epoch in which another broker may have led the partition, as seen at the previous fetch request. If it
+    /// changes, the leadership has moved away and back since.
     led_elsewhere: Option<Epoch>,
 }
 
@@ -125,7 +126,8 @@ impl ShareSession {
         if let Some(used) = session.used.get_mut(&partition) {
             used.is_empty &= is_empty;
         }
-        // If there is no capacity for a watch, the partition is fetched once per request.
+        // Do not wake the request if the watch was rejected because of overload. The partition is then fetched just
+        // once per request.
         session.is_woken |=
             !result.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::Overloaded);
         true
@@ -171,8 +173,8 @@ impl Session {
         &mut self.wanted
     }
 
-    /// Makes the session use these partitions, and forget deleted ones. Each comes with the last epoch in which another
-    /// broker may have led it.
+    /// Adds these partitions to the session's used ones, and forgets deleted ones. Each partition comes with the last
+    /// epoch in which another broker may have led it.
     pub fn use_partitions(
         &mut self,
         partitions: impl Iterator<Item = (PartitionId, Epoch)>,
@@ -259,15 +261,16 @@ impl Session {
         let used = self.used.entry(fetch.partition).or_default();
         used.is_empty = false;
 
-        // Kafka clients drop acknowledgements that fail during an election, so those records must be released. A
-        // rejected fetch without acknowledgements releases no lease: the same broker may lead the next epoch, and
-        // `use_partitions` notices if another one does.
+        // Kafka clients do not retry acknowledgements that fail during an election. Report all earlier fetches as lost,
+        // so that their records are released. This is not needed for a rejected fetch without acknowledgements, because
+        // the same broker may lead the next epoch, and `use_partitions` notices if another one does.
         let may_be_election = matches!(refusal.code, ErrorCode::NotLeader | ErrorCode::Recovering)
             || !refusal.code.is_definite();
         if may_be_election && !fetch.acks.is_empty() {
             used.lost = ALL_FETCHES;
         } else if !refusal.code.is_definite() {
-            // Widening the range is safe, because a successful fetch would have reported and cleared it.
+            // This fetch may have leased records, so add it to the lost range. The range cannot grow to include a
+            // successful fetch, because that fetch would have reported and cleared the range.
             let start = if used.lost.is_empty() { fetch.number } else { used.lost.start };
             used.lost = start..used.lost.end.max(fetch.number + 1);
         }

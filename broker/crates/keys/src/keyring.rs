@@ -1,7 +1,7 @@
 //! [`Keyring`]: the keys and certificates of a running broker.
 //!
-//! A reload reads files, which may block. It works on `Files`, and then publishes a new `Current`. A handshake only
-//! clones the pointer to it, and so never waits for disk I/O.
+//! A reload reads files, which may block. The reload updates `Files`, and then publishes a new `Current`. A handshake
+//! only clones the pointer to `Current`, so it never waits for disk I/O.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
@@ -143,7 +143,7 @@ impl Keyring {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         files.reload(now);
         *self.problems.lock().unwrap_or_else(PoisonError::into_inner) = files.problems(now);
-        // A clock that was set back also needs new certificates.
+        // Also issue new certificates if the clock was set back.
         let age = files.issued_at.and_then(|issued_at| now.duration_since(issued_at).ok());
         if age.is_some_and(|age| age < DAY) {
             return;

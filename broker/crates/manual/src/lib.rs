@@ -75,7 +75,8 @@ fn completion(program: &Command, shell: Shell) -> String {
     }
 }
 
-/// clap_complete offers hidden commands too, and clap cannot remove a command. Only the first level has hidden ones.
+/// Rebuilds the program's command without its hidden subcommands. This is needed because clap_complete would offer
+/// them, and clap has no way to remove a subcommand. Only the top level has hidden ones.
 fn without_hidden_commands(program: &Command) -> Command {
     Command::new("program")
         .version(env!("CARGO_PKG_VERSION"))

@@ -10,11 +10,11 @@ use std::time::Duration;
 const FIRST_FOLDER: &str = "probes";
 /// Restricts access, because the objects contain records and password verifiers.
 const FOLDER_MODE: u32 = 0o700;
-/// An unfinished file of this age cannot belong to a running request, even if the hosts' clocks differ.
+/// A temporary file of this age cannot belong to an upload that is still running, even if the hosts' clocks differ.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Rejects a directory that may be just the mount point of the real one. Objects written there would vanish at the next
-/// mount, and objects missing from it are not really lost.
+/// Rejects an empty or missing directory, because the bucket's file system may not be mounted there. Objects written to
+/// the bare mount point would vanish at the next mount, and existing objects would wrongly appear to be lost.
 pub fn check_mounted(root: &Path) -> io::Result<()> {
     match fs::read_dir(root).map(|mut entries| entries.next()) {
         Ok(Some(_)) => Ok(()),
@@ -42,7 +42,8 @@ pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
 }
 
 /// Makes the deletions in a folder durable. Also removes unfinished files that killed brokers left behind, such as
-/// `name#1`. Listings do not show those files, so they would keep erased records forever.
+/// `name#1`. Listings do not show those files, so nothing else would delete them, and erased records would survive in
+/// them forever.
 pub fn finish_deletions(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());

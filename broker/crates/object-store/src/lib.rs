@@ -2,7 +2,7 @@
 //! Google Cloud Storage, Azure, or a directory.
 //!
 //! A [`Worker`] has one thread with a tokio runtime, which no shard ever waits for. It knows nothing about the objects'
-//! contents, which belong to the `history` crate.
+//! contents, which are defined by the `remote_log` crate.
 //!
 //! Credentials, endpoints and encryption settings come only from the process environment. The URL contains none of
 //! these, because it is stored in the metadata and shown to operators, and `failure.rs` keeps them out of errors (I22).

@@ -26,7 +26,7 @@ use crate::directory;
 use crate::failure::{too_short, translate};
 use crate::location::{Location, Service};
 
-/// The retries end before a read times out, so that the error reports the store's cause.
+/// Retries stop well before the read timeout, so that the caller gets the store's actual error instead of a timeout.
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(50),
@@ -117,8 +117,8 @@ impl Store {
         }
     }
 
-    /// A directory has no status codes, so it takes an extra check to detect that it is unmounted, or that a range
-    /// extends past the end of a file.
+    /// Finds the real cause of a failed read from a directory bucket. A directory returns no status codes, so extra
+    /// checks are needed to detect that it is unmounted, or that the range extends past the end of the file.
     async fn explain_failed_read(
         &self,
         key: &Key,
@@ -237,8 +237,8 @@ fn connect(service: &Service) -> object_store::Result<Box<dyn ObjectStore>> {
     })
 }
 
-/// Converts the error of a request that needs no existing object. If something is missing, it must be the bucket
-/// itself.
+/// Converts the error of a request that does not need an existing object, such as a put or a listing. For such a
+/// request, "not found" can only mean that the bucket itself does not exist.
 fn about_bucket(name: &str, error: &object_store::Error) -> BucketError {
     match translate(name, error) {
         BucketError { kind: BucketErrorKind::Missing, .. } => {

@@ -17,8 +17,8 @@ use crate::store::{Store, unavailable};
 const READS_MAX: usize = 64;
 const WRITES_MAX: usize = 8;
 const OTHERS_MAX: usize = 4;
-/// Threads for file I/O in a directory and for DNS lookups. There are enough for reads to get some even while all other
-/// requests are blocked.
+/// Threads for file I/O in a directory bucket, and for DNS lookups. There are enough that some remain available for
+/// reads even if all writes, listings and deletions are blocked.
 const BLOCKING_THREADS_MAX: usize = 32;
 
 const THREAD_NAME: &str = "corelog-object-store";
@@ -139,7 +139,7 @@ impl fmt::Debug for Worker {
 }
 
 impl Shared {
-    /// A cluster reads from one URL, and may probe a second one.
+    /// Maximum number of stores kept open. A cluster reads from one URL, and may probe a second one.
     const STORES_MAX: usize = 4;
 
     async fn serve(self: Arc<Self>, mut queue: UnboundedReceiver<Submitted>) {

@@ -27,8 +27,8 @@ use crate::{ObjectRef, probe};
 const HOLE_BYTES_MAX: u32 = 64 << 10;
 /// Reads are not merged beyond this size, since several requests are faster than one large one.
 const MERGED_BYTES_MAX: u32 = 2 << 20;
-/// Range reads wait while this many requests are in flight. In the driver's queue they could no longer be merged, and
-/// their timeout would be running.
+/// Range reads are held back while this many requests are in flight. If they waited in the driver's queue instead, they
+/// could no longer be merged, and their timeout would already be running.
 const IN_FLIGHT_MAX: usize = 32;
 
 /// A shard's handle to a bucket. Clones share their requests and limits.
@@ -65,7 +65,7 @@ pub struct BucketCounts {
 #[derive(Debug, Default)]
 struct Calls {
     queued: Vec<Call>,
-    /// The waiting range reads, and their objects in the order of each object's first read.
+    /// The waiting range reads, by object. `turns` lists those objects in the order in which their first read arrived.
     waiting: BTreeMap<Object, Readers>,
     turns: VecDeque<Object>,
     in_flight: BTreeMap<OpId, Awaited>,
@@ -77,7 +77,8 @@ struct Calls {
 /// The URL of a bucket, and a name in it.
 type Object = (Arc<str>, Box<str>);
 
-/// Receives the result of a call. A caller that is dropped releases its reference.
+/// Receives the result of a call. If the caller is dropped, the reference count falls to 1, which shows that nobody
+/// wants the result anymore.
 type Answer = Rc<RefCell<Option<BucketResult>>>;
 
 #[derive(Debug)]
@@ -111,7 +112,7 @@ impl Bucket {
         Self { url: url.into(), ..self.clone() }
     }
 
-    /// A clone that carries on without the packs that have these nonces.
+    /// Returns a clone that treats the packs with these nonces as accepted losses.
     pub fn without(&self, lost: &[u64]) -> Self {
         Self { lost: lost.into(), ..self.clone() }
     }
@@ -138,8 +139,9 @@ impl Bucket {
         self.calls.borrow().counts
     }
 
-    /// The total bytes of all reads so far, before merging. A range is counted when it is requested, and a whole object
-    /// when it arrives. Both happen while the reader is being polled, so a job's owner can work out the job's part.
+    /// Total bytes that callers have read so far, before merging. A range is counted when it is requested, and a whole
+    /// object when it arrives. Both happen while the reading job is being polled, so comparing the total before and
+    /// after a poll gives the bytes for that job.
     pub fn wanted_bytes(&self) -> u64 {
         self.calls.borrow().wanted_bytes
     }
@@ -153,7 +155,7 @@ impl Bucket {
         self.uploads.used() > 0
     }
 
-    /// Waits for memory for records that are read.
+    /// Waits until this much of the memory for consumers' reads is available, and reserves it.
     pub fn reserve_for_read(&self, bytes: usize) -> impl Future<Output = Permit> + use<> {
         Rc::clone(&self.read_memory).acquire(bytes)
     }
@@ -166,7 +168,7 @@ impl Bucket {
         self.read_memory.amount_max()
     }
 
-    /// The part of the memory that read-ahead may fill. The rest stays free for readers that wait.
+    /// The part of the read memory that read-ahead may fill. The rest is kept for reads that a consumer is waiting for.
     pub fn ahead_bytes_max(&self) -> usize {
         self.read_bytes_max() / 2
     }
@@ -204,10 +206,11 @@ impl Bucket {
         self.call(BucketRequest::Create { name: name.into(), content }).await.map(drop)
     }
 
-    /// Creates an object. Returns false if another writer has taken the name.
+    /// Creates an object. Returns false if another writer has already created one with this name.
     ///
-    /// Object stores report lost responses and conflicts in many different ways, and a retry conflicts with its own
-    /// first attempt, so the result is decided only by comparing the object's content.
+    /// The store's error cannot be relied on: stores report lost responses and conflicts in many different ways, and a
+    /// retry may conflict with its own first attempt. So after any error, this reads the object back and compares its
+    /// content.
     pub(crate) async fn create_or_compare(
         &self,
         name: &str,
@@ -397,7 +400,7 @@ fn part_of(
     match result {
         Ok(BucketDone::Read(bytes)) if bytes.len() == whole.len() => {
             let start = (range.start - whole.start) as usize;
-            // A slice would keep the whole response in memory.
+            // Copy the bytes, because a slice would keep the whole response in memory.
             let part = if range == whole {
                 bytes.clone()
             } else {

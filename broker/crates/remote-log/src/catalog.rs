@@ -3,8 +3,8 @@
 //! ```text
 //! │ table: the packs, and a part for each partition │ page of the first partition │ page of the second │ … │
 //! ```
-//! A table also lists the partitions that have batches only in earlier catalogs. Each cumulative ("so far") value in a
-//! part therefore grows from catalog to catalog, and a reader finds its catalog by binary search.
+//! A table also has parts for the partitions whose batches are all in earlier catalogs. Parts hold cumulative ("so
+//! far") values that grow from catalog to catalog, so a reader can find the right catalog by binary search.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,7 +24,8 @@ use crate::{
 const TABLE_TAG: u8 = 1;
 const PAGE_TAG: u8 = 2;
 
-/// The newest catalog is rewritten with each upload until it has this many extents or packs, which is about 1.3 MB.
+/// Each upload rewrites the newest catalog, until that catalog has `EXTENTS_MAX` extents or `PACKS_MAX` packs. A full
+/// catalog takes about 1.3 MB.
 const EXTENTS_MAX: usize = 32_768;
 const PACKS_MAX: usize = 64;
 
@@ -52,7 +53,7 @@ pub struct Part {
     pub partition: PartitionId,
     /// The offset after the partition's last batch, in this catalog or an earlier one.
     pub next: Offset,
-    /// The size of the partition's batches in this catalog. It has a page only if this is not 0.
+    /// The size of the partition's batches in this catalog. If 0, the partition has no page.
     pub bytes: u64,
     /// Like `bytes`, but including all earlier catalogs, even deleted ones.
     pub bytes_so_far: u64,
@@ -68,7 +69,8 @@ pub struct Part {
 pub struct Page {
     /// In offset order. Offsets between two extents were compacted away or are lost.
     pub extents: Vec<Extent>,
-    /// The aborted transactions that may have batches in these extents, as far as the bucket has their markers.
+    /// The aborted transactions that may have batches in these extents. Includes only those whose abort marker has been
+    /// uploaded.
     pub aborted: Vec<AbortedRange>,
 }
 
@@ -182,20 +184,21 @@ impl Page {
     }
 }
 
-/// Binds a page to its catalog and its partition.
+/// The nonce stored in a page. It depends on both the catalog and the partition, so a page from anywhere else fails to
+/// decode.
 fn page_nonce(id: ObjectId, partition: PartitionId) -> u64 {
     id.nonce ^ u64::from(partition.0)
 }
 
 impl Catalog {
-    /// An empty catalog that follows the one with these parts. It leaves out the partitions without live records.
+    /// Creates the empty catalog that follows a catalog with these parts. Partitions without live records are left out.
     pub(crate) fn after(parts: impl Iterator<Item = Part>, starts: &LogStarts) -> Self {
         let live = parts.filter(|part| !starts.is_dead(part.partition, part.next));
         let parts = live.map(|part| (part.partition, (part.emptied(), Page::default()))).collect();
         Self { packs: Vec::new(), parts }
     }
 
-    /// An empty catalog that replaces this one once all its live batches have been re-added.
+    /// Creates an empty catalog to replace this one. The caller then adds the live batches again.
     pub(crate) fn replacement(&self, starts: &LogStarts) -> Self {
         let before = |part: Part| Part { bytes_so_far: part.bytes_so_far - part.bytes, ..part };
         Self::after(self.parts().map(before), starts)

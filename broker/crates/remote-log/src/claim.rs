@@ -1,8 +1,9 @@
 //! Claims: `claims/<generation>`. Only the cluster that owns the newest claim may write to the bucket and delete from
 //! it.
 //!
-//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted. A
-//! store may lose one, so restore points also show who the owner is. `broker/testing/model/BUCKET.md` has the model.
+//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted. An
+//! object store may still lose a claim, so restore points serve as additional evidence of who the owner is.
+//! `broker/testing/model/BUCKET.md` has the model.
 
 use corelog_base::codec::{DecodeError, fields};
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
@@ -22,8 +23,8 @@ pub struct Claim {
     /// Counts from 1.
     pub generation: u64,
     pub owner: ClusterId,
-    /// A random id set by the first claim. The owners of all later claims descend from that cluster, through restores
-    /// or copies of its disks.
+    /// A random id that the first claim chooses, and that all later claims keep. Every later owner descends from the
+    /// first cluster, through a restore or a copy of its disks.
     pub founder: ClusterId,
     /// Distinguishes claims by the same owner, so that a retry recognizes its own claim.
     pub attempt: u64,
@@ -77,8 +78,10 @@ impl Claim {
         Ok((standing, newest_point))
     }
 
-    /// Stores the claim again after [`Standing::Unclaimed`], provided that the bucket has the cluster's newest restore
-    /// point, with this number and time, and no object from a successor. Returns whether it did so.
+    /// Stores the claim again after a check has returned [`Standing::Unclaimed`]. Returns whether the claim was stored.
+    ///
+    /// Two conditions must hold: the bucket has this cluster's newest restore point, identified by `number` and `time`,
+    /// and it has no object from a later generation.
     ///
     /// # Errors
     /// If a bucket request fails.
@@ -96,8 +99,8 @@ impl Claim {
             return Ok(false);
         }
 
-        // No other cluster can take the free name in the meantime, because the restore point makes it use the next
-        // generation.
+        // A damaged claim is deleted first. No other cluster can take its name in the meantime, because that cluster
+        // would see our restore point and claim the next generation instead.
         let stored = confirmed(async || read(bucket, self.generation).await).await?;
         if stored.is_err_and(|error| error.kind == BucketErrorKind::Damaged) {
             bucket.delete(vec![name(self.generation).into()]).await?;

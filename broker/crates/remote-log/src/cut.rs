@@ -9,13 +9,13 @@
 //! | `Take` | takes a checkpoint at the end of its log, which is the cut |
 //! | `Store` | checks that the journals have not changed, uploads up to the cut, and commits the root |
 //!
-//! This guarantees that no coordinator decided anything between the first cut and the last, so to transactions the
-//! restore point looks like a power loss with lost messages. Safety comes from the check alone. Holding back appends
-//! only makes the check pass more often.
+//! These steps guarantee that no transaction coordinator made a decision between the first lane's cut and the last. For
+//! transactions, a restore is therefore no different from a power loss in which some messages were lost. Safety comes
+//! only from the check in `Store`. Holding back appends only makes the check pass more often.
 //!
-//! A leader must do all steps without losing leadership in between. Its commit of the root proves that no other leader
-//! changed a journal in the meantime. Any message may be lost or duplicated. `broker/testing/model/RESTORE.md` has the
-//! model.
+//! A leader must do all steps without losing leadership in between. The fact that it can commit the root proves that no
+//! other leader changed a journal in the meantime. Any message may be lost or duplicated.
+//! `broker/testing/model/RESTORE.md` has the model.
 //!
 //! From cluster version 4 on, the controller also uses these messages to ask the lanes for their current roots.
 

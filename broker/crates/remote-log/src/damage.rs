@@ -12,14 +12,15 @@ use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, names};
 
 const READS_MAX: usize = 3;
 
-/// The sizes of the objects in a folder. A listing may be stale, so it only raises suspicions.
+/// The sizes of the objects in a folder. A listing may be stale, so an object that is absent from it is only suspected
+/// to be missing, and has to be read to be sure.
 pub(crate) struct Listing(BTreeMap<(ObjectId, ObjectKind), u64>);
 
 /// A batch whose checksums are valid.
 #[derive(Clone, Copy, Debug)]
 pub struct IntactEntry<'a> {
     pub header: EntryHeader,
-    /// The whole entry, and its position in the pack.
+    /// The whole entry. `position` is where it starts in the pack.
     pub bytes: &'a [u8],
     pub position: u32,
 }
@@ -87,11 +88,12 @@ pub(crate) async fn read_remains(
     Ok(best)
 }
 
-/// The intact batches in these bytes of a pack, which must begin with an entry.
+/// Iterates over the intact batches in these bytes of a pack. The bytes must begin with an entry.
 ///
-/// Only an entry's header says where the next entry begins, so the batches end at a header with more than one wrong
-/// bit. Scanning past it could find forged entries, for any partition, that a client has hidden in its record values
-/// (I34). A catalog's extents are the only other way to locate entries in a pack.
+/// Only an entry's header says where the next entry begins. A single flipped bit in a header is corrected, but worse
+/// damage ends the iteration. Searching for the next valid header would be unsafe, because a client could have hidden
+/// forged entries, for any partition, in its record values (I34). The only other way to locate entries in a pack is
+/// through a catalog's extents.
 pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
     let decode = |bytes: &[u8]| EntryHeader::decode(bytes).ok();
     let mut next = 0;
@@ -101,7 +103,8 @@ pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
             let rest = pack.get(next..)?;
             let stored: [u8; ENTRY_HEADER_BYTES] = *rest.first_chunk()?;
             let Some(header) = decode(&stored) else {
-                // A reader could not verify this entry, but its corrected header leads to the next one.
+                // The header is damaged, so the entry is skipped: a reader could not verify it. If only one bit is
+                // wrong, the corrected header still says where the next entry begins.
                 next += bit_flip::correct(stored, decode)?.entry_bytes();
                 continue;
             };

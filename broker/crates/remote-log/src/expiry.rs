@@ -18,12 +18,13 @@ pub struct Expiring {
     pub partition: PartitionId,
     pub log_start: Offset,
     pub age_ms: Option<u64>,
-    /// Records expire only if the remote log has this many bytes after them. Bytes that have not been uploaded yet do
-    /// not count.
+    /// The size limit. A record expires only once the remote log has this many bytes of later records. Bytes that have
+    /// not been uploaded yet do not count.
     pub bytes: Option<u64>,
 }
 
-/// Returns whether all batches with these LSNs and this latest append time are older than the given number of ms.
+/// Takes the LSN range of some batches, their latest append time, and an age in ms. Returns whether all of the batches
+/// are older than that age.
 pub type AgeTest<'a> = &'a dyn Fn(Range<Lsn>, i64, u64) -> bool;
 
 /// Returns each partition's log start offset, which may be unchanged.

@@ -43,7 +43,7 @@ type Key = (ObjectId, u32);
 #[derive(Debug, Default)]
 struct Cache {
     items: BTreeMap<Key, Item>,
-    /// Each item with its encoded size.
+    /// The key and encoded size of each item, oldest first.
     request: VecDeque<(Key, usize)>,
     bytes: usize,
     bytes_max: usize,
@@ -93,7 +93,7 @@ impl Index {
         self.folder
     }
 
-    /// The error for an offset that the root should list.
+    /// The error to return if the root does not list an offset that it should list.
     pub fn unlisted(&self) -> BucketError {
         BucketError::new(
             BucketErrorKind::Damaged,
@@ -117,7 +117,8 @@ impl Index {
         let has_reached = |part: &Part| part.next > from && is_late(part.latest_so_far);
         let first = self.first_catalog(&root, partition, has_reached).await?;
 
-        // The extent is in the first catalog, unless the time that matched there belongs to a record below `from`.
+        // The extent is normally in catalog `first`. But the time that matched there may belong to a record below
+        // `from`, in which case the search continues in the later catalogs.
         for catalog in &root.remote_log[first..] {
             let table = self.table(catalog).await?;
             let may_have_it = |part: &&Part| part.bytes > 0 && is_late(part.latest);
@@ -149,8 +150,8 @@ impl Index {
         Ok(self.table(last).await?.part(partition).copied())
     }
 
-    /// Binary-searches the remote log for the first catalog whose entry for the partition satisfies the predicate. A
-    /// table that does not list the partition predates the partition's live records.
+    /// Binary-searches the remote log for the first catalog whose entry for the partition satisfies the predicate. If a
+    /// table does not list the partition, the partition's live records are all in later catalogs.
     pub(crate) async fn first_catalog(
         &self,
         root: &Root,

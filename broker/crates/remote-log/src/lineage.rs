@@ -2,7 +2,8 @@
 //!
 //! Suppose a cluster is restored from root 40, while the original cluster went on to root 45. The two clusters assign
 //! the same offsets to different records, so a repair must never list one of the other cluster's packs. Each generation
-//! therefore has its own range of numbers, and the lane remembers that it skipped 41 and above.
+//! therefore has its own range of object numbers. The restored lane jumps to its new range, and remembers that it
+//! skipped the numbers from 41 up to that range.
 
 use corelog_base::io::bucket::BucketError;
 
@@ -12,11 +13,12 @@ use crate::{Bucket, LaneFolder, ObjectId};
 const NUMBERS_PER_GENERATION: u64 = 1_000_000_000;
 const SKIPS_MAX: usize = 256;
 
-/// The number ranges that a lane has skipped, each as the first skipped number and the next used one.
+/// The ranges of object numbers that a lane has skipped. Each pair holds the first skipped number and the number at
+/// which the lane continued.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SkippedNumbers(pub Vec<(u64, u64)>);
 
-/// The objects that were written for a lane's root and its predecessors.
+/// Identifies the objects that were written for a lane's root or for one of that root's predecessors.
 #[derive(Clone, Debug)]
 pub struct Lineage {
     pub folder: LaneFolder,
@@ -34,7 +36,8 @@ impl SkippedNumbers {
         }
 
         self.0.push((last + 1, first));
-        // Merging two ranges only means that a repair cannot use the oldest packs.
+        // If there are too many ranges, merge the oldest two. The numbers between them then count as skipped, which
+        // only means that a repair cannot use those old packs.
         if self.0.len() > SKIPS_MAX {
             let (oldest, _) = self.0.remove(0);
             let (start, _) = &mut self.0[0];

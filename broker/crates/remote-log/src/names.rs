@@ -14,8 +14,8 @@ pub(crate) const FORMAT: u8 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LaneFolder {
     pub lane: LaneId,
-    /// A random id chosen before the lane's first upload. A lane that has lost all its files starts a new chain, so it
-    /// never mistakes the previous chain's objects for unused ones.
+    /// A random id chosen before the lane's first upload. A lane that has lost all its files starts a new chain, and
+    /// thus uses a new folder. Otherwise the objects that it uploaded earlier would look unused and be deleted.
     pub chain: u64,
 }
 

@@ -23,7 +23,8 @@ const EXTENT_MS: u64 = 60_000;
 const EXTENTS_MAX: usize = 16_384;
 /// Size that marks a placeholder. No stored pack is this small.
 const PLACEHOLDER_BYTES: u32 = 1;
-/// Size that marks a placeholder whose loss is accepted, regardless of the metadata.
+/// Size that marks a placeholder whose loss has been accepted. Such a placeholder counts as accepted even if the
+/// metadata no longer lists the loss.
 pub(crate) const GIVEN_UP_BYTES: u32 = 2;
 
 /// Consecutive batches of one partition in a pack, with contiguous offsets. After a repair, the extent's byte range may
@@ -50,7 +51,7 @@ pub struct Times {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PackRef {
     pub object: ObjectRef,
-    /// All batches in the pack are in the LSN range given by this field and the next.
+    /// All batches in the pack have LSNs from `first_lsn` up to, but excluding, `end_lsn`.
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
 }
@@ -116,7 +117,8 @@ impl Extent {
 }
 
 impl PackRef {
-    /// A pack that is never stored. A repair assigns to it the offsets for which it found no pack.
+    /// A reference to a pack that does not exist. If a repair cannot find the pack for some offsets, it lists them
+    /// under such a placeholder.
     pub(crate) fn placeholder(id: ObjectId, end_lsn: Lsn) -> Self {
         Self { object: ObjectRef { id, bytes: PLACEHOLDER_BYTES }, first_lsn: Lsn(0), end_lsn }
     }

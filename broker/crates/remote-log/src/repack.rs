@@ -1,9 +1,9 @@
 //! Reclaims the space of dead records anywhere in a lane's remote log.
 //!
 //! A catalog without live records is removed from the root, and one that is at most half live is rewritten with new
-//! packs. The remote log therefore takes at most about twice the size of its live data. A partition counts as live in a
-//! catalog until its last record there is dead, so if all partitions have the same retention, a catalog dies all at
-//! once and nothing is copied.
+//! packs. The remote log therefore takes at most about twice the size of its live data. All of a partition's bytes in a
+//! catalog count as live until its last record there is dead. So if all partitions have the same retention, a catalog
+//! goes from live to dead at once, and is removed without any copying.
 
 use std::ops::Range;
 
@@ -64,7 +64,8 @@ pub async fn repack(
             continue;
         }
 
-        // The sizes of unreadable extents say nothing about what is left of their pack.
+        // If the catalog has a lost pack, its sizes cannot show whether the remains of that pack hold deleted data. So
+        // an erasure always rewrites such a catalog.
         let has_lost_pack = table.packs.iter().any(|pack| bucket.is_given_up(pack.object));
         let is_erased =
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
@@ -80,7 +81,9 @@ pub async fn repack(
     Ok(Repacked { has_changed, next: (at < remote_log.len()).then_some(at) })
 }
 
-/// After a repair, packs may also contain bytes that the table attributes to no partition.
+/// Whether the catalog's packs may contain data of deleted partitions. This compares sizes instead of looking for
+/// deleted partitions in the table, because after a repair a pack may also contain bytes that the table attributes to
+/// no partition.
 fn may_have_deleted_bytes(catalog: &CatalogRef, table: &Table, starts: &LogStarts) -> bool {
     let existing = table.parts.iter().filter(|part| !starts.is_deleted(part.partition));
     existing.fold(0u64, |sum, part| sum.saturating_add(part.bytes)) < catalog.pack_bytes
@@ -109,7 +112,8 @@ async fn rewrite(
         let copy =
             |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
         if bucket.is_given_up(pack.object) {
-            // The pack may have been put back since its loss was accepted.
+            // An operator may have put the pack back since its loss was accepted, so keep whichever extents are
+            // readable now.
             let content = read_remains(&bucket, folder, pack.object.id).await?;
             extents.retain(|(partition, extent)| {
                 pack.has_extent(folder.lane, *partition, extent, &content)

@@ -10,37 +10,40 @@ use crate::{Bucket, CatalogRef, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
 const ROOT_TAG: u8 = 3;
 
-/// A lane's catalog lists, each ordered oldest first.
+/// A lane's lists of catalogs, each ordered oldest first.
 ///
-/// Because a lane runs one upload at a time, a root lists every lower-numbered object that a later root needs. Object
-/// deletion relies on this. Only a repair lists other objects, and no sweep runs until a restore point includes the
-/// repaired root.
+/// A lane runs one upload at a time, and each root builds on the previous one. So if a root does not reference an older
+/// object, no later root will either, and the sweep relies on this to delete the object. The exception is a repair,
+/// which may reference such objects again. No sweep runs until a restore point includes the repaired root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
     pub remote_log: Vec<CatalogRef>,
     pub backup: Vec<CatalogRef>,
-    /// The part uploaded so far of the backup that will replace `backup`.
+    /// The catalogs that a running renewal has uploaded so far. They replace `backup` when the renewal completes.
     pub next_backup: Vec<CatalogRef>,
-    /// For each partition, the first offset whose transaction may have aborted without an aborted range in the
-    /// catalogs. `None` before cluster version 4, where the encoding ends before this field.
+    /// For each partition, the first offset of a transaction that was still open, or whose abort marker was not
+    /// uploaded yet. From this offset on, the catalogs' aborted ranges may be incomplete. `None` before cluster version
+    /// 4, in which the encoding ends before this field.
     pub open: Option<Vec<(PartitionId, Offset)>>,
     /// Nonces of the packs in the remote log that the last repair could not recover.
     pub unreadable: Vec<u64>,
     /// Catalogs that a repair removed from the other lists. Until the backup renewal is complete, they may hold the
     /// last copy of a batch that is corrupt on disk.
     pub spare: Vec<CatalogRef>,
-    /// Earlier roots that were lost, or had lost catalogs, and left placeholders behind. The lost objects may still be
-    /// put back.
+    /// Earlier roots that a repair had to replace because the root or some of its catalogs were lost. They are
+    /// remembered in case the lost objects are put back, since a later repair can then fill the placeholders from them.
     pub replaced: Vec<ObjectRef>,
     /// Intact batches that count as lost because their transaction outcome is lost. Their packs are never swept.
     pub withheld: Vec<PackOffsets>,
     /// Lost records that expired before an operator accepted their loss.
     pub expired_losses: Vec<PackOffsets>,
-    /// Set if a repair may have listed erased data again. Repacks then behave as they do for an erasure.
+    /// Set if a repair may have put packs with erased data back into the catalogs. Repacks then behave as they do for
+    /// an erasure.
     pub owes_erasure: bool,
 }
 
-/// A range of offsets in a pack that no catalog lists under that pack.
+/// A range of one partition's offsets, and the pack that holds or held them. The root uses this for batches that the
+/// catalogs no longer associate with that pack: withheld batches, and lost records that have expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PackOffsets {
     pub pack: ObjectRef,

@@ -40,7 +40,7 @@ impl PackRef {
 
         for entry in intact_entries(from_start.get(..extent.bytes as usize).unwrap_or(from_start)) {
             let header = entry.header;
-            // After a trim, an extent may begin within its first batch.
+            // If the extent was trimmed, its first offset may be in the middle of its first batch.
             let follows =
                 header.next_offset() > next && (intact.is_empty() || header.base_offset >= next);
             if follows

@@ -34,7 +34,8 @@ struct OpenRound {
 }
 
 impl Confirmation {
-    /// Returns the first round that begins after this call. The open round proves nothing about the present.
+    /// Returns the first round that begins after this call. A round that is already open does not count, because this
+    /// leader may have been deposed since that round began.
     pub fn request(&mut self) -> u64 {
         self.wanted = self.completed + 1 + u64::from(self.open.is_some());
         self.wanted

@@ -28,7 +28,7 @@ impl IdleTicks {
 pub struct DiskStall {
     /// Durable LSN of the leader's log at the last tick.
     durable: Lsn,
-    /// The disk request that was preparing an awaited segment at the last tick.
+    /// The disk request for a new segment that appends were waiting for at the last tick.
     awaited_segment: Option<OpId>,
     idle_ticks: IdleTicks,
     /// Whether this disk is stalled while a follower's is not, so that another replica should lead.
@@ -37,7 +37,8 @@ pub struct DiskStall {
 
 impl DiskStall {
     /// `durable` and `end` refer to the leader's log. `awaited_segment` is the disk request for a new segment that
-    /// appends are waiting for. While they wait, nothing is written, so a stall does not show in the durable LSN.
+    /// appends are waiting for. No entries are written during that wait, so comparing `durable` with `end` would not
+    /// reveal the stall.
     pub fn on_tick<'a>(
         &mut self,
         durable: Lsn,

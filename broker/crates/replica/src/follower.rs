@@ -17,8 +17,8 @@ pub struct Follower {
     pub epoch: Epoch,
     /// Durable LSN that was last acknowledged to the leader.
     pub acked: Lsn,
-    /// The LSN from which the leader was last asked to send, until matching entries arrive. Prevents duplicate
-    /// requests.
+    /// The LSN from which this follower last asked the leader to send entries. It prevents duplicate requests, and is
+    /// cleared when the requested entries arrive.
     pub requested_from: Option<Lsn>,
     /// Highest commit index that the leader has sent. May be beyond the end of this log.
     pub committed: Lsn,
@@ -59,8 +59,8 @@ impl Follower {
         }
     }
 
-    /// Called when a gap entry arrives. The entries that justify the gap are below the leader's commit index, so reads
-    /// wait for them.
+    /// Called when a gap entry arrives. The cleaner removed the gap's entries because of other entries, which are below
+    /// the leader's commit index. This follower therefore serves no reads until it has caught up to that index.
     pub fn on_gap(&mut self, now: Monotonic) {
         self.fresh_as_of = None;
         self.awaited_commit = None;

@@ -28,7 +28,8 @@ pub struct Progress {
     pub received: Lsn,
     /// The follower has fsynced every entry below this LSN.
     pub durable: Lsn,
-    /// The compaction cycle in the last `Purged` message since the follower confirmed its position.
+    /// The compaction cycle that the follower reported in its last `Purged` message. Only messages since the follower
+    /// confirmed its position count.
     pub purged_cycle: Lsn,
     in_flight: InFlight,
     /// Bytes that may be sent to a learner until the next tick. Negative after an entry that exceeded the allowance.
@@ -41,8 +42,8 @@ pub struct Progress {
     /// Time of the follower's last message. Not updated while probing, because the follower may have promised a later
     /// epoch.
     pub last_contact: Monotonic,
-    /// When the wait before the leader's next announcement to this follower began. If `None`, the leader announces
-    /// itself immediately.
+    /// When the leader last announced itself to this follower, or when the follower confirmed its position with a full
+    /// disk. The next announcement is due one retry interval after this time, or immediately if this is `None`.
     announced_at: Option<Monotonic>,
     /// Since when the follower has kept up, meaning that at each tick it had all entries from the previous tick.
     pub caught_up_since: Option<Monotonic>,
@@ -66,7 +67,8 @@ enum ProgressState {
 #[derive(Clone, Copy, Debug)]
 pub struct LastAppend {
     pub committed: Lsn,
-    /// Whether the follower may use its disk reserve for the next entries, since they lead to space being freed.
+    /// Whether the follower may use its disk reserve for the next entries, because appending them will lead to disk
+    /// space being freed.
     pub may_use_reserve: bool,
     pub sent_at: Monotonic,
 }
@@ -189,8 +191,10 @@ impl Progress {
     }
 
     /// Returns whether the leader has to announce itself to this follower now, and if so, records the announcement.
-    /// Announcements are due while the follower is being probed. They are also due if the follower's disk was full at
-    /// last contact, and no message is in flight whose response would report free space.
+    ///
+    /// Announcements are repeated while the follower is being probed. They also serve to poll a follower whose disk was
+    /// full at last contact. That is necessary only while no entries are in flight, because otherwise the
+    /// acknowledgment reports the state of the disk.
     pub fn take_announcement(&mut self, now: Monotonic) -> bool {
         let retry = match self.state {
             ProgressState::Probing => Nanos(LEADER_ANNOUNCE_RETRY_NS),

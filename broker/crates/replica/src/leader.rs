@@ -40,8 +40,8 @@ pub struct Leader {
     /// Every entry below this LSN is committed. 0 until the epoch start is committed.
     pub committed: Lsn,
     /// Every entry below this LSN is in memory on a quorum. Used for producers that ask for the `quorum_memory`
-    /// durability level. Without such producers, followers acknowledge only after their fsync, and this LSN is lower
-    /// than it could be.
+    /// durability level. Without such producers, followers acknowledge only after their fsync, so this LSN lags behind
+    /// what they actually have in memory.
     pub quorum_memory_end: Lsn,
     /// Producers wait for `quorum_memory` acknowledgments of entries below this LSN.
     pub awaited_memory_end: Lsn,
@@ -228,8 +228,9 @@ impl Leader {
             && self.voting_followers().filter(takes_state).count() < self.voter_count / 2
     }
 
-    /// Whether this follower may store the next entries in its disk reserve. The reserve lets a full cluster commit
-    /// group and queue state, the entry that frees space, and the batches before these. New records never use it.
+    /// Whether this follower may store the next entries in its disk reserve. When the cluster's disks are full, the
+    /// reserve makes it possible to commit group and queue state, and the entry that frees disk space. Batches that
+    /// precede those entries in the log may use the reserve too, but new records never do.
     ///
     /// `is_disk_full` says whether the leader's own disk is out of space for records right now, whereas the field of
     /// that name dates from the last tick.
@@ -237,8 +238,8 @@ impl Leader {
         (is_disk_full || self.quorum_lacks_disk_space()) && self.is_in_most_advanced_quorum(broker)
     }
 
-    /// Whether this follower and the leader belong to the quorum with the most entries. These followers need the least
-    /// space to reach the entry that frees space.
+    /// Whether this follower is in the quorum formed by the leader and the followers with the longest logs. These
+    /// followers need the least disk space to catch up to the entry that frees space.
     fn is_in_most_advanced_quorum(&self, broker: BrokerId) -> bool {
         let rank = |follower: &Progress| {
             (follower.received.max(follower.durable), std::cmp::Reverse(follower.broker))

@@ -187,7 +187,7 @@ mod tests {
             meter.update(total, now);
             meter.rates().expect("measured").bytes_in
         };
-        // 30 s without traffic, after a mean with the weight of 30 s.
+        // The mean so far has a weight of 30 s, so 30 s without traffic halve the rate.
         assert_eq!(idle(&mut meter, 30), 450_000);
         let mut left = 450_000;
         for _ in 0..600 {

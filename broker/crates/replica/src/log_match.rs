@@ -13,7 +13,7 @@ pub struct LeaderAnnounce {
     pub epoch: Epoch,
     /// Each epoch of the leader's log, with the LSN of its first entry.
     pub epoch_list: Vec<(Epoch, Lsn)>,
-    /// End of the leader's log. No replica has an entry of the leader's epoch from here on.
+    /// End of the leader's log. No replica has an entry of the leader's epoch at or beyond this LSN.
     pub end: Lsn,
 }
 
@@ -41,8 +41,9 @@ pub enum LogMatch {
 /// Implements rules 15 to 18 of the model:
 ///
 /// - Truncate from the first entry that differs from the leader's.
-/// - At the first match in the leader's epoch, also truncate everything from its epoch start on.
-/// - Keep the upper bound of unreadable entries until they are replaced.
+/// - The first time that the logs are compared in the leader's epoch, also truncate everything from the leader's epoch
+///   start on.
+/// - If entries are unreadable, remember where they end until they have been fetched again.
 ///
 /// A log that shares no entry with the leader's shortened epoch list is truncated to nothing. No election needs such a
 /// log, because the first entry in that list is committed, so a quorum has a later log.
@@ -56,8 +57,9 @@ pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -
     if is_first_match || is_planted(Bug::AckedEntriesTruncated) {
         keep = keep.min(leader.epoch_start());
     }
-    // All entries committed before this epoch are below its start. All entries acknowledged in this epoch are below the
-    // leader's end.
+    // Unreadable entries need to be replaced only if they may have been committed or acknowledged. Entries committed
+    // before this epoch are all below the epoch start, and entries acknowledged in this epoch are all below the end of
+    // the leader's log.
     let needed_end = if is_first_match { leader.epoch_start() } else { leader.end };
     let unreplaced_end = unreadable_end.map(|unreadable| unreadable.min(needed_end));
     let unreplaced_end = unreplaced_end.filter(|end| *end > keep);

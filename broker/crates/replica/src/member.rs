@@ -47,13 +47,13 @@ use super::vote::Vote;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LaneView {
     pub epoch: Epoch,
-    /// Leader of this epoch, and the log position for which it was appointed. It may lead only if its log is readable
-    /// up to that position.
+    /// The leader of this epoch, and the log position that the controller based the appointment on. The appointed
+    /// replica may lead only if its log is readable up to that position.
     pub leader: Option<(BrokerId, Position)>,
     /// Replicas that count towards a quorum.
     pub members: Vec<BrokerId>,
-    /// Whether the replica set from before the last reassignment still counts in a fence. This ends when this epoch's
-    /// start is committed.
+    /// Whether a fence must still take into account the replica set from before the last reassignment. This is no
+    /// longer necessary once the epoch-start entry of this epoch is committed.
     pub previous_set_counts: bool,
     /// Leadership transfer in progress.
     pub transfer: Option<Transfer>,
@@ -106,7 +106,7 @@ pub struct Replica {
     announced: Option<LeaderAnnounce>,
     /// The last response to the promised epoch's fence, kept so that it is resent only on a tick or when it changes.
     last_answer: Option<FenceAnswer>,
-    /// The epoch whose leadership this replica has declined, kept so that it reports this once per tick.
+    /// The epoch in which this replica has declined to lead. Kept so that the controller is told only once per tick.
     declined_epoch: Epoch,
     /// Whether the broker is draining, in which case this replica offers to transfer its leadership.
     is_draining: bool,
@@ -425,7 +425,8 @@ impl Replica {
         let promised = self.vote.promised;
         let accepted = self.accepted(log);
 
-        // Only the view for this epoch shows whether this replica is a learner that has to discard its files.
+        // A learner may have to discard its files, and only the view for this epoch shows whether this replica is a
+        // learner. So wait for that view.
         let needs_view = log.has_compaction()
             && self.view.epoch < promised
             && !self.view.members.contains(&self.me);
@@ -438,7 +439,8 @@ impl Replica {
 
         match self.announced.take_if(|leader| leader.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
-            // A single-replica lane has numbered its own epochs, so the metadata may have to skip some.
+            // A single-replica lane increments its epoch without the controller, so its log may have used the
+            // metadata's epoch already. Declining makes the controller move on to a higher epoch.
             _ if self.is_sole_replica()
                 && self.view.leader.is_none()
                 && (accepted >= self.view.epoch || promised > self.view.epoch) =>
@@ -513,8 +515,9 @@ impl Replica {
         let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
-        // No other replica has the entries after an unreadable one. The lane goes back to a single replica, whose
-        // recovery keeps them.
+        // If the sole replica has an unreadable entry, leading would truncate the later entries, and no other replica
+        // has them. Decline instead. The lane then reverts to a single-replica lane, whose recovery keeps those
+        // entries.
         let would_lose_entries = self.is_sole_replica() && log.unreadable_end().is_some();
         if !is_new_epoch
             || !has_entries
@@ -569,8 +572,9 @@ impl Replica {
             self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
         let may_be_old = is_learner || log.has_lost_files();
         let matching = match may_be_old && log.has_compaction() && log.next_lsn() > Lsn(0) {
-            // The files may date from a time when no leader waited for this replica, or from before it reported its
-            // last compaction. So they may contain values whose tombstones are gone.
+            // This replica's files may be outdated: they may date from a time when no leader waited for this replica to
+            // compact, or from before it reported its last compaction. They could then still contain deleted values
+            // whose tombstones the other replicas have removed, so the whole log is discarded.
             true => {
                 let acked_end = log.unreadable_end().unwrap_or(log.next_lsn());
                 LogMatch::TruncateLog(Resume::new(Lsn(0), epoch, Some(acked_end.min(leader.end))))

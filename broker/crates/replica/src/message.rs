@@ -67,8 +67,9 @@ pub enum LaneMessage {
     /// The follower's disk no longer holds any value that is deleted by a tombstone from this or an earlier compaction
     /// cycle.
     Purged { round: Lsn },
-    /// Committed log starts, for a follower whose disk is too full to reach the entries that carry them. The payload is
-    /// the body of a log start entry. `cleanable_end` is the LSN of a committed lane checkpoint, or 0.
+    /// The committed log start offsets. They are sent to a follower whose disk is too full to append the entries that
+    /// contain them. The payload is the body of a log start entry. `cleanable_end` is the LSN of a committed lane
+    /// checkpoint, or 0.
     LogStarts { cleanable_end: Lsn },
     /// The leader asks whether it is still the leader; see `confirmation.rs`.
     ConfirmLeader { round: u64 },
@@ -90,8 +91,8 @@ pub struct Append {
     pub committed: Lsn,
     /// The follower should acknowledge entries as soon as they are in memory, not only after the fsync.
     pub wants_memory_acks: bool,
-    /// The follower may use its disk reserve for these entries, because appends are paused until disk space is freed,
-    /// and this follower is needed to free it.
+    /// The follower may use its disk reserve for these entries. Set when appends are paused for lack of disk space, and
+    /// the leader needs this follower in order to commit the entry that frees space.
     pub may_use_reserve: bool,
     /// No client is waiting for these entries to be fsynced, so the follower may accumulate more before it writes them.
     pub may_linger: bool,

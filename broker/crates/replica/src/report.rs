@@ -15,8 +15,8 @@ const FORMAT: u8 = 1;
 pub enum LaneReport {
     /// Response to a fence, saying how much of the log this replica has.
     FenceAnswered(FenceAnswer),
-    /// A higher epoch is needed. Either the replica was appointed leader for this epoch but is not, or no longer,
-    /// leading it, or it is the only replica and its log has already used this epoch.
+    /// A higher epoch is needed, for one of two reasons. Either the replica was appointed leader for this epoch, but
+    /// has declined or stepped down. Or it is the only replica, and its log has already used this epoch.
     SteppedDown { lane: LaneId, epoch: Epoch },
     /// The new replica set has committed the epoch start, so the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },

@@ -35,8 +35,8 @@ pub struct ErasureProgress {
     pub number: u64,
     /// Size of the files that may still contain deleted data. At least 1 until the last of them is gone.
     pub bytes_left: u64,
-    /// End of the log when the erasure began here. Beyond it, this replica does not itself append any batch of a
-    /// deleted topic.
+    /// End of the log when the erasure began on this replica. Any batch of a deleted topic beyond this LSN was received
+    /// from another replica, because this replica appends no new ones.
     pub start_lsn: Lsn,
     /// Current end of the log. A replica that is behind may still receive batches of deleted topics.
     pub end: Lsn,

@@ -108,7 +108,7 @@ impl<'a> Journals<'a> {
         }
     }
 
-    /// Leaves a journal unchanged, because its replay is incomplete.
+    /// Excludes a journal from the fix-up, because it could not be replayed completely.
     pub fn forget(&mut self, partition: PartitionId) {
         self.groups.remove(&partition);
         self.transactions.remove(&partition);

@@ -215,8 +215,8 @@ pub async fn restore(
     let generation = claim_next(bucket, request, newest, founder).await?;
     output.on_progress(Progress::Claimed { generation });
 
-    // Only this second choice is reliable, because the previous owner stops deleting objects once it has seen the
-    // claim.
+    // Choose the restore point again. Only this second choice is reliable, because the previous owner may keep deleting
+    // objects until it has seen the claim.
     let chosen = choose(bucket, request).await?;
     let restored = copy_point(bucket, request, chosen, Some(generation), output).await?;
 
@@ -255,7 +255,8 @@ async fn copy_point(
         all.map(|(id, _)| (id, PartitionBounds::default())).collect();
     partitions.extend(chosen.lanes.iter().flat_map(LaneRestore::partitions));
 
-    // Each generation since the restore point may belong to another restore, whose new offsets clients have seen too.
+    // Each generation since the restore point may have been claimed by another restore. Clients may have seen the
+    // offsets of those clusters too, so the offset jump must skip past all of them.
     let claimed = generation.filter(|_| !request.reuses_offsets);
     let offset_jumps =
         OffsetJumps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
@@ -302,7 +303,8 @@ fn concerns(request: &Request, defect: &Defect, metadata: &State) -> bool {
         return topic.partitions().any(|(_, place)| place.lane == defect.lane);
     }
 
-    // A lost decision aborts a transaction that was committed.
+    // A loss in the transaction journal affects every topic, because a committed transaction is aborted if its decision
+    // is lost.
     let mut topics =
         defect.offsets.iter().filter_map(|(id, _)| metadata.topic_of(id.without_queue_state()));
     topics.any(|other| other.id == topic.id || *other.name == *TRANSACTIONS_TOPIC)

@@ -45,7 +45,8 @@ impl OffsetJumps {
         Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
     }
 
-    /// The offset jumps that cover the lost offsets of a lane whose end offsets are unknown.
+    /// Returns the longest possible offset jumps. Used for a lane whose end offsets are unknown, so that the jumps
+    /// still cover all lost offsets.
     pub fn longest(self) -> Self {
         Self { batch_count: self.batch_count.min(1) * BATCHES_MAX, ..self }
     }
@@ -56,7 +57,8 @@ impl OffsetJumps {
     }
 
     pub fn offsets_in(self, topic: &Topic) -> u64 {
-        // Positions in journals and job queues are restored together with their lane.
+        // Journals and job queues need no offset jump, because their read positions are restored together with their
+        // lane.
         let has_consumers =
             !is_state_topic(&topic.name) && topic.settings.cleanup.policy != CleanupPolicy::Queue;
         if has_consumers { self.offsets() } else { 0 }

@@ -12,8 +12,8 @@ use glommio::io::{DmaBuffer, ReadResult};
 use crate::{IoBackend, backend};
 
 const ALIGNMENT_BYTES: usize = 4096;
-/// A buffer whose size is a multiple of this gets its pages only on first use, because filling it would take
-/// milliseconds.
+/// If a buffer's size is a multiple of this, its pages are mapped only on first use, because zeroing such a large
+/// buffer up front would take milliseconds.
 const LAZY_BYTES: usize = 4 << 20;
 
 /// A byte buffer, a prefix of which can be written to a file. It must not be changed while a write is in flight.
@@ -166,7 +166,8 @@ impl Drop for HeapBuffer {
     }
 }
 
-/// Initializes fresh memory. Filling it also maps its pages, so a very large buffer discards them instead.
+/// Zeroes newly allocated memory. Writing the zeros would also map every page, so the pages of a very large buffer are
+/// discarded instead, after which they read as zeros.
 ///
 /// # Safety
 /// The caller must own these bytes exclusively. If `len` is a multiple of [`LAZY_BYTES`], they must not be registered

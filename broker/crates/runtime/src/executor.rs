@@ -18,8 +18,9 @@ pub const DISK_CALLS_MAX: usize = 64;
 /// Number of pool threads when io_uring is used. The second one keeps a slow call from blocking the next.
 const IO_URING_POOL_THREADS: usize = 2;
 
-/// glommio parks with ready tasks if its preemption timer expires before the first of them has run, for example after a
-/// SIGSTOP. The reactor decides when glommio polls its rings, so that timer never needs to expire.
+/// glommio's preemption timeout, set so high that it never expires. If the timer expires before the first ready task
+/// has run, for example after a SIGSTOP, glommio parks even though tasks are ready. The timer is not needed, because
+/// the reactor decides when glommio polls its rings.
 const PREEMPT_TIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 thread_local! {

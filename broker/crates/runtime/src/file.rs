@@ -50,7 +50,7 @@ impl DirectFile {
     /// Opens a file for reading and writing.
     ///
     /// The first file that an executor opens on a device must be at least 4 KiB long. glommio reads it to learn whether
-    /// the device supports polled I/O, and an empty file leads to a wrong decision.
+    /// the device supports polled I/O, and reaches the wrong conclusion if the file is empty.
     pub async fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
         let flags = if mode.is_dsync { libc::O_DSYNC } else { 0 };
         let is_new = mode.create.is_some();

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use futures_lite::FutureExt;
 use glommio::timer::Timer;
 
-/// A spurious park may come right after one timer expires, or after the thread stalls. The next timer then ends it.
+/// There are several timers because glommio may park spuriously right after one of them has expired, or after the
+/// thread has stalled. The next timer then wakes glommio.
 const TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(10), Duration::from_millis(200), Duration::from_secs(4)];
 const RENEW_INTERVAL: Duration = Duration::from_millis(5);

@@ -32,8 +32,8 @@ impl Poller {
         Ok(epoll::add(&self.epoll, source, EventData::new_u64(token), events | EventFlags::ET)?)
     }
 
-    /// Watches a descriptor whose events are not reported. They only end a wait, and wake the task set with
-    /// [`Self::set_task`].
+    /// Watches a descriptor without reporting its events to the loop's callback. An event only interrupts the loop's
+    /// wait, and wakes the task set with [`Self::set_task`].
     pub fn watch_own(&self, source: BorrowedFd<'_>, events: EventFlags) -> io::Result<()> {
         self.watch(source, !TOKEN_MAX | source.as_raw_fd() as u64, events)
     }
@@ -42,7 +42,8 @@ impl Poller {
         self.tasks.borrow_mut().insert(source.as_raw_fd(), task.clone());
     }
 
-    /// Closing the descriptor would not be enough: it stays in the epoll instance while a duplicate is open.
+    /// Removes a descriptor from the epoll instance. Closing the descriptor would not be enough, because it stays
+    /// registered while a duplicate is open.
     pub fn forget(&self, source: BorrowedFd<'_>) {
         _ = epoll::delete(&self.epoll, source);
         self.tasks.borrow_mut().remove(&source.as_raw_fd());

@@ -124,8 +124,8 @@ impl Reactor {
         CURRENT.with_borrow(Option::clone)
     }
 
-    /// Reports these events of `source` under `token` until it is closed. They are edge-triggered, and include its
-    /// current state. The token is at most [`TOKEN_MAX`].
+    /// Reports these events of `source` under `token` until `source` is closed. Events are edge-triggered, but if
+    /// `source` is already ready, that is reported too. The token is at most [`TOKEN_MAX`].
     pub fn watch(&self, source: BorrowedFd<'_>, token: u64, events: EventFlags) -> io::Result<()> {
         assert!(token <= TOKEN_MAX);
         self.poller.watch(source, token, events)
@@ -152,7 +152,8 @@ impl Reactor {
     /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready, and one task that has
     /// yielded.
     pub fn take_events(&self, report: impl FnMut(u64, EventFlags)) {
-        // The ring's poll stays armed until the epoll instance has an event.
+        // The ring's poll completes when the epoll instance has an event. While the poll is still armed, there are no
+        // events to take.
         if !self.ring().is_some_and(Ring::is_poll_armed) {
             self.poller.take_events(report);
         }
@@ -207,13 +208,15 @@ impl Reactor {
             Backend::IoUring { ring, signal, .. } => {
                 ring.arm_poll(self.poller.as_fd());
                 self.submit();
-                // Neither of these would raise the signal again.
+                // Unsubmitted entries and completions that have already arrived would not trigger the signal again, so
+                // raise it here to keep the loop from sleeping.
                 if ring.has_unsubmitted() || ring.has_completions() {
                     signal.raise();
                 }
                 self.scheduler.until_a_task_runs(|cx| signal.poll(cx)).await;
             }
-            // tokio would report only new events.
+            // Do not sleep while events are left over from the last pass, because tokio wakes the loop only for new
+            // events.
             Backend::Threads(_) if self.poller.has_events_left() => {}
             Backend::Threads(epoll) => {
                 let woken = self.scheduler.until_a_task_runs(|cx| {

@@ -190,7 +190,8 @@ impl CompletionSignal {
         _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
     }
 
-    /// Ready if there was a completion since it was last ready. That completion may have been taken already.
+    /// Returns `Ready` if the ring has had a completion since the last time that this returned `Ready`. That completion
+    /// may have been taken already.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut read = self.read.borrow_mut();
         let future = read.get_or_insert_with(|| {

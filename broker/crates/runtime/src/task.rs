@@ -66,8 +66,8 @@ thread_local! {
     static MAIN_WAKER: RefCell<Waker> = RefCell::new(Waker::noop().clone());
 }
 
-/// tokio would catch a task's panic and run the other tasks, on state whose assertion has just failed.
-/// With this wrapper no task is polled again, and the main future panics.
+/// tokio would catch a task's panic and keep running the other tasks, even though an assertion about their shared state
+/// has just failed. With this wrapper no task is polled again, and the main future panics.
 fn report_panic<T>(mut task: impl Future<Output = T> + Unpin) -> impl Future<Output = T> {
     poll_fn(move |cx| {
         if PANIC.with_borrow(Option::is_some) {

@@ -96,7 +96,7 @@ impl Timers {
             return false;
         }
 
-        // Most deadlines move forward with each request. An alarm that fires too early costs less than resetting it
+        // Most deadlines move later with each request. Letting the alarm fire too early is cheaper than resetting it
         // each time.
         let rings_in_time = now < self.alarm_at.get() && self.alarm_at.get() <= earliest;
         if !rings_in_time {

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!                  ┌────────────────── Shard::step ──────────────────┐
-//! event ─────────▶ │ Parts::on_event          ──▶  finish_step       │ ─────────▶ effects
+//! event ─────────▶ │ ShardState::on_event     ──▶  finish_step       │ ─────────▶ effects
 //! bytes, disk done,│ one owner or handler          log events, fetches│  send, write, fsync,
 //! timer, message   │ per event                     replies, deadline  │  set timer, message
 //!                  └─────────────────────────────────────────────────┘
@@ -15,9 +15,9 @@
 //! A shard never opens a file or socket, never reads a clock, and never draws a random number that it was not given.
 //! The driver and the simulator deliver events and carry out effects. This crate must not depend on either of them.
 //!
-//! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `ShardState`. Each has
-//! private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just these,
-//! such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration,
+//! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `ShardState`. Each
+//! has private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just
+//! these, such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration,
 //! metadata, counters.
 //!
 //! A folder imports only from the folders below it in this table. A test enforces this.

@@ -257,7 +257,8 @@ impl Cursor {
             return Ok(0);
         }
         match newest_first.get(PAGE_RECORDS - 1) {
-            // Older matches may have been dropped, so their offsets stay unread.
+            // The page is full, so older matches in this window may have been dropped. Leave their offsets unread, so
+            // that a later read finds them.
             Some(oldest) => {
                 (self.unread.end, self.reached_ms) = (oldest.offset, Some(oldest.time_ms));
                 self.window_len = PAGE_RECORDS as u64;

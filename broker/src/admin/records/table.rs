@@ -28,8 +28,8 @@ pub struct Scans {
 }
 
 pub(super) struct Scan {
-    /// `None` before the first step, and regenerated after each one. A retried request therefore fails instead of
-    /// skipping the records of a lost response.
+    /// The id that the next request must pass. It is `None` before the first step, and changes after each step. A
+    /// retried request therefore fails instead of skipping the records of a lost response.
     id: Option<u64>,
     /// `None` in a cluster without a key.
     owner: Option<Principal>,

@@ -179,7 +179,7 @@ impl Change for VerifyBucket {
         Ok(preview_of_loss(self.present_loss(session)?.as_deref()))
     }
 
-    /// Checks again even if consent was given in advance.
+    /// With `accept_loss`, checks the current loss first, even if consent was given in advance.
     fn carry_out(&self, session: &Session, consent: Consent) -> Result<Bucket> {
         if !self.accept_loss {
             return self.run(session);

@@ -193,7 +193,8 @@ fn problems(status: &BucketStatusReply) -> Vec<String> {
     if let Some(activity) = &status.activity {
         let mut failures =
             vec![&activity.read_failure, &activity.upload_failure, &activity.inspection_failure];
-        // A single attempt may be invalid, in which case it is retried immediately.
+        // Report a failure only if the newest restore point is missing or more than two intervals old. A single attempt
+        // may be invalid, and is then retried immediately.
         if status.point_age_ms().is_none_or(|age_ms| age_ms / 2 > status.point_interval_ms) {
             failures.push(&activity.point_failure);
         }

@@ -68,7 +68,8 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     Ok(of_one_cluster(first, others))
 }
 
-/// Keeps one response from each of the first broker's peers. A restored broker may be running at such a peer's address.
+/// Keeps one response from each of the first broker's peers. Responses from another cluster are reported as problems
+/// instead, since a restored broker may be running at a peer's address.
 fn of_one_cluster(mut first: HealthReply, mut others: Vec<Answer>) -> Vec<Answer> {
     let is_foreign = |answer: &mut Answer| {
         let (own, other) = (&first.cluster, &answer.health.cluster);
@@ -207,7 +208,7 @@ fn combine(answers: &[Answer]) -> Survey {
     Survey { health, address: best.address.clone(), silent }
 }
 
-/// Reports each broken link once, from the side of the broker that has the most of them.
+/// Reports each broken link once, under whichever of its two brokers has more broken links.
 fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
     let mut findings = Vec::new();
     while let Some((&broker, others)) = cuts.iter().rev().max_by_key(|(_, others)| others.len())

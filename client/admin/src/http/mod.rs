@@ -117,7 +117,8 @@ pub fn from_query<T: DeserializeOwned>(query: &str) -> Result<T> {
 }
 
 fn from_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    // Serde would also fill a struct from a list, and would add line and column to each message.
+    // Parse into a map first. Deserializing the struct directly would also accept a JSON array, and would add a line
+    // and column to each error message.
     let fields = serde_json::from_slice(body).map_err(invalid_input)?;
     serde_json::from_value(serde_json::Value::Object(fields)).map_err(invalid_input)
 }

@@ -58,7 +58,8 @@ impl Retention {
 
     fn applied_to(&self, old: TopicSettings) -> TopicSettings {
         let changes = self.changes();
-        // These two policies drop the old limits. In the protocol, an unlimited retention is an absent value.
+        // Switching to the policy `compact` or `queue` drops the old retention limits. The protocol represents
+        // unlimited retention as an absent value.
         let keeps_limits =
             !matches!(changes.cleanup.policy, Some(CleanupPolicy::Compact | CleanupPolicy::Queue));
         let limit = |new: Option<u64>, old: Option<u64>| {
@@ -148,7 +149,8 @@ impl Operation for CreateTopic {
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let configs =
             self.configs.iter().cloned().map(|Pair { name, value }| TopicConfig { name, value });
-        // In the settings, 30 days would stand for the cluster's default.
+        // In the typed settings, a retention of 30 days means "use the cluster's default". If the user asked for
+        // exactly 30 days, set `retention.ms` explicitly.
         let pinned = self.retention.retention.filter(|age| age.ms == RETENTION_MS_DEFAULT);
         let pinned = pinned
             .map(|age| TopicConfig { name: "retention.ms".into(), value: age.ms.to_string() });

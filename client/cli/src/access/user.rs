@@ -125,7 +125,7 @@ fn set_password(
         true => output.json(&json!({ "user": name, "file": text.expose_secret(), "brokers_behind": brokers_behind })),
         false => output.bytes(text.expose_secret().as_bytes()),
     };
-    // A closed pipe is an error here.
+    // Unlike in other commands, a closed pipe is an error here, because the new password would be lost.
     written.and_then(|()| output.flush()).map_err(|failure| {
         let what = format!("user {name} has a new password, which is lost: {}", failure.what);
         Failure::new(Exit::Refused, what).fix(get_another)

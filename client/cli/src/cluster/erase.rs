@@ -41,7 +41,8 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
 
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
-    // A user who may delete the topic but not erase it should know that before it is gone.
+    // Check the permission to erase before deleting, so that a user who lacks it finds out while the topic still
+    // exists.
     cluster.admin.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
@@ -123,7 +124,8 @@ impl Cluster<'_> {
         self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
     }
 
-    /// An erasure does not wait for a bucket that the cluster cannot delete from.
+    /// Warns if the cluster can only read its bucket. The erasure then finishes without erasing the records in the
+    /// bucket.
     fn warn_of_read_only_bucket(&self) {
         let Ok(bucket) = self.admin.bucket() else { return };
         if bucket.state == BucketState::ReadOnly && bucket.generation > 0 {

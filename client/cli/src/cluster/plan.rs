@@ -51,8 +51,8 @@ impl Cluster<'_> {
             return Ok(());
         };
 
-        // Reading the health needs more permissions than balancing does. Without them, the command cannot name the
-        // partitions.
+        // Reading the health needs more permissions than balancing does, so ignore a failure. The command then cannot
+        // name the partitions that cause an uneven load.
         let health = self.admin.health().ok();
         let uneven_load = health.map(|health| health.uneven_load).filter(|text| !text.is_empty());
         let result = json!({ "done": true, "version": version, "steps": steps_json(&steps), "uneven_load": uneven_load });

@@ -180,7 +180,7 @@ impl Restart<'_> {
         match self.admin.carry_out(&undrain, self.patience, |_, _| {}) {
             Ok(_) => restarted,
             Err(error) => {
-                // The reason for the failed restart is more useful.
+                // If the restart failed too, report that error, because it is more useful than this one.
                 let failure = restarted.err().unwrap_or_else(|| error.into());
                 let fix = format!(
                     "broker {broker} may still be drained; `corelog cluster undrain {broker}` lets it lead again"

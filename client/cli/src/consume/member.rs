@@ -95,8 +95,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             Err(GroupError { error, .. }) => return Err(failure(error)),
         }
         if !command.follow && checked_at.elapsed() >= POLL_INTERVAL {
-            // A group that starts at the end may have started before now. Its members commit that start offset
-            // immediately.
+            // With `--from end`, the group may have started earlier, so the current end is not its start offset. Its
+            // members commit the actual start offset immediately, so the beginning serves as a placeholder until then.
             let start = match command.from.position() {
                 Position::End => Position::Beginning,
                 from => from,
@@ -104,7 +104,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             let start = offsets(ResetTo::Position(start))?;
             let committed = offsets(ResetTo::Shift(0))?.into_iter().zip(start);
             let has_begun = command.from.position() != Position::End || joined_at.is_none();
-            // An out-of-range committed offset does not count as having reached the end until a member has reported it.
+            // A committed offset that is out of range does not count as having reached the end. A member must first
+            // report the problem.
             let is_reached =
                 |((committed, start), end): ((Reset, Reset), &Reset)| match committed.from {
                     Some(offset) => offset == committed.to && offset >= end.to,
@@ -122,7 +123,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
     })
 }
 
-/// Lowers the high watermarks to the ends at which this consumer stops, and warns if that hides records.
+/// Lowers each end offset from the high watermark to the offset at which this consumer's isolation level stops. Warns
+/// if an open transaction hides records.
 fn readable_ends(
     admin: &Admin,
     command: &Consume,

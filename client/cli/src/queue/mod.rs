@@ -103,7 +103,7 @@ fn create(
     };
     let Name { topic, queue, .. } = name;
     let settings = admin.create_queue(config, start).map_err(|error| match is_topic_new {
-        // The topic stays, since a producer may have found it already.
+        // Do not delete the new topic again, because a producer may already be using it.
         true => failure(error).fix(format!(
             "topic {topic} was created and stays: repeat the command, or use `corelog topic delete {topic}`"
         )),
@@ -122,8 +122,8 @@ fn create(
 /// Time allowed for a fetch response. With less, a full queue would look empty.
 const WAIT_MIN: Duration = Duration::from_millis(250);
 
-/// Creates the queue if it is missing. A worker would do that too, but an unresponsive cluster would then look like an
-/// empty queue.
+/// Creates the queue if it is missing. The worker would create it too, but a worker retries silently, so an
+/// unresponsive cluster would look like an empty queue.
 fn ensure_queue(admin: &Admin, config: &QueueConfig) -> Result<(), Error> {
     if !admin.list_queues(&config.topic)?.contains(&config.queue) {
         admin.create_queue(config, QueueStart::Beginning)?;
@@ -143,7 +143,8 @@ fn receive(context: &Context, output: &mut Output, command: &Receive) -> Result<
             .recv_batch_blocking(left, command.wait.max(WAIT_MIN))
             .map_err(|it| failure(it.error))?;
         if jobs.is_empty() {
-            // A worker waits out an outage, which a script must not mistake for an empty queue.
+            // A worker also returns no jobs during an outage. Check that the cluster responds, so that a script does
+            // not mistake an outage for an empty queue.
             context.admin(&client).list_queues(&config.topic).map_err(&failure)?;
             break;
         }

@@ -63,7 +63,8 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
                 warn(is_json, &format!("{name}, is rejected: {program} ended with {status}"));
                 job.reject(&format!("the program ended with {status}"));
             }
-            // A service manager may send its signal to the programs too.
+            // On shutdown, a service manager may send SIGTERM to the programs as well as to this process. The job is
+            // not at fault, so give it back without counting the delivery.
             Ok(End::Exited(status))
                 if status.signal() == Some(Signal::TERM.as_raw()) && is_set_soon(&shutdown) =>
             {
@@ -80,7 +81,8 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
                 );
                 job.give_back();
             }
-            // A mistake in the command must not use up the deliveries of every job.
+            // The program could not be run, perhaps because of a typo in the command. Stop the worker, because
+            // otherwise every job would fail until it reached its delivery limit.
             Err(error) => {
                 shutdown.store(true, Ordering::Relaxed);
                 _ = start_error.set(error);
@@ -176,7 +178,8 @@ fn spawn(command: &mut Command) -> io::Result<Child> {
     command.spawn()
 }
 
-/// This process may receive the signal a moment after the job's program does.
+/// Waits briefly and then reads the shutdown flag, because this process may receive the signal a moment after the job's
+/// program does.
 fn is_set_soon(flag: &AtomicBool) -> bool {
     std::thread::sleep(CHECK_PERIOD);
     flag.load(Ordering::Relaxed)

@@ -148,7 +148,8 @@ impl Context {
             }
         }
         if all.iter().any(|it| !addresses.bootstrap.contains(it)) {
-            // The current reconnect backoffs were caused by other addresses, so reset them.
+            // The name has resolved to a new address. The current reconnect backoffs stem from failures of the old
+            // addresses, so reset them.
             self.connections.iter_mut().for_each(|it| it.not_before = self.now);
         }
         addresses.next = all.iter().position(|it| Some(*it) == addresses.current()).unwrap_or(0);
@@ -229,7 +230,8 @@ impl Context {
         self.addresses.resolve_soon();
         let at = &mut self.connections[connection];
         if at.address.is_none() {
-            // Connections that fail together advance by only one address.
+            // Advance only if the failed address is still the current one. Otherwise, several connections that fail
+            // together would each skip an address.
             if self.addresses.current() == Some(failed) {
                 self.addresses.skip();
             }
@@ -246,8 +248,9 @@ impl Context {
         at.route = next.map_or(Route::Unproven, Route::Fallback);
     }
 
-    /// Whether this advertised address has never responded, even though its broker leads a partition. A dead broker
-    /// would soon lose its leaderships, unless the quorum is lost.
+    /// Whether this advertised address is probably wrong: it has never responded, although its broker still leads a
+    /// partition. If the broker were dead, it would soon lose its leaderships. That does not happen without a quorum,
+    /// so the result is then false.
     fn is_address_doubtful(&self, address: SocketAddr) -> bool {
         let is_there = |connection: &ShardConnection| connection.address == Some(address);
         let has_answered = self.addresses.answered.contains(&address);

@@ -92,7 +92,7 @@ impl Requests {
         self.pending.get(&id).is_some_and(|it| it.member.is_none() && !it.request.is_read_only())
     }
 
-    /// Requests about partitions of this topic, with the partition.
+    /// Returns the requests that refer to a partition of this topic, each with its partition number.
     pub(crate) fn about(&self, topic: usize) -> Vec<(RequestId, u32)> {
         let about = self.pending.iter().filter(|(_, it)| it.topic == Some(topic));
         about.filter_map(|(&id, it)| Some((id, it.request.partition()?.1))).collect()
@@ -243,7 +243,8 @@ impl Context {
 
         let mut moved = BTreeSet::new();
         for (at, connection) in self.connections.iter_mut().enumerate() {
-            // An unresponsive broker will not complete its long watches, and their deadlines are far off.
+            // The broker is unresponsive, so it will not reply to the long queue watches in flight. Move them to the
+            // new leader now instead of waiting for their distant deadlines.
             if let Some(link) = connection.link.as_mut().filter(|link| link.is_suspect()) {
                 let must_move = |request: &ControlRequest| match *request {
                     ControlRequest::Admin(id) => {
@@ -371,8 +372,8 @@ impl Context {
                 None => self.unreachable(),
             };
             if is_of_member {
-                // Members retry forever, so their old attempts would pile up and keep the client connecting to a dead
-                // broker.
+                // Remove the expired request from the send queues. Members retry forever, so their expired requests
+                // would otherwise pile up there, and keep the client reconnecting to a dead broker.
                 for connection in self.connections.iter_mut() {
                     connection.control_requests.retain(|it| *it != ControlRequest::Admin(id));
                 }

@@ -105,9 +105,10 @@ impl Context {
         }
     }
 
-    /// Updates the broker list from a reply on this connection. Returns false if the reply is unusable because it has
-    /// no list although the cluster is known, which means that it comes from another installation or predates the
-    /// cluster.
+    /// Updates the broker list from a reply on this connection.
+    ///
+    /// Returns false if the client already knows a cluster but the reply has no broker list. Such a reply is unusable,
+    /// because it comes from another installation or was sent before the cluster was formed.
     pub(crate) fn update_brokers(&mut self, connection: usize, info: &TopicInfo) -> bool {
         let Self { connections, cluster, topics, .. } = self;
         cluster.no_quorum_at = None;

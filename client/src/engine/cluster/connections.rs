@@ -59,7 +59,8 @@ pub(crate) struct ShardConnection {
     pub ready: VecDeque<usize>,
     /// Assignments that are waiting for the next fetch.
     pub fetchable: VecDeque<AssignmentId>,
-    /// Time at which the cost of all fetches so far will have been paid off. Throttles fetches of many partitions.
+    /// Used to throttle fetches of many partitions. Each fetch pushes this time back by a fixed cost per partition, and
+    /// the next fetch must wait while this time is too far in the future.
     pub fetches_free_at: Monotonic,
     /// Requests other than produce and fetch that are waiting to be sent.
     pub control_requests: VecDeque<ControlRequest>,
@@ -292,14 +293,16 @@ impl Context {
         at.broker
     }
 
-    /// Time at which a connection will be suspected. None if there is no other broker to ask.
+    /// Time at which the connection's broker will be suspected of having failed, if it stays silent. None if there is
+    /// no other broker to ask.
     pub(crate) fn next_suspicion(&self, connection: &ShardConnection) -> Option<Monotonic> {
         let has_peers = connection.broker != BOOTSTRAP || self.cluster.is_known();
         let link = connection.link.as_ref().filter(|_| has_peers)?;
         link.next_suspicion(self.config.suspect_nanos, self.config.request_nanos_max)
     }
 
-    /// Time of the next connection attempt, suspicion, reply timeout or check for a newer token.
+    /// Earliest time at which a connection needs attention: to reconnect, to suspect a silent broker, to time out a
+    /// reply, or to check for a newer token.
     pub(crate) fn next_wake_of_connections(&self) -> Option<Monotonic> {
         let deadline_of = |link: &Link| link.next_deadline(self.config.request_nanos_max);
         let wake = |it: &ShardConnection| match &it.link {

@@ -23,8 +23,8 @@ pub(crate) const RETRY_NANOS: u64 = 20 * MILLIS;
 /// The protocol's hard frame size limit, regardless of what a broker announces.
 pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
 
-/// A broker accumulates at most 250 ms of unused quota, so a client that retried much later than asked would not reach
-/// its rate.
+/// Maximum jitter added to the backoff after a quota refusal. A broker accumulates at most 250 ms of unused quota, so a
+/// client that retried much later than asked would fall short of its allowed rate.
 const QUOTA_JITTER_NANOS_MAX: u64 = 100 * MILLIS;
 
 /// Initial and maximum backoff for a request that a broker refused because it is not the leader.
@@ -65,8 +65,8 @@ pub(crate) enum Retry {
     Member(ConsumerId),
     /// Checks for new partitions of the topic with this index.
     Subscribers(usize),
-    /// Index of a connection whose fetches were throttled. The timer alone is enough: every event pumps all
-    /// connections.
+    /// Index of a connection whose fetches were throttled. This retry needs no handler, because after every event,
+    /// including a timer, the engine sends whatever is ready on all connections.
     Fetches(usize),
 }
 

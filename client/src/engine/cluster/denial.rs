@@ -1,8 +1,9 @@
-//! Completes the broker's `AccessDenied` with details that only the client has, so that the error names the missing ACL
+//! Adds details that only the client knows to the broker's `AccessDenied`, so that the error names the missing ACL
 //! rule.
 //!
-//! The denial of a request by partition id has no topic name, and a partition in a fetch gets only the error code. A
-//! denied describe request names Describe, although the producer or consumer that triggered it needs more.
+//! The broker's denial is incomplete in three cases. If the request used a partition id, the denial has no topic name.
+//! If a partition in a fetch is denied, the reply has only the error code. If a describe request is denied, the denial
+//! names the Describe permission, although the producer or consumer that triggered the request needs more than that.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Denial, Operation, Principal, ResourceKind};

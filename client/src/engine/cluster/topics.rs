@@ -1,8 +1,9 @@
 //! Topic metadata: the partitions of each topic, their leaders, and the requests that refresh them.
 //! `metadata_update.rs` applies new metadata.
 //!
-//! A topic description is current when the broker sends it, but may be older than the record that is waiting for it. In
-//! a cluster, the client therefore trusts "no such partition" only after several replies.
+//! A record may be addressed to a partition that was added only a moment ago. A topic description that the broker sent
+//! just before that change lacks the partition, even if it arrives afterwards. In a cluster, the client therefore
+//! concludes that a partition does not exist only after several replies have lacked it.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -173,8 +174,8 @@ impl Topic {
         !self.refresh.is_active && now.since(self.described_at) >= nanos_max
     }
 
-    /// Whether a description is older than the known one. Topic ids only grow, and so does the number of partitions of
-    /// a topic.
+    /// Whether the known metadata is newer than this description. The two can be compared because topic ids only grow,
+    /// and so does a topic's partition count.
     pub(crate) fn is_newer_than(&self, info: &TopicInfo) -> bool {
         (Some(info.id), info.places.len() as u32) < (self.id, self.partition_count)
     }
@@ -230,7 +231,8 @@ impl Topic {
         self.refresh.is_scout
     }
 
-    /// Makes the topic a scout until its current refresh ends.
+    /// Makes the topic a scout until its current refresh ends: the leaders in its description are then also applied to
+    /// the other topics in the same lanes.
     pub(crate) fn become_scout(&mut self) {
         self.refresh.is_scout = true;
     }
@@ -341,8 +343,9 @@ impl Context {
         }
     }
 
-    /// Refreshes all topics if a standalone broker has come back with different data, because the known ids refer to
-    /// different partitions there.
+    /// Called with the cluster id from a broker's hello. If the id has changed, a standalone broker has come back with
+    /// different data. All topics are then refreshed, because the cached partition ids would refer to the wrong
+    /// partitions.
     pub(crate) fn on_cluster_greeted(&mut self, cluster: ClusterId) {
         if self.topics.cluster.replace(cluster).is_some_and(|former| former != cluster) {
             for topic in self.topics.known() {

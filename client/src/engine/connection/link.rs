@@ -29,8 +29,8 @@ pub(crate) const HELLO_REPLY_BYTES_MAX: u32 = 4 << 10;
 /// Maximum frame size in bytes for a broker whose hello has not announced its limit yet.
 pub(crate) const PEER_FRAME_BYTES: usize = 1 << 20;
 
-/// Maximum ratio of an incomplete frame's buffer size to the bytes received. Merely doubling the buffer would copy a
-/// large reply one more time.
+/// The buffer for an incomplete frame grows to at most this multiple of the bytes received so far. The factor is large
+/// because merely doubling the buffer would add the cost of copying a large reply once more.
 const INPUT_GROWTH_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -137,8 +137,8 @@ impl Link {
         }
     }
 
-    /// Registers a request that is about to be sent, and returns its correlation id. [`Self::order`] sets its end in
-    /// the stream.
+    /// Registers a request that is about to be sent, and returns its correlation id. [`Self::order`] later records
+    /// where the request ends in the outgoing stream.
     pub(crate) fn begin(&mut self, request: Request, answer_by: Monotonic) -> u64 {
         self.requests.begin(request, answer_by)
     }
@@ -159,8 +159,8 @@ impl Link {
     /// Records that this many more bytes were written to the socket.
     pub(crate) fn on_sent(&mut self, now: Monotonic, bytes: u64) {
         self.sent = self.sent.saturating_add(bytes).min(self.ordered);
-        // A socket with free buffer space accepts bytes even if the broker hangs, whereas a full one accepts more only
-        // as the broker reads.
+        // Count the write as progress only if the socket is full. A socket with free buffer space accepts bytes even if
+        // the broker hangs, whereas a full one accepts more only as the broker reads.
         if self.sent < self.ordered {
             self.on_progress(now);
         }
@@ -206,9 +206,12 @@ impl Link {
         self.liveness.suspected_at.is_some()
     }
 
-    /// Time at which the link will next be suspected. That is `suspect_nanos` after the last frame from the broker, but
-    /// not before the oldest outstanding request has waited that long. For a fetch, the wait counts from when the
-    /// broker should have completed it. `request_nanos_max` is the margin included in reply deadlines.
+    /// Time at which the broker will next be suspected of having failed, if the link stays silent.
+    ///
+    /// Two things must both have lasted `suspect_nanos`: the broker's silence, and the wait of the oldest outstanding
+    /// request. The broker may hold a fetch on purpose, so a fetch's wait counts only from the time at which it should
+    /// have completed. `request_nanos_max` is the request timeout, which is subtracted from the reply deadline to find
+    /// the start of the wait.
     pub(crate) fn next_suspicion(
         &self,
         suspect_nanos: u64,

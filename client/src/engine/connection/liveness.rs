@@ -32,8 +32,8 @@ impl Liveness {
         (self.period_end, self.periods, self.slow_periods) = (None, 0, 0);
     }
 
-    /// Called when the broker has refused a second link. Later attempts are made less often, because their handshakes
-    /// share the slow network path.
+    /// Called when the broker has refused a second link because the first one is merely slow. Later attempts to open a
+    /// second link are made less often, because their handshakes would share the same slow network path.
     pub(crate) fn on_only_slow(&mut self) {
         self.slow_periods = self.periods.saturating_add(self.periods.min(SLOW_PERIODS_MAX));
     }
@@ -52,7 +52,8 @@ impl Liveness {
         self.check_at
     }
 
-    /// Returns whether a period has ended. A client that was itself paused counts one period for the whole pause.
+    /// Returns whether a period of silence has ended. If the client process itself was paused, the whole pause counts
+    /// as a single period.
     pub(crate) fn check(&mut self, now: Monotonic) -> bool {
         let has_ended = self.period_end.take_if(|end| *end <= now).is_some();
         self.periods = self.periods.saturating_add(u32::from(has_ended));

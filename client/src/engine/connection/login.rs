@@ -122,7 +122,7 @@ impl Authenticator {
 
     pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
         self.credentials = Some(credentials);
-        // A new password may come with the old salt.
+        // The cached hash would otherwise be reused, because a new password may have the same salt as the old one.
         self.salted_password = None;
     }
 

@@ -72,8 +72,8 @@ impl RequestTable {
         self.begin_in(list, request, answer_by)
     }
 
-    /// Like [`Self::begin`], for a request that may wait for a minute. Its deadline must not hide earlier deadlines
-    /// that are queued after it.
+    /// Like [`Self::begin`], for a request that may wait for a minute. Its deadline goes into a separate list, because
+    /// only the front of each list is checked, and a distant deadline there would hide the earlier ones behind it.
     pub(crate) fn begin_long_wait(&mut self, request: Request, answer_by: Monotonic) -> u64 {
         self.begin_in(2, request, answer_by)
     }

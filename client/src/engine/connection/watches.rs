@@ -43,7 +43,8 @@ impl Watches {
         self.usable_from.is_some_and(|from| from <= now)
     }
 
-    /// Registers a waiting assignment. `is_current` returns whether an earlier one is still waiting.
+    /// Registers an assignment that is waiting for new records. Earlier entries for the same partition are dropped
+    /// unless `is_current` returns true for them.
     pub(crate) fn add(
         &mut self,
         item: FetchItem,
@@ -67,7 +68,8 @@ impl Watches {
             return None;
         }
 
-        // One assignment that is still waiting is enough, so the search stops there.
+        // Drop obsolete entries from the front. We only need to know whether any assignment is still waiting, so stop
+        // at the first one that is.
         while let Some(first) = self.waiting.first_entry()
             && !first.get().iter().any(&is_current)
         {

@@ -20,7 +20,8 @@ use crate::engine::{AssignmentId, Effects, Isolation, Position};
 use crate::{Error, Refusal};
 
 impl Position {
-    /// The search that the leader runs to find this position, unless the partition's bounds are sufficient.
+    /// The search that the leader must run to find this position's offset. None if the partition's start and end
+    /// offsets are enough to resolve it.
     pub(crate) fn search(self) -> Option<OffsetSearch> {
         match self {
             Self::Beginning | Self::End | Self::Offset(_) => None,
@@ -43,7 +44,8 @@ impl Position {
         }
     }
 
-    /// Whether new records may change the offset of this position. A group stores that offset before it reads.
+    /// Whether this position may resolve to a different offset once new records are appended. For such a position, a
+    /// group stores the resolved offset before it starts reading.
     pub(crate) fn moves_with_appends(self) -> bool {
         !matches!(self, Self::Beginning | Self::Offset(_))
     }
@@ -126,8 +128,9 @@ impl Buffer {
     pub(crate) fn push(&mut self, batch: FetchedBatch) {
         self.bytes += batch.bytes();
         match self.batches.back_mut() {
-            // Hidden batches use no budget, so they must not pile up. Merging also lets a commit after the last record
-            // cover its marker.
+            // A hidden batch has only markers or aborted records, and does not count against the fetch budget. Merge it
+            // into the previous batch, so that hidden batches cannot pile up. This also lets an offset commit after a
+            // transaction's last record include the marker that follows it.
             Some(last) if batch.is_hidden() => last.end_offset = batch.end_offset,
             _ => self.batches.push_back(batch),
         }

@@ -15,10 +15,12 @@ use crate::engine::connection::request_table::{FetchItem, FetchRequest};
 pub(super) const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
 
 impl Consumers {
-    /// Makes the partitions of a completed fetch wait for a larger fetch in flight, if both are reading such a backlog.
+    /// Makes the partitions of a completed fetch wait for a larger fetch that is still in flight, if both fetches are
+    /// reading a backlog of small batches.
     ///
-    /// They are scheduled together with the larger fetch's own partitions, so the next fetch contains them all. Each
-    /// merge at least doubles the size of their fetch, which bounds the number of such waits.
+    /// When the larger fetch completes, the partitions of both are scheduled together, so the next fetch contains them
+    /// all. Each merge at least doubles the size of the fetch that a waiting partition belongs to, so a partition waits
+    /// like this only a few times.
     pub(super) fn merge_backlogs(
         &mut self,
         cx: &mut Context,

@@ -262,7 +262,8 @@ impl Consumers {
         let (id, bytes) = (batch.assignment, batch.bytes());
         let Some(at) = self.assignments.get_mut(&id) else { return };
 
-        // The assignment may have restarted in a recreated topic. An offset of the old topic must not become its position.
+        // The topic may have been recreated since the batch was taken. Drop the batch in that case, so that an offset
+        // of the old topic does not become the assignment's position in the new one.
         let is_recreated =
             at.partition_in(&cx.topics).is_some_and(|it| it.id != batch.partition_id);
         if is_recreated && at.stage != Stage::Failed {
@@ -328,7 +329,8 @@ impl Consumers {
         let consumer = &mut self.list[consumer.0 as usize];
         for id in &consumer.paused {
             let Some(at) = self.assignments.get_mut(id) else { continue };
-            // Batches before an error may no longer be available at the broker.
+            // Keep the batches of an assignment that has failed, because the broker may no longer be able to return
+            // them.
             if at.stage == Stage::Fetching
                 && let Some(first) = at.buffer.first_offset()
             {

@@ -39,10 +39,12 @@ const FETCHES_LONG: usize = FETCHES_PER_LINK - 2;
 /// data is always returned immediately.
 const WAIT_MS_MIN: u32 = 10;
 
-/// Cost of each partition in a fetch, with or without data, because the broker and the client both process every one. A
-/// fetch of many partitions returns as soon as any has a record, but costs as much as if all had. The next fetch
-/// therefore waits until the cost of earlier ones has been paid off, allowing for a burst of ten of the largest
-/// fetches.
+/// Time charged to a connection for each partition in a fetch, in ns. It limits the rate of fetches with many
+/// partitions.
+///
+/// Such a fetch returns as soon as one partition has a record, but the broker and the client still process every
+/// partition in it. Each fetch is therefore charged for all its partitions, and the next fetch waits until the charged
+/// time has elapsed. A burst of ten of the largest fetches is allowed without waiting.
 ///
 /// A small number of partitions never reaches this limit. Ten thousand partitions are fetched at most fifty times a
 /// second, which delays a record by up to 20 ms.
@@ -163,8 +165,8 @@ impl Consumers {
             // Skipped assignments need a separate fetch, so shorten this one's wait to let them be sent soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
-            // With watches, fetches need not wait. A long poll would only block the fetch of a partition that has
-            // changed.
+            // With watches, a fetch does not need to wait for data. A long poll would only delay the next fetch when a
+            // watch reports new records.
             let wait_ms_max = match self.uses_watches(cx, consumer, connection) {
                 true => WAIT_MS_MIN,
                 false => config.wait_ms_max,
@@ -194,11 +196,11 @@ impl Consumers {
         }
     }
 
-    /// Takes the assignments for the next fetch from the list of a connection. None if there are none.
+    /// Takes the assignments for the next fetch from a connection's list. Returns None if there are none.
     ///
-    /// A fetch contains assignments of one consumer, and either follower fetches or leader fetches only: a broker
-    /// reports that it is no longer the leader only for leader fetches. Skipped assignments keep their place in the
-    /// list.
+    /// All assignments in one fetch belong to the same consumer. Follower fetches and leader fetches are never mixed,
+    /// because only in a leader fetch does a broker report that it is no longer the leader. Skipped assignments keep
+    /// their place in the list.
     fn next_group(&mut self, cx: &mut Context, connection: usize) -> Option<FetchGroup> {
         let fetchable = &mut cx.connections[connection].fetchable;
         let mut skipped: Vec<AssignmentId> = Vec::new();
@@ -361,7 +363,8 @@ impl Consumers {
                 .get(&item.assignment)
                 .is_some_and(|at| at.buffer.first_offset().is_some())
         };
-        // The waiting ones were served by their own fetch.
+        // The partitions in `fetch.waiting` were not part of this request. They got their records from an earlier
+        // fetch.
         let requested = fetch.requested();
         let (served, rest) =
             requested.split_at(requested.iter().rposition(has_records).map_or(0, |last| last + 1));
@@ -516,8 +519,8 @@ impl Consumers {
 }
 
 impl Context {
-    /// Whether the next fetch on this connection must wait, because earlier ones cost too much. Schedules a retry if
-    /// so.
+    /// Whether the next fetch on this connection must wait, because recent fetches contained too many partitions (see
+    /// `PARTITION_COST_NANOS`). Schedules a retry if so.
     fn is_throttled(&mut self, connection: usize) -> bool {
         let at = &self.connections[connection];
         let may_at = Monotonic(at.fetches_free_at.0.saturating_sub(BURST_NANOS));

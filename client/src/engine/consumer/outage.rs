@@ -23,7 +23,8 @@ impl Consumers {
         }
         self.outages_checked_at = cx.now;
         for consumer in self.assignments.values().map(|at| at.consumer).collect::<BTreeSet<_>>() {
-            // A partition may have no reason to connect while it has buffered records, or other partitions hold the budget.
+            // Ignore partitions that have no reason to connect right now: those that still have buffered records, and
+            // those that are waiting for budget held by the buffered records of other partitions.
             let Consumer { readable, starved, .. } = &self[consumer];
             let unreachable = self.unreachable_assignment(cx, consumer, |id, at| {
                 at.buffer.is_empty() && (readable.is_empty() || !starved.contains(&id))

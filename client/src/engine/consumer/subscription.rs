@@ -53,7 +53,8 @@ impl Consumers {
         }
     }
 
-    /// Called when the topic does not exist. All its partitions then count as added later.
+    /// Called when the topic does not exist. If it is created later, its subscribers read all its partitions from the
+    /// beginning, like any other newly added partition.
     pub(crate) fn await_creation(&mut self, topic: usize) {
         let Some(readers) = self.readers.get_mut(&topic) else { return };
         readers.subscribers.iter_mut().for_each(|it| it.position = Position::Beginning);

@@ -136,7 +136,7 @@ impl<T> Engine<T> {
         };
         cx.note_refusal(&refusal);
         let is_clustered = cx.cluster.is_known();
-        // The broker may have reported this leader from stale metadata.
+        // The client may have learned this leader from a broker with stale metadata.
         let is_stale = topic.is_some() && means_stale_metadata(refusal.code, is_clustered);
         let hint = cx.hint_nanos(&refusal);
         let mut wait = hint.max(RETRY_NANOS).max(cx.crowd_nanos());

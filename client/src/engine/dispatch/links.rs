@@ -107,8 +107,9 @@ impl<T> Engine<T> {
             Ok(begun) => begun,
             Err(cause) => return self.abandon_login(connection, id, &cause, effects),
         };
-        // A login takes extra round trips, and a broker delays logins from an address with recent failures. However, a
-        // hung broker must not keep a new client from trying its other bootstrap addresses.
+        // Extend the handshake deadline for a login, because it takes extra round trips, and a broker delays logins
+        // from an address with recent failures. Keep the short deadline if a new client still has other bootstrap
+        // addresses to try, so that a hung broker does not hold it up.
         let has_alternative =
             !cx.cluster.is_known() && cx.addresses.has_untried_beside(link.address);
         if !credentials.is_empty() && !has_alternative {
@@ -221,7 +222,8 @@ impl<T> Engine<T> {
         let requests = &mut link.requests;
         let in_flight = requests.get(header.correlation).ok_or("answer without a request")?;
         if in_flight.end > link.sent {
-            // Drivers report `Sent` first, so the broker has not received the whole request.
+            // Drivers always report `Sent` before they report the reply, so the broker cannot have received the whole
+            // request yet.
             return Err("answer before its request was sent");
         }
         let refusal = match header.kind {
@@ -234,7 +236,8 @@ impl<T> Engine<T> {
             Request::Hello | Request::Reauthenticate => {}
             Request::Produce(request) => {
                 link.produce_bytes -= request.bytes;
-                // Later batches may still be in the socket buffer, where the client cannot observe their progress.
+                // Count the reply as progress for the link's other requests too. Later batches may still be in the
+                // socket buffer, where the client cannot see whether they are moving.
                 link.on_progress(self.context.now);
             }
             Request::Fetch(_) => link.fetches -= 1,
@@ -348,8 +351,9 @@ impl<T> Engine<T> {
         if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
             self.fail_connection(connection, Error::Refused(refusal), effects);
         } else {
-            // A listed broker that has a new disk, or was removed, is effectively dead, and other brokers will take
-            // over. Passing on its fatal error code would make the application give up.
+            // If a broker from the list now has a new disk or was removed, it is effectively dead, and other brokers
+            // will take over its lanes. Do not record the refusal in that case, because its error code is fatal and
+            // would make the application give up.
             let at = &mut self.context.connections[connection];
             let is_replaced = at.incarnation.is_some()
                 && matches!(code, ErrorCode::WrongCluster | ErrorCode::BrokerRemoved);

@@ -45,7 +45,8 @@ impl<T> Engine<T> {
         };
         let cx = &mut self.context;
         cx.note_refusal(&refusal);
-        // The name was checked before it was sent, so a malformed request was damaged in transit.
+        // The topic name was validated before it was sent, so `Malformed` means that the request was damaged in
+        // transit.
         let was_damaged = refusal.code == ErrorCode::Malformed;
         if was_damaged || refusal.code.may_retry() || cx.must_ask_another_broker(&refusal) {
             let wait = cx.hint_nanos(&refusal).max(RETRY_NANOS);

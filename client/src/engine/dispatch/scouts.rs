@@ -73,7 +73,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Called when a scout's login has failed permanently. Any further scout would only cause another failed login.
+    /// Fails the waiting work of all known topics. Called when the login for a scout's request has failed permanently,
+    /// because trying another scout would only cause another failed login.
     pub(super) fn fail_known_topics(&mut self, error: &Error, effects: &mut Effects<T>) {
         let known = self.context.topics.known();
         for &topic in &known {

@@ -19,8 +19,8 @@ use crate::engine::connection::wire;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Effect, Effects, Engine, LinkId};
 
-/// Correlation id of pings. They are not in the request table, because a pong does not show that the broker is still
-/// the leader.
+/// Correlation id of pings. Pings are kept out of the request table, so that a pong does not count as a reply: it shows
+/// that the connection works, but not that the broker is still the leader.
 pub(crate) const PING: u64 = u64::MAX;
 
 /// Maximum handshake timeout for a second link, in periods. Up to this limit, the timeout equals the duration of the
@@ -65,7 +65,8 @@ impl Context {
             self.ping(connection, effects);
         } else {
             self.addresses.resolve_soon();
-            // A change that is waiting for the pong has not been sent yet, so it can go to another broker.
+            // An admin change may be queued here until the pong arrives. It has not been sent yet, so it can safely go
+            // to another broker.
             let holds_requests =
                 at.broker == self.cluster.metadata_broker && !at.control_requests.is_empty();
             if at.second.is_none() && link.liveness.may_replace() {
@@ -86,8 +87,9 @@ impl Context {
         }
     }
 
-    /// Takes the next control request to send. A change cannot be retried, so after an idle period it waits for a pong
-    /// first.
+    /// Takes the next control request to send. A request that changes something cannot be retried if the connection
+    /// turns out to be dead. After an idle period, such a request is therefore held back until the broker has replied
+    /// to a ping.
     pub(crate) fn next_control_request<T>(
         &mut self,
         connection: usize,
@@ -126,11 +128,13 @@ impl Context {
         effects: &mut Effects<T>,
     ) {
         match (refusal.code, refusal.retry_after_ms) {
-            // The first link is merely slow, and the address works. A connection limit would come with a retry delay.
+            // `Overloaded` without a retry delay means that the first link is merely slow, and the address works. A
+            // refusal because of a connection limit would include a retry delay.
             (ErrorCode::Overloaded, 0) => {
                 if let Some(link) = &mut self.connections[connection].link {
                     link.liveness.on_only_slow();
-                    // Once a batch is in the socket's buffer, this is the only sign that it is still moving.
+                    // The client cannot observe a batch once it is in the socket's buffer, so this refusal is the only
+                    // sign that the batch is still in transit.
                     if link.produce_bytes > 0 {
                         link.on_progress(self.now);
                     }

@@ -16,7 +16,8 @@ impl<T> Engine<T> {
         position: Position,
         effects: &mut Effects<T>,
     ) {
-        // Every topic has this partition. Its reader reports an invalid or unknown topic.
+        // Every topic has a partition 0, so assign it right away. Its reader then reports the error if the topic is
+        // invalid or unknown.
         if self.assignment(consumer, name, 0).is_none() {
             self.assign(now, consumer, name, 0, position, effects);
         }

@@ -67,7 +67,9 @@ impl<T> Engine<T> {
             self.producer.deadlines.remove_first();
             match due {
                 Due::Batch { partition, batch } => {
-                    // A broker discards an incomplete frame. The link's other batches are resent, and stored only once.
+                    // If the batch has not been fully written yet, close the link so that the expired record is never
+                    // stored: the broker discards an incomplete frame. The link's other batches are resent, and the
+                    // broker deduplicates them.
                     if let Some(connection) =
                         self.producer.connection_with_unsent(&self.context, partition, batch)
                     {

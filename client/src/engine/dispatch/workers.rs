@@ -51,7 +51,8 @@ impl<T> Engine<T> {
             self.workers.remove(&id);
             self.consumers.end(id);
         } else if worker.state.is_drain_overdue(worker.cx.now) {
-            // The id is not freed, because jobs that the application still holds would otherwise reach its next owner.
+            // Do not free the id. The application may still hold jobs of this worker, and their acks would otherwise go
+            // to the next worker that gets the id.
             self.workers.remove(&id)?.close(id, effects);
         }
         Some(result)

@@ -24,7 +24,8 @@ pub(super) struct Committer {
     automatic_at: Monotonic,
     /// Sequence number of the most recently requested offset.
     ticket: u64,
-    /// Pending application calls. Each waits for all tickets up to its own, until a deadline.
+    /// Pending commit calls from the application, each with its `ticket` and its deadline. A call completes when all
+    /// offsets up to its ticket are committed.
     calls: VecDeque<(RequestId, u64, Monotonic)>,
     /// Calls whose offset is waiting to be checked against the partition's end, keyed by the request for that end.
     unchecked: BTreeMap<RequestId, UncheckedCall>,
@@ -160,8 +161,11 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Stores the offsets that an end or time position resolved to, because resolving it again could skip records.
-    /// Commits the group's first position in a partition, so that its lag is measured from there.
+    /// Handles start positions that have just been resolved to an offset.
+    ///
+    /// If the position was the end or a time, the offset is remembered, because resolving the position again later
+    /// could skip records. If it is the group's first position in the partition, the offset is also committed, so that
+    /// the group's lag is measured from there.
     fn keep_resolved_starts(&mut self) {
         let resolved = self
             .state

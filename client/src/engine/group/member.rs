@@ -64,17 +64,19 @@ pub(super) struct Owned {
     pub stage: Stage,
     /// The position at which reading started, or of the last seek.
     pub start: Position,
-    /// Offset after the last record returned since then. Until the first record, this is the offset that the end or
-    /// time resolved to.
+    /// Offset after the last record that was returned since `start` was set. Before the first record, and if `start` is
+    /// the end or a time, this is the offset that it resolved to.
     pub returned: Option<Offset>,
-    /// How far records had been returned before the last seek, capped at the seek offset.
+    /// The value of `returned` before the last seek, capped at the seek's target offset. Commits use it until a record
+    /// is returned from the new position.
     before_seek: Option<Offset>,
     /// The records that the application has received since the assignment or the last rewind.
     pub delivered: Option<Delivered>,
     pub unfinished: Unfinished,
     pub committed: Option<Offset>,
     pub wanted: Option<Wanted>,
-    /// The start is the group's first position in the partition, and is committed as soon as it is resolved.
+    /// Whether `start` is the group's first position in the partition, in which case it is committed as soon as it is
+    /// resolved.
     pub commits_start: bool,
     /// Records of the partition that the group has lost to retention or a trim. Every commit carries this number.
     pub lost: u64,
@@ -213,7 +215,8 @@ impl<T> Member<'_, T> {
         if let InProgress::Revocation(names) = std::mem::take(&mut self.state.in_progress) {
             let revoked = self.state.owned.values_mut().filter(|it| it.stage == Stage::Revoking);
             let handled = revoked.filter(|it| names.binary_search(&it.name).is_ok());
-            // Without automatic commits, waiting would commit nothing more.
+            // With manual commits there is no final automatic commit, so there is no point in waiting for the
+            // application to finish its records.
             let is_manual = self.state.config.commits == Commits::Manual;
             let until = self.cx.now.after(if is_manual { 0 } else { FINISHING_NANOS_MAX });
             handled.for_each(|owned| owned.stage = Stage::Finishing(until));
@@ -413,7 +416,8 @@ impl<T> Member<'_, T> {
         self.stop_reading();
         self.fail_commits(error);
         self.state.in_progress = InProgress::Nothing;
-        // A revocation that is handled later must not release the partition of the next session.
+        // Drop pending revocations. If the application handled one after the member has rejoined, it would release a
+        // partition that the new session owns.
         self.state.notices.retain(|it| !matches!(it, Ok(Rebalance::Revoked(_))));
         self.state.owned.values().for_each(|owned| self.state.claims.on_given_up(owned));
         let lost = std::mem::take(&mut self.state.owned).into_values();

@@ -27,7 +27,8 @@ impl Beginning {
             Position::End | Position::Offset(_) if partition >= self.first_new_partition => {
                 Position::Offset(Offset(0))
             }
-            // A record that comes later must not be skipped, however old its timestamp is.
+            // Search by append time, not by timestamp, so that a record appended after the group started is never
+            // skipped, however old its timestamp is.
             Position::End => Position::AppendTime(self.at_ms),
             _ => configured,
         }
@@ -57,8 +58,8 @@ impl<T> Member<'_, T> {
         let first_unread = owned.highest_commit().map_or(offset, |committed| committed.max(offset));
         let error = if first_unread < log_start {
             owned.lost = owned.lost.saturating_add(log_start.0 - first_unread.0);
-            // Commit even in manual mode, because no record below the log start offset can be processed again, and a
-            // successor must not count the same loss.
+            // Commit the log start offset even in manual mode. The records below it are gone and can never be
+            // processed, and without the commit the partition's next owner would count the same loss again.
             self.want(reader, CommittedOffset { offset: log_start, ..CommittedOffset::default() });
             self.cx.requests.wake_member(self.id);
             Error::RecordsLost { first: first_unread, end: log_start }

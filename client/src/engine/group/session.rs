@@ -104,8 +104,9 @@ fn millis(timeout: Duration) -> u32 {
     timeout.as_millis().try_into().unwrap_or(u32::MAX).max(1)
 }
 
-/// The assignment must fit into a frame to this client, and its ids into a heartbeat. An id takes less than a
-/// thirtieth of a partition's bytes in the assignment.
+/// Maximum size of an assignment for this member, in bytes. The assignment must fit into a frame that this client
+/// accepts. Its partition ids must also fit into a heartbeat to the broker. An id takes less than 1/30 of the space
+/// that its partition takes in the assignment, so 30 times the broker's frame limit is safe.
 fn assignment_bytes_max(cx: &Context) -> u32 {
     let bytes = cx.config.frame_bytes_max.min(cx.peer_frame_bytes.saturating_mul(30));
     bytes.try_into().unwrap_or(u32::MAX)
@@ -212,13 +213,15 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Stalls the member if its application is overdue. Otherwise returns the earliest time at which it may be.
+    /// Marks the member as stalled if the application has exceeded `processing_max`. Otherwise returns the earliest
+    /// time at which that could happen.
     fn check_processing_time(&mut self) -> Option<Monotonic> {
         let (now, state) = (self.cx.now, &mut *self.state);
         if state.session.life != Life::Active {
             return None;
         }
-        // An idle application may take a record at any moment, which does not set a timer.
+        // Taking a record sets no timer, and an idle application may take one at any moment. So treat an idle
+        // application as if it had become busy just now.
         let limit = nanos(state.config.processing_max).max(PROCESSING_NANOS_MIN);
         let overdue_at = state.busy_since.unwrap_or(now).after(limit);
         if now < overdue_at {
@@ -239,7 +242,8 @@ impl<T> Member<'_, T> {
         None
     }
 
-    /// Gives up the partitions of a stalled member. The leave may take effect at any later time, so its id is never used again.
+    /// Gives up the partitions of a stalled member. The leave request may reach the coordinator at any later time, so
+    /// the member never uses this member id again.
     fn leave_stalled(&mut self, record: Option<(PartitionId, Offset)>) {
         let stalled_at = record.map(|(partition, offset)| CommittedOffset {
             partition,
@@ -293,7 +297,8 @@ impl<T> Member<'_, T> {
         }
         let (now, session) = (self.cx.now, &self.state.session);
         let has_unchecked = self.state.committer.unchecked().next().is_some();
-        // Only a heartbeat ends the grace period after a lost connection, so commits must not delay it.
+        // After a lost connection, the coordinator removes the member unless a heartbeat arrives within the grace
+        // period. A commit does not count, so send the heartbeat first.
         let is_heartbeat_due = session.heartbeat_at <= now
             || commit.is_some() && session.lost_links != self.cx.connections.lost_links();
         let (request, sent) = match (&session.stalled_leave, session.life, commit) {
@@ -394,7 +399,8 @@ impl<T> Member<'_, T> {
                 session.life = Life::Fenced;
                 self.effects.push(Effect::Readable { consumer: self.id });
             }
-            // The partitions of a stalled member must not wait for a commit that keeps failing.
+            // A stalled member leaves only after its commits. Fail them instead of retrying, so that its partitions can
+            // go to other members.
             (_, Life::Stalled(_)) => self.fail_commits(&error),
             (Some(StaleMemberEpoch), _) => session.heartbeat_at = now,
             _ if !is_temporary => {

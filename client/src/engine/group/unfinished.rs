@@ -75,7 +75,8 @@ impl<T> Member<'_, T> {
         let owned = self.state.owned.get_mut(&reader)?;
         let end = owned.returned?;
 
-        // After a backward seek, all dropped records are redelivered.
+        // If this record is at or before the first dropped one, the application has seeked backward. All dropped
+        // records will then be redelivered, so forget them.
         owned.unfinished.dropped = owned.dropped().filter(|dropped| dropped.start < first);
         *owned.unfinished.held.entry(first).or_default() += 1;
         Some(Hold { reader, offsets: first..end })
@@ -108,7 +109,8 @@ impl<T> Member<'_, T> {
                 .map_or(start..end, |earlier| earlier.start.min(start)..earlier.end.max(end)),
         );
 
-        // With manual commits, a transaction or `commit_offset` may be about to cover the records.
+        // Report dropped records only with automatic commits. With manual commits, a transaction or `commit_offset` may
+        // be about to commit them.
         let is_automatic = self.state.config.commits != Commits::Manual;
         if let Some(error) = owned.not_done().filter(|_| is_automatic && earlier.is_none()) {
             let partition = owned.name.clone();

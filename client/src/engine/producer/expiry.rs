@@ -14,7 +14,8 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::Context;
 
 impl<T> Producer<T> {
-    /// Returns the connection whose driver would still send an expired record of this batch for the first time.
+    /// Returns the batch's connection if the batch has been passed to the driver but not fully written, and no earlier
+    /// attempt may have been stored. The caller closes that link, so that an expired record is not sent.
     pub(crate) fn connection_with_unsent(&self, cx: &Context, at: usize, id: u64) -> Option<usize> {
         let queue = &self.queues[at];
         let batch = queue.get(id)?;
@@ -38,7 +39,8 @@ impl<T> Producer<T> {
         let flush = batch.kind.flush;
 
         if batch.deadline > cx.now {
-            // Other records still have time. The body is rebuilt only once, however often that happens.
+            // Only some records have expired. Leave the batch's body as it is for now, so that it is rebuilt only once,
+            // however many times records expire.
             let mut expired = self.pool.tokens();
             batch.record_deadlines.expire(cx.now, &mut batch.tokens, &mut expired);
             self.deadlines.add(batch.next_deadline(), Due::Batch { batch: id, partition: at });

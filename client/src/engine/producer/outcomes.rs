@@ -84,7 +84,8 @@ impl<T> Producer<T> {
         let queue = &mut self.queues[at];
         let Some(batch) = queue.in_flight.iter().find(|batch| batch.id == id) else { return };
         let code = refusal.code;
-        // The broker's metadata may be older than the leader's. Only the refresh requested below is conclusive.
+        // The refusing broker's own metadata may be out of date, so the client relies only on the refresh that is
+        // requested below.
         let is_stale = means_stale_metadata(code, has_peers);
         // The batch may have been appended, on this leader or its successor. The next leader recognizes it by its
         // producer sequence, so sending it again is safe.
@@ -112,7 +113,7 @@ impl<T> Producer<T> {
             // Sequences have no gaps, so all later batches are missing too.
             queue.query_through = queue.query_through.min(id - 1);
             self.lose_answer(cx, at, id, effects);
-            // `send_batch` must see that the query got its reply.
+            // Store the refusal in the batch, so that `send_batch` knows that the broker does not have it.
             self.queues[at].on_refused(id, Error::Refused(refusal), 0);
             return self.reschedule_queue(cx, at);
         }
@@ -176,8 +177,8 @@ impl<T> Producer<T> {
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
         let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
         let is_expired = batch.state == BatchState::Expired;
-        // The first batch of an epoch cannot follow a gap, so this refusal means that the leader could not check the
-        // previous sequence that the batch named.
+        // A batch with sequence 0 starts a new epoch, so no earlier batch can be missing. The refusal must therefore
+        // mean that the leader could not check the batch's sequence from an earlier epoch, which the retry carried.
         let is_unjudged = refusal.code == ErrorCode::UnknownProducer
             && sequence.sequence == 0
             && batch.earlier.named().is_some();
@@ -321,7 +322,8 @@ impl<T> Producer<T> {
         if records == u64::from(record_count) {
             effects.push(delivered(0, tokens));
         } else {
-            // Records that expired in flight also got offsets, which fall between these runs.
+            // Records that expired in flight were stored too, but have already been reported as failed. Their offsets
+            // leave gaps, so report each run of consecutive remaining records separately.
             let mut rest = tokens.drain(..);
             for (position, count) in record_deadlines.runs() {
                 effects.push(delivered(position, rest.by_ref().take(count).collect()));

@@ -78,7 +78,8 @@ impl<T> Producer<T> {
         let (waiting, ready): (BTreeMap<_, _>, BTreeMap<_, _>) = pending
             .into_iter()
             .partition(|(_, record)| cx.topics[topic].must_wait_for(record.partition));
-        // Must be set before records are appended, since that reads the deadlines of pending records.
+        // Put the waiting records back before appending the others. Appending prunes the deadline list, which would
+        // drop the deadline of any record that is missing from `pending`.
         if !waiting.is_empty() {
             self.pending.insert(topic, waiting);
         }
@@ -107,7 +108,8 @@ impl<T> Producer<T> {
                 self.fail_one(cx, topic, partition, (token, kind.flush), error, effects);
             }
         }
-        // A flush requested in the meantime could not close the batches created here.
+        // A flush may have been requested while these records were waiting for metadata. Their batches did not exist
+        // then, so close them now on behalf of that flush.
         let current = self.flushes.next();
         for at in cx.topics[topic].partitions.clone() {
             if let Some(batch) = self.queues[at].waiting.back_mut()

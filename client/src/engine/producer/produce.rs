@@ -181,7 +181,8 @@ impl<T> Producer<T> {
             self.end_all_lingers(cx);
             return Ok(Sendable::Anywhere);
         }
-        // A new batch sets timers, and so may any record with a deadline or under an objective.
+        // The timers are unchanged only if the record joined an open batch, has no deadline of its own, and there is no
+        // latency objective. Otherwise the record may have set a timer.
         let keeps_timers = appended == Appended::ToOpenBatch
             && !timing.has_own_deadline
             && self.objective.is_none();
@@ -246,7 +247,8 @@ impl<T> Producer<T> {
         token: T,
         timing: Timing,
     ) -> Result<Appended, (Error, T)> {
-        // At level `none` the batch is gone when the broker refuses it, together with its other records.
+        // The broker would refuse the whole batch because of this keyless record. A batch of level `none` is never
+        // resent, so its other records would be lost too. Refuse the record here instead.
         if !kind.level.is_acknowledged()
             && record.key.is_none()
             && cx.topics[cx.topics.partitions[at].topic].is_compacted
@@ -399,8 +401,8 @@ impl<T> Producer<T> {
             if link.produce_bytes >= cx.config.producer.window_bytes {
                 return;
             }
-            // Once queued behind a full socket, a record could be withdrawn only by closing the link, so it waits here
-            // instead.
+            // If the socket is full, hold back a batch whose records have their own deadlines. Once the batch was
+            // passed to the driver, an expired record could be withdrawn only by closing the link.
             let next = self.queues[at].waiting.front();
             if link.sent < link.ordered
                 && next.is_some_and(|batch| !batch.record_deadlines.is_empty())
@@ -418,7 +420,7 @@ impl<T> Producer<T> {
             if !queue.may_send(&cx.topics.partitions[at], cx.now, window) {
                 continue;
             }
-            // The timer may fire later than the event that releases this batch.
+            // A deadline may have passed although its timer has not fired yet, so check before sending.
             if let Some(late) =
                 queue.waiting.front().filter(|batch| batch.next_deadline() <= cx.now)
             {

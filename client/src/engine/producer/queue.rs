@@ -123,8 +123,9 @@ impl<T> Queue<T> {
             || self.in_flight.iter().any(|batch| !self.is_current(batch))
     }
 
-    /// Whether sending the batch now preserves ordering: no unacknowledged batch can end up after it, and the broker
-    /// still remembers the oldest one.
+    /// Whether sending the batch now preserves ordering. No earlier unacknowledged batch may end up after it in the
+    /// log. Sending it must also not push the oldest unacknowledged batch out of the few that the broker remembers for
+    /// deduplication.
     fn keeps_order(&self, batch: &Batch<T>) -> bool {
         if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
             return false;

@@ -43,11 +43,12 @@ pub(crate) struct BatchSequence {
     ordinal: u64,
 }
 
-/// Maximum number of epochs that a batch with an unknown outcome can survive. Each new epoch requires another data
-/// loss.
+/// Maximum number of producer epochs through which a batch with an unknown outcome is retried. A new epoch begins only
+/// after another data loss.
 const EARLIER_EPOCHS_MAX: usize = 256;
 
-/// Sequences under which a batch may be in the log: one for each ended epoch since its outcome became unknown.
+/// The sequences that a batch had in earlier producer epochs. A batch gets a new sequence in each epoch, so if its
+/// outcome is unknown, it may already be in the log under any of them. One entry is added each time an epoch ends.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierSequences {
     oldest_first: Vec<ProducerSequence>,
@@ -63,8 +64,8 @@ impl EarlierSequences {
         Some(PreviousSequence { epoch, sequence, has_older: at > 0 })
     }
 
-    /// Advances to the next sequence. Returns false if the leader has forgotten the producer, so that none of them will
-    /// work.
+    /// Selects the next earlier sequence for the retry to carry. Returns false after all of them have been tried twice,
+    /// which means that the leader has forgotten the producer.
     pub(crate) fn try_next(&mut self) -> bool {
         self.misses += 1;
         // Go through the list twice, because the leader may change during one pass.
@@ -100,8 +101,8 @@ impl Sequencer {
         (it.producer, it.epoch) == (self.producer, self.epoch)
     }
 
-    /// The sequence to send a batch with. Returns None if the batch must not get a new one, because its outcome is
-    /// unknown in too many epochs or under another producer id.
+    /// The sequence to send a batch with. Returns None if the batch's outcome is unknown and a retry could no longer be
+    /// deduplicated, because too many epochs have passed or the producer id has changed.
     pub(crate) fn sequence_for<T>(&self, batch: &Batch<T>) -> Option<ProducerSequence> {
         let is_last = |it: BatchSequence| {
             batch.earlier.oldest_first.len() > EARLIER_EPOCHS_MAX
@@ -132,15 +133,18 @@ impl Sequencer {
         }
     }
 
-    /// Whether another batch may get a sequence while the broker still remembers that of `oldest`.
+    /// Whether another batch may get a sequence. The broker remembers only the last `WINDOW_MAX` batches, and `oldest`
+    /// must remain one of them.
     pub(crate) fn has_room_after(&self, oldest: BatchSequence) -> bool {
         self.count - oldest.ordinal < WINDOW_MAX as u64
     }
 
-    /// Adds the current epoch to the earlier sequences of a batch that was sent.
+    /// Called when an epoch ends. If the batch has ever been sent, adds its sequence in this epoch to its earlier
+    /// sequences.
     pub(crate) fn remember_epoch<T>(&self, batch: &mut Batch<T>) {
         let Some(BatchSequence { current, .. }) = batch.sequence else { return };
-        // A batch that was not sent in this epoch records a sequence that no batch has used.
+        // If the batch was not sent in this epoch, record a sequence that no batch has used, so that the leader cannot
+        // mistake it for a duplicate.
         let unused =
             ProducerSequence { producer: self.producer, epoch: self.epoch, sequence: self.next };
         batch.earlier.oldest_first.push(if self.is_current(current) { current } else { unused });

@@ -110,8 +110,9 @@ impl AdminRequest {
         Self::Queue { topic: topic.into(), partition, request: Box::new(request) }
     }
 
-    /// Prepares the request for another attempt. A refused write of a coordinated transaction may have left its first batches
-    /// in the log, and a lane that has forgotten the producer must not store them again.
+    /// Prepares a refused request for another attempt. A refused write of a coordinated transaction may still have left
+    /// its first batches in the log. The retry is therefore marked as sent before, so that a lane that has since
+    /// forgotten the producer does not store those batches again.
     pub(crate) fn on_refused(&mut self) {
         if let Self::Transaction { request, .. } = self
             && let TransactionMessage::Write(write) = &mut **request

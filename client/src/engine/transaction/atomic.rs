@@ -12,7 +12,8 @@ use super::requests::{Requests, Route};
 use super::{Driver, HeldJob, Identity, Outcome};
 use crate::{Error, ErrorCode, Record, Refusal};
 
-/// Brokers forget idle producers first, so a producer id is not reused after being idle this long.
+/// A producer id that has been idle for this long is not reused, because idle producers are the first that brokers
+/// forget.
 const IDLE_MAX: Nanos = Nanos::from_secs(60);
 /// A lane deduplicates retries for at least a day. Half of that is kept as a margin for jumps of the broker's clock.
 const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
@@ -50,8 +51,8 @@ pub(super) struct AtomicCommit<D: Driver> {
 #[derive(Debug, Default)]
 pub(in crate::engine) struct AtomicIds(Vec<AtomicId>);
 
-/// A producer id whose writes have all committed. It is dropped after any other outcome, because a lane remembers only
-/// the latest outcome.
+/// A producer id whose writes have all committed. A lane remembers only the outcome of an id's latest write, so the id
+/// is never reused after a write that failed or whose outcome is unknown.
 #[derive(Debug)]
 struct AtomicId {
     framer: Framer,
@@ -132,8 +133,10 @@ impl<D: Driver> AtomicCommit<D> {
         &self.driver
     }
 
-    /// Dropped jobs are released. This is safe even if the outcome is unknown, because whichever of the release and the
-    /// write comes second finds that the lease has ended.
+    /// Sends the write and returns its outcome.
+    ///
+    /// Unless the write commits, dropping it releases its jobs. This is safe even if the outcome is unknown: the
+    /// release and the write both end a job's lease, so whichever arrives second finds that the lease has ended.
     pub async fn run(self, sent_before: bool) -> Outcome<D> {
         let requests = Requests::new(&self.driver).retry_until(self.retry_until);
         let answer = requests.change(&self.route, &self.write, sent_before).await;
@@ -169,7 +172,8 @@ impl AtomicId {
     fn draw(driver: &impl Driver) -> Self {
         let now = driver.now();
         let producer = ProducerId::draw(now.wall, driver.random());
-        // 48 random bits keep two clients that have drawn the same id from sharing an outcome.
+        // Start numbering the writes at a random 48-bit value. Even if two clients draw the same producer id, one then
+        // does not get the outcome of the other's write.
         let number = driver.random() >> 16;
         Self {
             framer: Framer::new(Identity { producer, epoch: 0 }),

@@ -65,7 +65,8 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(())
     }
 
-    /// Checks the claim one last time. From now on, only [`Self::end`] releases the member.
+    /// Checks the claim one last time. From now on the commit may have been sent, so dropping this value no longer
+    /// counts as an abort, and only [`Self::end`] reports an outcome to the member.
     pub fn begin_commit(&mut self) -> Result<(), Error> {
         self.membership.act(|member| member.begin_commit(&self.claim)).ok_or(LEFT)??;
         self.is_committing = true;

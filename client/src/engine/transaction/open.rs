@@ -125,7 +125,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        // This error remains if the future is dropped, because the parts that it has taken are then lost.
+        // If the future is dropped during the write, the parts that it has taken are lost. Set an error in advance, so
+        // that the transaction cannot commit without them.
         self.failure = Some(CANCELED);
         let result = self.write_parts(with_offsets).await;
         self.failure = result.clone().err();

@@ -51,7 +51,8 @@ struct Coordinator<D> {
     config: TransactionalConfig,
 }
 
-/// The commit of one epoch. The producer and a pending commit share it, since the coordinator remembers only the last outcome.
+/// The commit of one epoch, and its result once known. The coordinator remembers only the last outcome, so the producer
+/// and a `PendingCommit` share this value, and whichever learns the result first stores it for the other.
 #[derive(Debug)]
 pub(super) struct Decision<D> {
     coordinator: Coordinator<D>,
@@ -254,7 +255,8 @@ impl<D: Driver> Decision<D> {
     fn state_after(&self, verdict: &Verdict) -> State<D> {
         match verdict {
             Verdict::Committed(next) => State::Ready(*next),
-            // The abort returns the next epoch, or shows that the producer is fenced.
+            // The next transaction then begins by aborting this epoch. The reply to that abort either carries the next
+            // epoch, or shows that the producer is fenced.
             Verdict::Aborted(_) | Verdict::Indeterminate(_) => State::Written(self.identity),
         }
     }
@@ -268,7 +270,8 @@ impl Verdict {
             _ if !is_in_doubt => Ok(Self::Aborted(error)),
             Some(ErrorCode::TransactionAborted) => Ok(Self::Aborted(error)),
             Some(ErrorCode::DuplicateForgotten) => Ok(Self::Indeterminate(error)),
-            // A permanent error, such as `ProducerFenced`, says nothing about the earlier attempt, and would recur.
+            // A permanent error, such as `ProducerFenced`, does not reveal whether the earlier attempt took effect, and
+            // a retry would only get the same error.
             _ if !error.is_temporary() => Ok(Self::Indeterminate(error)),
             _ => Err(error),
         }

@@ -5,13 +5,15 @@
 
 use std::ops::Range;
 
-/// A worker has one fetch in flight for each partition, so the lost ones are always the latest.
+/// The numbers of a worker's fetches from one partition. Only one fetch is in flight at a time, so the lost fetches are
+/// always the most recent ones.
 #[derive(Debug, Default)]
 pub(super) struct FetchNumbers {
     next: u64,
     /// One more than the number of the latest fetch that got its reply.
     answered_end: u64,
-    /// Every later request reports these again, because a lost fetch may reach the leader after it was first reported.
+    /// The lost fetches. Every later request reports them again, because a delayed fetch may still reach the leader
+    /// after the first report.
     lost: Range<u64>,
 }
 

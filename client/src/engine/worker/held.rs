@@ -1,6 +1,7 @@
 //! The jobs that the application holds. The worker renews their leases until they are acked or detached.
 //!
-//! All times are lower bounds by the client's clock, because a lease is measured from the moment its request was made.
+//! All times are on the client's clock. The worker measures a lease from the moment it made the request, so the actual
+//! lease lasts at least as long as the worker assumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,8 @@ const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     jobs: BTreeMap<Receipt, HeldJob>,
-    /// The isolated job, if one is held. Brokers give a worker one such job at a time.
+    /// The isolated job, if one is held: a job that may have crashed earlier workers. Brokers give a worker only one
+    /// such job at a time.
     isolated: Option<Receipt>,
     /// Time of the next batch of renewals, or `None` if there was no job at the last one.
     renew_at: Option<Monotonic>,
@@ -56,7 +58,7 @@ pub(super) struct Round {
 }
 
 impl Terms {
-    /// Time between renewals. Two renewals in a row may fail before the lease ends.
+    /// Time between renewals. It is short enough that the lease survives two failed renewals in a row.
     fn renewal_nanos(&self) -> u64 {
         (u64::from(self.length_ms) * MILLIS / 4).clamp(MILLIS, RENEWAL_NANOS_MAX)
     }
@@ -119,7 +121,8 @@ impl Held {
             if until <= now {
                 job.renewed_until = None;
                 round.overdue.push(receipt);
-                // A hung handler must not block its runner from taking other jobs.
+                // Stop counting the job as isolated, so that a hung handler does not keep the worker from taking other
+                // jobs.
                 self.isolated.take_if(|isolated| *isolated == receipt);
                 continue;
             }

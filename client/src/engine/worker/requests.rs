@@ -27,7 +27,8 @@ const SHORT_WATCHES_MAX: usize = 8;
 const LONG_WATCH_MS_MAX: u32 = 60_000;
 /// Backoff for a partition after a failed request.
 const PAUSE_NANOS: u64 = 100 * MILLIS;
-/// How long a worker stays with one partition, where its acks and its next fetch share an fsync.
+/// How long a worker keeps fetching from one partition before it moves on. Staying lets its acks and its next fetch
+/// share one fsync.
 const TURN_NANOS: u64 = 50 * MILLIS;
 /// Maximum interval between checks for new partitions.
 const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
@@ -59,7 +60,7 @@ enum SourceState {
     /// A watch is in flight, or the queue is being created.
     Asking,
     HasRecords,
-    /// An overdue fetch no longer holds up fetches from other partitions.
+    /// A fetch is in flight. Once it is overdue, it no longer holds up fetches from other partitions.
     Fetching {
         overdue_at: Monotonic,
     },
@@ -200,7 +201,8 @@ impl<T> Worker<'_, T> {
         let first = last + u32::from(until <= now);
         let partition = (first..first + partitions).map(|it| it % partitions).find(|&it| {
             let source = &state.sources[it as usize];
-            // An ack may free a key or a lease, and needs a request anyway.
+            // If there are acks to send to this partition, a request is needed anyway, so make it a fetch. An ack may
+            // also unblock a key or free a lease, which makes more records available.
             let is_worth_a_try = source.state == SourceState::Unknown && state.acks.has_unsent(it);
             source.ready_at() <= now && (source.state == SourceState::HasRecords || is_worth_a_try)
         })?;
@@ -215,15 +217,16 @@ impl<T> Worker<'_, T> {
 
     /// Watches the partitions whose state is unknown. Returns the time at which the next backoff ends.
     fn watch(&mut self) -> Option<Monotonic> {
-        // A broker whose reply is outstanding for longer than this is suspected.
+        // Keep the wait below `suspect_nanos`, because the client suspects a broker of having failed if a reply takes
+        // longer than that.
         let short_ms =
             (self.cx.config.suspect_nanos / MILLIS * 4 / 5).clamp(10, WATCH_MS_MAX) as u32;
         let is_wide = self.state.sources.len() > SHORT_WATCHES_MAX;
         let mut leaders = BTreeSet::new();
 
         for partition in 0..self.state.sources.len() {
-            // The first watch at each leader stays short, so that the worker notices an unresponsive broker just as
-            // quickly.
+            // One watch per leader always stays short, so that long watches do not delay the detection of an
+            // unresponsive broker.
             let place = self.cx.topics.partition(self.state.topic, partition as u32);
             let may_wait_long = is_wide && !leaders.insert(place.map(|place| place.connection));
             let source = &mut self.state.sources[partition];
@@ -342,8 +345,8 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    /// Schedules a report if a failed request may have been granted a lease, or was itself meant to report such a
-    /// request.
+    /// Schedules a report of lost fetches after a request has failed. A report is needed if the request was a fetch
+    /// that may have leased jobs, or if the request was carrying such a report itself.
     fn note_lost_fetch(
         &mut self,
         partition: u32,
@@ -386,18 +389,21 @@ impl<T> Worker<'_, T> {
         let now = self.cx.now;
         if let Some(source) = self.state.sources.get_mut(partition as usize) {
             source.fetches.on_answered();
-            // The leader is holding its records back for other workers, because they are isolated or this worker has
-            // failed too often.
+            // The leader has records, but is saving them for other workers: either the records are isolated because
+            // they may have crashed a worker, or this worker has failed too often. Back off before fetching again.
             if reply.records.is_empty() && reply.more {
                 source.fetch_not_before = now.after(PAUSE_NANOS);
             }
         }
-        // The reply may have waited in the socket of a stopped process, so the lease is not counted from its arrival.
+        // Measure the lease from the request, not from the arrival of the reply. If this process was suspended, the
+        // reply may have been waiting in the socket for a long time.
         let began_at = made_at.after(u64::from(reply.waited_ms) * MILLIS).min(now);
         let length = u64::from(reply.lease_ms) * MILLIS;
         let (length_ms, is_isolated) = (reply.lease_ms, reply.is_isolated);
         let terms = Terms { length_ms, ends_at: began_at.after(length), is_isolated };
-        // The application gets a record only while there is time for a renewal, even if the connection has closed since.
+        // A record is handed to the application only while there is still time to renew its lease. The connection may
+        // have closed in the meantime, in which case the broker keeps the lease only for the worker's grace period, so
+        // use the shorter of the two times.
         let safe_nanos = length.min(u64::from(WORKER_GRACE_MS) * MILLIS) / 4 * 3;
         let return_at = began_at.after(safe_nanos).min(now.after((length / 4).max(PAUSE_NANOS)));
         let first_at = self.state.fetched.partition_point(|other| other.return_at <= return_at);

@@ -309,7 +309,8 @@ impl<T> Worker<'_, T> {
                 let QueueConfig { topic, queue, processing_max, .. } = &self.state.config;
                 tracing::warn!(topic, queue, %receipt, ?processing_max, "a job takes too long, and its lease runs out");
             }
-            // The job itself has failed, so its expiry must not look like the death of its worker.
+            // Detach the overdue jobs. It is the job that has failed, so the broker must not take the expiry of its
+            // lease for a sign that the worker has died.
             detached.extend(round.overdue);
         }
         if !detached.is_empty() {

@@ -112,7 +112,8 @@ impl AsyncAdmin {
             if !requests.pause(attempts).await {
                 return Err(Error::DeadlineExceeded { sent: true });
             }
-            // Check before retrying, so that the producer's next transaction is not aborted too.
+            // Check whether the transaction has ended before sending the abort again. Otherwise the retry could abort
+            // the producer's next transaction.
             if first_offset(self.partition_producers(topic, partition).await?) != Some(first) {
                 return Ok(true);
             }

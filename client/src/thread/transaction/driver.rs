@@ -17,7 +17,7 @@ impl Driver for Arc<Inner> {
     type Token = Token;
     type Job = AcceptedJob;
 
-    /// Avoids the engine's clock, which would take the client's lock for each record.
+    /// Reads the host's clocks directly, because asking the engine would take the client's lock for each record.
     fn now(&self) -> Now {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now {
@@ -81,7 +81,8 @@ mod tests {
     use crate::transaction::TransactionError;
     use crate::{AsyncClient, Client, Record};
 
-    /// The logic is generic, so only this driver makes its futures `Send`.
+    /// The transaction logic is generic over its driver, so whether its futures are `Send` has to be checked with this
+    /// driver.
     #[test]
     fn transactions_can_move_to_another_thread() {
         let builder = Client::builder().address("127.0.0.1:1");

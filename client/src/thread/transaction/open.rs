@@ -35,9 +35,9 @@ impl Transaction<'_> {
         self
     }
 
-    /// If the transaction commits, this commits all records that a group consumer has returned so far, whether or not
-    /// they are done. A later call replaces this one. After any abort, call [`Membership::rewind_to_committed`] before
-    /// the next transaction.
+    /// Adds a group consumer's offsets to the transaction. They cover all records that the consumer has returned so
+    /// far, whether or not those are done, and are committed only if the transaction commits. A later call replaces
+    /// this one. After any abort, call [`Membership::rewind_to_committed`] before the next transaction.
     ///
     /// The commit fails with [`TransactionError::Aborted`] in these cases:
     /// - The consumer does not use [`Commits::Manual`](crate::group::Commits::Manual).

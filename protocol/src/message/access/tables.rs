@@ -157,7 +157,7 @@ mirrors! {
     };
 
     PasswordInfo as AccessPassword: |table| {
-        // A client hashes a new password with this iteration count.
+        // Bound the iteration count, because a client may reuse it to hash a new password.
         check(table.iterations() <= ITERATIONS_MAX, "access: iterations of a password")?;
         Ok(Self {
             mechanism: known(Mechanism::from_wire(table.mechanism()))?,

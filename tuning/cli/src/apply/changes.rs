@@ -16,8 +16,8 @@ use crate::{files, text};
 pub struct Change {
     pub setting: Setting,
     pub before: String,
-    /// `None` if the setting is not written but the kernel may reset it as a side effect of the next change. It is
-    /// restored after that change is undone.
+    /// The value to write. `None` for a setting that is only saved, because the kernel may reset it as a side effect of
+    /// the next change in the list. A revert restores such a setting after undoing that change.
     pub after: Option<String>,
 }
 

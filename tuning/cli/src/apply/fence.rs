@@ -47,8 +47,8 @@ pub fn require_no_fence(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Formats cores as a hexadecimal mask with the same number of digits and commas as `present`, so that it matches when
-/// it is read back.
+/// Formats cores as a hexadecimal mask. The mask has the same digit count and commas as `present`, the kernel's current
+/// value, so that reading it back returns exactly the text that was written.
 pub fn mask(cores: &[usize], present: &str) -> String {
     let mut position = present.chars().filter(|letter| *letter != ',').count();
     let mut mask = String::new();

@@ -71,7 +71,8 @@ impl Journal {
         for change in changes {
             let Some(value) = &change.after else { continue };
             let Err(error) = change.setting.write(&self.root, value) else { continue };
-            // Unknown drivers can have managed interrupts too, and a core has only about 200 interrupt vectors.
+            // The kernel may refuse to move an interrupt, which is not fatal. The interrupt may be a managed one from a
+            // driver that this tool does not know, or the core may have used up its roughly 200 interrupt vectors.
             if change.setting.is_interrupt()
                 && matches!(
                     Errno::from_io_error(&error),
@@ -119,8 +120,8 @@ impl Journal {
             }
         }
         if !failed.is_empty() {
-            // Also keep the side effects in the journal, because the next attempt may make the kernel reset those
-            // values again.
+            // Keep the failed changes in the journal, along with the settings that were saved only because of side
+            // effects. Retrying the revert may make the kernel reset those settings again.
             let open =
                 undone.iter().filter(|it| it.after.is_none() || failed.contains(&&it.setting));
             self.saved.changes.extend(open.cloned());

@@ -46,7 +46,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let root = &arguments.root.root;
 
     let (layout, host) = Layout::read_with_host(&arguments.layout, root, &[])?;
-    // A missing directory would resolve to its parent's disk, and an empty list to the working directory's disk.
+    // Make sure that the scheduler is set on the right disk. A missing directory would resolve to its parent's disk,
+    // and an empty list to the working directory's disk.
     if layout.host.scheduler.is_some() && host.tree.is_live() {
         let data = &layout.host.data;
         if data.is_empty() || !data.iter().all(|path| path.is_dir()) {

@@ -118,7 +118,8 @@ impl Device {
         let parents = Path::new(controller.as_ref().unwrap_or(&path)).ancestors();
         let parents: Vec<&str> =
             parents.filter_map(Path::to_str).filter(|it| !it.is_empty()).collect();
-        // The nearest PCI function. The interrupts of bridges above it are not the device's.
+        // Find the closest ancestor that is a PCI function. Ancestors further up are bridges, whose interrupts do not
+        // belong to this device.
         let function = parents.iter().find(|it| tree.text(&format!("{it}/irq")).is_some());
         let is_own = |interrupt: &&Interrupt| match function {
             Some(folder) => {

@@ -243,7 +243,8 @@ fn slowest_wake_up(measured: Option<&Processor>) -> Option<String> {
     Some(format!("core {} wakes up {} late", core.core, core.wake_up))
 }
 
-/// Idle time is excluded, because nothing is stolen from an idle guest, so including it would hide the steal time.
+/// Steal time as a fraction of non-idle CPU time. Nothing is stolen from an idle guest, so counting idle time would
+/// make the steal time look smaller than it is.
 fn steal_share(host: &Host) -> Option<f64> {
     let line = host.tree.field("proc/stat", "cpu ")?;
     let ticks = line.split_whitespace().map_while(|word| word.parse::<u64>().ok());

@@ -6,9 +6,9 @@ use crate::capacity::{BLOCK_BYTES, DEPTH_MAX, Disk, FileState, FlushMethod};
 use crate::host::{Device, Host, Volume};
 use crate::text::{bandwidth, bytes, cores, count, plural, shell_word, time};
 
-/// Half a rotation at 15,000 RPM.
+/// A spinning disk cannot make a write durable faster than this, which is half a rotation at 15,000 RPM.
 const SPINNING_COMMIT_NS_MIN: u64 = 2_000_000;
-/// Programming a page of NAND flash takes longer than this.
+/// A flash disk cannot fsync faster than this, because programming a page of NAND flash takes longer.
 const FLASH_FLUSH_NS_MIN: u64 = 100_000;
 
 /// `measured` refers to the first data directory.

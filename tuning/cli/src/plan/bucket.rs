@@ -13,8 +13,8 @@ const POINT_DAYS: f64 = 2.0;
 /// A 64 MiB upload writes four packs, one more for the remainder, a catalog and a root.
 const UPLOAD_BYTES: f64 = (64 << 20) as f64;
 const PUTS_PER_UPLOAD: f64 = 7.0;
-/// For a restore point, a lane writes a pack and a catalog for each of its remote log and its backup, plus a root and
-/// its state.
+/// Number of objects that a lane uploads for a restore point: a pack and a catalog for its remote log, the same two for
+/// its backup, a root, and the lane's state.
 const PUTS_PER_POINT: f64 = 6.0;
 
 impl Workload {

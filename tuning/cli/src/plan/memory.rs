@@ -1,7 +1,7 @@
 //! Sizes a shard's memory budget and connection limit from the numbers of topics, groups and clients.
 //!
-//! All of these may belong to a single account. The broker's health checks warn when one account holds about half of a
-//! resource, so the plan provides twice what is needed.
+//! All of the topics, groups and clients may belong to a single account. The broker's health checks warn when one
+//! account holds about half of a resource, so the plan provides twice what is needed.
 
 use corelog_tuning::default_shard_bytes;
 
@@ -25,7 +25,7 @@ impl Planner<'_> {
     pub fn write_budget(&self, document: &mut Document) {
         let memory = self.inputs.host.memory_bytes();
         let default = default_shard_bytes(memory, self.shards());
-        // The other half is for indexes and sockets.
+        // The budgets may take at most half of the memory. The other half is for indexes and sockets.
         let most = (memory.unwrap_or(u64::MAX) / 2 / self.shards()).min(1 << 40);
         let needed = self.needed_budget();
 
@@ -67,7 +67,7 @@ impl Planner<'_> {
         // A client may have a connection to each shard.
         let borrowed = workload.clients * CONNECTION_BYTES;
 
-        // Clients may fill three quarters of a budget, and their stored state half of that.
+        // Clients may use three quarters of a shard's budget. Their stored state may take at most half of that part.
         let admitted = (2 * stored).max(stored + borrowed);
         (2 * admitted * 4 / 3).next_multiple_of(1 << 20)
     }

@@ -121,7 +121,8 @@ impl Planner<'_> {
 }
 
 /// Returns the log's durable bandwidth in bytes per second. If the probed broker had CPU time to spare with the largest
-/// records, the disk was its bottleneck. Otherwise, only the raw durable write rate is known.
+/// records, the disk was the bottleneck, so the broker's measured throughput is the answer. Otherwise, this falls back
+/// to the disk's raw durable write rate.
 fn log_bandwidth(capacity: &Capacity, flush: FlushMethod, record_bytes: u64) -> Option<f64> {
     let runs = || capacity.broker.iter().flat_map(|broker| &broker.records);
     let busy = |run: &RecordCost| {

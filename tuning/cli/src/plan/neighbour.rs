@@ -114,7 +114,8 @@ impl<'a> Victims<'a> {
         // The record size must stay within the bench's limits.
         let size = |rates: Rates| rates.record_bytes().unwrap_or(100).clamp(24, 900_000);
 
-        // Topics and shards are counted over different intervals, so a small remainder is noise.
+        // The other topics' rate is the shards' total minus the victims' rate. The two are measured over different
+        // intervals, so a small difference is only noise.
         let other_records =
             if others.records_in > own.records_in / 10 { others.records_in } else { 0 };
 

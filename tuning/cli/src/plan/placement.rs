@@ -106,7 +106,8 @@ pub fn place(
     let mut free = Core::grouped(&usable, |core| core.physical);
     let physical = free.len();
 
-    // Cores that must remain for shards. A pool's shard also leaves its siblings idle.
+    // Compute how many cores must remain for shards. This includes the SMT siblings of each pool shard, which are left
+    // idle.
     let idle_siblings = pooled_count * (usable.len().div_ceil(physical) - 1);
     let kept = idle_siblings + if is_small { wanted } else { required };
 
@@ -116,7 +117,8 @@ pub fn place(
     let fixed = fixed_disk_cores(host);
     let is_fixed = |cores: &Physical<'_>| cores.iter().any(|core| fixed.contains(&core.id));
 
-    // The cores that are least valuable to a shard come first. Only the interrupts must be near the card.
+    // Cores are taken from the front, so sort those that are least valuable to a shard first. Of the roles assigned
+    // here, only interrupt handling needs to be near the network card.
     let value = |core: &Core| (core.is_isolated, core.kind == CoreKind::Performance);
     free.sort_by_key(|cores| (value(cores[0]), !is_fixed(cores), is_far(cores[0], home)));
     let service_count = wanted.min(physical).div_ceil(SHARDS_PER_INTERRUPT_CORE);
@@ -178,7 +180,8 @@ pub fn place(
 }
 
 impl Demand {
-    /// Applies `--shards`, or else the host's limits other than its core count.
+    /// Uses `--shards` if it is given. Otherwise, caps the shard count at the host's limits, such as its CPU quota. The
+    /// number of cores is not taken into account here.
     fn bounded(mut self, host: &Host, wishes: &Wishes) -> Self {
         if let Some(count) = wishes.shards {
             return Self { shards: count.into(), reason: "--shards sets their number.".into() };

@@ -48,8 +48,8 @@ impl Planner<'_> {
                     bandwidth(one),
                     bandwidth(four)
                 );
-                // With fewer than four in flight, large write groups wait for an fsync that cannot cover them
-                // (`broker/docs/internals/decisions/0002`).
+                // With fewer than four write groups in flight, a large write group has to wait for an earlier fsync
+                // that does not include its data (`broker/docs/internals/decisions/0002`).
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),
                     false => {

@@ -34,7 +34,8 @@ pub fn measure(
     schedule: &Schedule,
 ) -> io::Result<Disk> {
     let path = Path::new(directory);
-    // Two files exist at a time, which leaves half of the free space.
+    // At most two test files exist at a time. Limiting each to a quarter of the free space leaves half of that space
+    // unused.
     let room = (corelog_tuning::free_bytes(path)? / 4).min(NEW_BYTES_MAX);
     let file = create(path, Reserved, room.min(WRITTEN_BYTES_MAX))?;
     let large = Job {

@@ -148,7 +148,8 @@ fn measure(arguments: &Arguments, host: &Host) -> Result<Capacity> {
     })
 }
 
-/// Chooses cores at every distance from `first`: itself, its siblings, a neighbour, then other nodes and caches.
+/// Chooses cores at every distance from `first`: `first` itself, its SMT siblings, a neighbouring core, and then cores
+/// on other nodes and caches.
 fn sample(usable: &[&Core], first: usize) -> Vec<usize> {
     let group = |property| Core::grouped(usable, property).into_iter().map(|cores| ids(&cores));
     let own = |property| group(property).filter(|ids| ids.contains(&first)).flatten();

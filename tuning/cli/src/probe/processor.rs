@@ -15,7 +15,7 @@ pub const STEPS: u64 = 3;
 
 const CHECKSUM_BYTES: usize = 64 << 10;
 const COPY_BYTES: usize = 64 << 20;
-/// Operations per clock reading, for operations that take about as long as reading the clock.
+/// Number of operations to time together, for operations that take about as long as reading the clock.
 const BATCH: u64 = 32;
 
 /// Measures each core in `all`, and the core-to-core latency between those in `sample`.

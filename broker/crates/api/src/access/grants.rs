@@ -19,21 +19,22 @@ const GROUPS_MAX: usize = 32;
 const RANGE_BYTES: usize = 2 * size_of::<GrantedRange>();
 const GROUP_BYTES: usize = 2 * size_of::<Box<str>>();
 
-/// The subject of a session, and the permissions that it has used to write, read and join.
+/// The subject of a session, and the permissions that the session has used to write, read and join.
 ///
-/// Caching these grants saves an ACL lookup per batch. They are also the only permissions under which a request can
-/// wait for long, so [`Self::review`] can determine whether an ACL change affects the session (I21). The default value
-/// has no subject, and denies everything.
+/// Caching these grants saves an ACL lookup per batch. A request can wait for a long time only under one of these
+/// permissions, so [`Self::review`] needs to check only the grants to determine whether an ACL change affects the
+/// session (I21). The default value has no subject, and denies everything.
 #[derive(Debug, Default)]
 pub struct Grants {
     subject: Subject,
     /// The version of the ACL rules under which all grants are valid.
     security_version: u64,
-    /// Sorted and disjoint. A partition never changes its topic, and ids are never reused.
+    /// Sorted and disjoint. Caching by partition id is safe, because a partition never changes its topic and ids are
+    /// never reused.
     ranges: Vec<GrantedRange>,
     /// Groups and queues that the session may read.
     groups: Vec<Box<str>>,
-    /// Whether the session has used a read permission that there was no space to cache.
+    /// Whether the session has used a read permission that could not be cached for lack of space.
     is_incomplete: bool,
     share: PoolShare,
     /// Topic grants that are new in the request currently being checked.
@@ -54,7 +55,7 @@ struct GrantedRange {
     count: u32,
     reads: bool,
     writes: bool,
-    /// Lookups by timestamp need only this permission, even though they read records.
+    /// The Describe permission. It is tracked because a lookup by timestamp reads records but needs only Describe.
     describes: bool,
 }
 
@@ -143,7 +144,8 @@ impl Grants {
             self.adopt_version(metadata);
             let (first, count) = (range.first, range.count);
             self.add_range(GrantedRange { first, count, reads, writes, describes });
-            // If a grant could not be cached, we get here once for each partition in the request.
+            // Report the topic only once. If its grant could not be cached, we get here for each of its partitions in
+            // the request.
             let is_new = self.first_accesses.last().is_none_or(|last| last.topic.id != topic.id);
             if is_new && !describes {
                 self.first_accesses.push(FirstAccess { operation, topic: Arc::clone(topic) });
@@ -207,8 +209,8 @@ impl Grants {
         Ok(())
     }
 
-    /// Adopts the current ACL version for a session's first grant, which needs no review. After that, only a review
-    /// advances the version.
+    /// Called before a grant is added. If the session has no grants yet, there is nothing to review, so it adopts the
+    /// current ACL version. Once it has grants, only a review advances the version.
     fn adopt_version(&mut self, metadata: &State) {
         if self.ranges.is_empty() && self.groups.is_empty() && !self.is_incomplete {
             self.security_version = metadata.security_version();

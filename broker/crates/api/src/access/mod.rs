@@ -32,7 +32,8 @@ use crate::{Batch, Request};
 #[derive(Debug)]
 pub struct Allowed {
     request: Request,
-    /// [`Subject::Unauthenticated`] for a batch, because its handler checks no other permissions.
+    /// For a produce request this is [`Subject::Unauthenticated`], because the produce handler checks no further
+    /// permissions.
     subject: Subject,
 }
 
@@ -47,7 +48,8 @@ pub struct Denied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DenyReason {
     Missing(Denial),
-    /// The view has no such partition, so no ACL rule can be found for it. An id reveals no name.
+    /// The view has no such partition, so there is no topic name to look up ACL rules for. Reporting this is safe,
+    /// because a partition id reveals no name.
     UnknownPartition(PartitionId),
     /// The view has no topic with this id.
     UnknownTopic,

@@ -23,7 +23,8 @@ pub enum Subject {
 
 /// The account that a client without a login claims through its client id.
 ///
-/// A claim grants no permission, so all claims compare equal, and a stored subject omits it.
+/// The claimed account has no effect on permissions. All claims therefore compare equal, and the account is omitted
+/// when a subject is stored.
 #[derive(Clone, Debug)]
 pub struct ClaimedAccount(Account);
 

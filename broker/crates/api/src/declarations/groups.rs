@@ -122,7 +122,8 @@ declare!(GroupAlter {
     rights: |alter, check| {
         check.group(AlterConfigs, &alter.group)?;
 
-        // A group's dead-letter topic gets records of any topic that the group reads, now or later.
+        // The dead-letter topic receives records from any topic that the group reads, now or later. Setting it
+        // therefore requires Read on all topics.
         for target in alter.edits.iter().filter_map(GroupConfigEdit::dead_letter_topic) {
             check.every(Read, Topic)?;
             check.topic(Write, target)?;
@@ -202,7 +203,8 @@ fn describe_kafka_group_change(
         KafkaGroupRequest::Classic { .. } | KafkaGroupRequest::List { .. } => return None,
     };
     match request {
-        // A tool's offset reset is indistinguishable from a commit by any consumer outside a group.
+        // Commits are not logged. That includes a tool's offset reset, because it looks the same as a commit by any
+        // consumer outside a group.
         ConsumerRequest::Commit(_)
         | ConsumerRequest::FetchOffsets(_)
         | ConsumerRequest::Heartbeat(_)

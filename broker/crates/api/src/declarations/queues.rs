@@ -50,8 +50,8 @@ declare!(QueueConfigure {
     },
     cost: |_| Cost::Request,
     validate: |configure| {
-        // A queue created before the cluster had a key writes its dead letters without a permission check, so no queue
-        // may name the audit topic.
+        // No queue may use the audit topic for dead letters. ACL rules cannot enforce that, because a queue created
+        // before the cluster had a key writes its dead letters without a permission check.
         if configure.settings.iter().any(|settings| settings.dead_letter_topic == AUDIT_TOPIC) {
             return Err(AUDIT_TOPIC_RESERVED.into());
         }
@@ -109,10 +109,11 @@ declare!(QueueDescribe {
     audit: |_, _| None,
 });
 
-/// The broker will create and write to a queue's dead-letter topic on the subject's behalf.
+/// Checks that the subject may create and write to the queue's dead-letter topic, because the broker will do both on
+/// the subject's behalf.
 ///
-/// A worker does not need these permissions to copy a queue from partition 0 to another partition. It gains nothing by
-/// doing so, because the queue rechecks the permissions for each dead letter.
+/// The check is skipped when a worker only copies a queue from partition 0 to another partition. That is safe, because
+/// the queue rechecks the permissions for each dead letter.
 fn check_dead_letter_topic(check: &Check<'_>, configure: &QueueConfigure) -> Verdict {
     let Some(settings) = &configure.settings else { return Ok(()) };
     let target = settings.dead_letter_topic.as_str();

@@ -15,7 +15,8 @@ declare!(ProduceRequest {
         // The client's shard has already charged for it.
         Batch::Forwarded(_) => Cost::Free,
     },
-    // The handler validates a batch, and only once it can accept it, because a waiting batch is dispatched many times.
+    // A batch that has to wait is dispatched many times, so it is not validated here. The handler validates it when it
+    // is ready to accept it.
     validate: |_| Ok(()),
     audit: |_, _| None,
 });
@@ -66,8 +67,8 @@ pub(super) fn validate_partition_count(count: usize) -> Result<(), Invalid> {
     }
 }
 
-/// The only validation that depends on the client's protocol, because Kafka consumers name all their partitions in one
-/// fetch.
+/// Checks the number of partitions in a fetch. This is the only validation that depends on the client's protocol. Kafka
+/// consumers have a higher limit, because they name all their partitions in one fetch.
 pub(super) fn validate_fetch_size(fetch: &Fetch, dialect: &FetchDialect) -> Result<(), Invalid> {
     match (dialect, fetch.partitions.len()) {
         (FetchDialect::Kafka { .. }, 1..=KAFKA_FETCH_PARTITIONS_MAX) => Ok(()),

@@ -35,7 +35,8 @@ declare!(TopicDescribe {
     audit: |_, _| None,
     route: AdminRoute::View,
     freshness: |describe, view| match view.topic(&describe.name) {
-        // A standalone broker has the only replica, so topics that survive metadata damage must stay readable.
+        // If a standalone broker's metadata is damaged, the topics that it still knows must stay readable, because no
+        // other broker has a replica of them.
         Some(_) => Freshness::ConfirmedUnlessAlone,
         None => Freshness::Confirmed,
     },
@@ -44,7 +45,8 @@ declare!(TopicDescribe {
 declare!(TopicCreate {
     rights: |create, check| {
         check.creation(&create.name)?;
-        // A hidden topic must get the same response as a missing one.
+        // Treat a topic that the subject may not describe as missing, so that the response does not reveal whether it
+        // exists.
         let is_in_pool = |name: &str| {
             let topic = check.metadata.topic(name).filter(|_| check.topic(Describe, name).is_ok());
             topic.is_some_and(|topic| check.metadata.reaches_pool(topic))

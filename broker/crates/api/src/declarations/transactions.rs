@@ -43,7 +43,8 @@ declare!(Coordination {
 });
 
 declare!(Write {
-    // A write names no transactional id. The coordinator checks Write on that id when a lane joins.
+    // A write request carries no transactional id, so Write permission on that id cannot be checked here. The
+    // coordinator checks it when a lane joins the transaction.
     rights: |write, check| {
         check.partitions(Operation::Write, write.batches.iter().map(|batch| batch.partition))?;
         for acceptance in &write.acceptances {

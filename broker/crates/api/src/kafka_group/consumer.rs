@@ -84,7 +84,7 @@ pub struct OffsetCommit {
 
 #[derive(Clone, Debug)]
 pub enum OffsetChange {
-    /// The coordinator keeps its own count of lost records.
+    /// The `lost` field is ignored, because the coordinator keeps the count of lost records that it has already stored.
     Set(CommittedOffset),
     Remove(PartitionId),
 }
@@ -223,8 +223,9 @@ impl ConsumerRequest {
         )
     }
 
-    /// These requests do not need a quorum to confirm the coordinator, because it writes a record for each accepted
-    /// commit and each fatal refusal.
+    /// Whether a member sends this request during normal operation. Such a request does not have to wait for a quorum
+    /// to confirm the coordinator. The coordinator writes a record for each accepted commit and each fatal refusal
+    /// anyway, and that write needs a quorum.
     pub(super) fn is_of_member(&self) -> bool {
         match self {
             Self::Commit(commit) => commit.member.epoch >= 0,

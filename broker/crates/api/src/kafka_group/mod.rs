@@ -90,8 +90,8 @@ impl KafkaGroupRequest {
     /// the coordinator.
     pub fn is_of_member(&self) -> bool {
         match self {
-            // A deposed coordinator could wrongly report a static member as fenced, which would terminate its
-            // application.
+            // A static member's heartbeat does wait for confirmation. A deposed coordinator could wrongly report the
+            // member as fenced, which would terminate the member's application.
             Self::Classic { request, .. } => {
                 matches!(request, ClassicRequest::Heartbeat(from) if from.member.instance.is_none())
             }

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Account, Tenant};
 
-/// Number of idle flows whose debt a level remembers. Beyond that, the smallest debt is forgiven.
+/// Maximum number of idle flows whose debt a level remembers. A flow's debt is how far its start time is ahead of the
+/// virtual time. Beyond this limit, the flow with the smallest debt is dropped.
 const IDLE_FLOWS_MAX: usize = 64;
 
 /// Items waiting to be scheduled. Items of the same account stay in order.
@@ -154,7 +155,8 @@ impl<K: Ord + Clone, B: Backlog> Level<K, B> {
         let old_set = if flow.backlog.has_items() { &mut self.waiting } else { &mut self.idle };
         old_set.remove(&position);
 
-        // Uncontended work has not delayed any other flow, so only its last piece remains as debt.
+        // If no other flow is waiting, this flow's earlier work has delayed nobody. Advance the virtual time past that
+        // work, so that only the work charged now counts against the flow.
         if work > 0 && self.waiting.is_empty() {
             self.virtual_time = self.virtual_time.max(flow.start);
         }

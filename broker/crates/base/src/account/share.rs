@@ -8,8 +8,8 @@
 //! switches share their buffers the same way: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
 //! packet switches", 1998.
 
-/// A holder is small if it holds at most one part in this many. So 64 small holders fit alongside any number of large
-/// ones.
+/// A holder is small if it holds at most 1/512 of the capacity. Large holders must leave an eighth of the capacity
+/// free, so 64 small holders always fit alongside them.
 const SMALL_PARTS: usize = 512;
 
 /// The largest amount that counts as small, for a resource with this capacity.
@@ -29,11 +29,10 @@ pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     as_large.max(as_small)
 }
 
-/// The most that the accounts of one tenant may hold together. They must leave a sixteenth of what the other tenants
-/// have left free.
+/// The most that the accounts of one tenant may hold together: 15/16 of the capacity that other tenants do not hold.
 ///
-/// A single account must leave more than that, so an application at its limit leaves capacity for the other
-/// applications on the same host.
+/// The ceiling of a single account is lower than this, so an application at its limit still leaves capacity for the
+/// other applications on the same host.
 #[inline]
 pub fn tenant_ceiling(capacity: usize, held_by_other_tenants: usize) -> usize {
     let left = capacity.saturating_sub(held_by_other_tenants);

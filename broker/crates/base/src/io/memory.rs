@@ -44,7 +44,8 @@ pub trait Memory {
     /// Size of the slot in bytes.
     fn capacity(&self, slot: Slot) -> usize;
 
-    /// After a disk read into the slot, or [`Self::move_in`], the slice may be only as long as those bytes.
+    /// The contents of the slot. After a disk read into the slot, or after [`Self::move_in`], the slice may cover only
+    /// the bytes that were read or moved in, rather than the whole capacity.
     fn bytes(&self, slot: Slot) -> &[u8];
 
     /// # Panics

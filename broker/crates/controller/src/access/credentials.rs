@@ -92,15 +92,15 @@ impl Credentials {
         self.list.insert(at, credential);
     }
 
-    /// Like [`Self::set`], for a request that covers only one mechanism. If it replaces a password, the other
-    /// mechanism's credentials with ids up to `last_old` are removed too, because they may belong to the same password,
-    /// which may have leaked.
+    /// Like [`Self::set`], for a request that covers only one mechanism. If the request replaces a password, the other
+    /// mechanism's credentials with ids up to `last_old` are removed too. They may have been derived from the old
+    /// password, which may have leaked.
     ///
     /// Setting a password for one mechanism and then the other keeps both credentials, because the second request
     /// replaces nothing.
     pub(super) fn set_and_retire(&mut self, credential: Credential, last_old: CredentialId) {
         let current = self.of(credential.mechanism).next();
-        // A retried request has the same verifier.
+        // A retried request has the same verifier, and does not count as replacing the password.
         if current.is_some_and(|current| current.verifier != credential.verifier) {
             self.list.retain(|other| other.id > last_old);
         }

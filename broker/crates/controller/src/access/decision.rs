@@ -128,14 +128,14 @@ impl AccessTable {
                 !is_internal(kind, name)
                     && self.decide(principal, host, operation, kind, name).is_allowed()
             }
-            // Probe with the prefix plus a control character, which no pattern contains, so that only a rule that
-            // denies the whole prefix matches the probe.
+            // Test a made-up name, which is the prefix followed by a control character. No pattern contains that
+            // character, so a Deny rule matches this name only if it denies the whole prefix.
             _ => {
                 let prefix = if is_wildcard(pattern) { "" } else { pattern.name() };
                 self.decide(principal, host, operation, kind, &format!("{prefix}\0")).is_allowed()
             }
         };
-        // Probing with the wildcard finds the permissions of the built-in roles.
+        // Test the wildcard first, which covers the permissions that come from built-in roles.
         has_allowed_name(&Pattern::Literal(WILDCARD.into()))
             || self
                 .rules_of_kind(principal, host, kind)

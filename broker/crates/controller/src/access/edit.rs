@@ -105,8 +105,8 @@ impl AccessTable {
         Ok(next)
     }
 
-    /// Whether a member of `admin` can log in. For a certificate or a token the table cannot know, and assumes that it
-    /// can.
+    /// Whether a member of `admin` can log in. If a member logs in with a certificate or a token, the table has no way
+    /// to check that, and assumes that the login works.
     pub(super) fn has_admin(&self) -> bool {
         let can_log_in = |member: &Principal| {
             member.user_name().is_none_or(|name| self.users.contains_key(name))

@@ -55,8 +55,8 @@ impl AccessTable {
         self.version
     }
 
-    /// Whether the first admin has been created. Until then, a failed login is inconclusive, and the table holds only
-    /// the quotas that need no key.
+    /// Whether the first admin has been created. Until then, a failed login does not prove that the credentials are
+    /// wrong, and the table holds only the quotas that work without a cluster key.
     pub fn is_initialized(&self) -> bool {
         self.last_credential.0 > 0
     }

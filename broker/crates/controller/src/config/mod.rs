@@ -79,8 +79,9 @@ impl ConfigEdit {
         self.key
     }
 
-    /// Turns a deletion of the retention config into setting the operator's default, if that is longer than the
-    /// built-in default. A client then loses no records, whichever of the two defaults it expects.
+    /// Handles an edit that deletes the retention config. If the operator's default retention is longer than the
+    /// built-in default, the deletion becomes an edit that sets the operator's default. The topic thus gets the longer
+    /// of the two, so a client loses no records, whichever default it expected.
     pub fn with_default_retention(self, retention_ms: Option<u64>) -> Self {
         let is_longer = retention_ms.is_none_or(|ms| ms > RETENTION_MS_DEFAULT);
         if !is_longer || (self.key, self.action) != (ConfigKey::RETENTION_MS, ConfigAction::Delete)
@@ -187,8 +188,9 @@ impl TopicConfigs {
     pub fn settings(&self, partitions: u32) -> TopicSettings {
         let compacts = self.has_policy("compact");
         let deletes = self.has_policy("delete");
-        // A negative retention is unlimited. 0 keeps nothing, and the log's smallest retention is 1. Without the delete
-        // policy, a retention config stays in the list but has no effect.
+        // A negative retention means unlimited. A retention of 0 means to keep nothing, and becomes 1, the smallest
+        // retention that the log supports. Without the delete policy, a retention config stays in the list but has no
+        // effect.
         let retention = |key| {
             let limit = u64::try_from(self.integer(key)).ok();
             limit.filter(|_| deletes).map(|limit| limit.max(1))

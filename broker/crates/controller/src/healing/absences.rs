@@ -20,8 +20,8 @@ pub(super) struct Absences {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Presence {
-    /// `absence` is the start of the absence that ended at `since`. That absence resumes if the broker soon disappears
-    /// again.
+    /// The broker has been present since `since`. If it was absent before that, `absence` is when that absence began.
+    /// If the broker soon disappears again, the new absence is timed from that earlier start.
     Present {
         since: Monotonic,
         absence: Option<Monotonic>,
@@ -89,7 +89,8 @@ impl Absences {
             let key = (replica.broker, replica.files.disk);
             let since = before.get(&key).copied();
 
-            // A broker's report is missing for a few seconds after each move, which says nothing about its disks.
+            // After each move, a broker's disk report is missing for a few seconds. That does not mean that its disks
+            // are absent.
             let mut disks = status.broker(replica.broker).into_iter().flat_map(|it| &it.disks);
             let is_working =
                 disks.any(|it| it.disk == replica.files.disk && it.free_bytes.is_some());
@@ -142,8 +143,8 @@ impl Absences {
                 || status.lanes.iter().any(|lane| lane.replica(broker.id).is_some())
         };
         let brokers: Vec<&BrokerStatus> = status.brokers.iter().filter(counts).collect();
-        // A new controller leader dates all absences from its election, so separate failures would look simultaneous.
-        // The times at which it lost the links distinguish them.
+        // A new controller leader dates all absences from its own election, so separate failures would look
+        // simultaneous. To tell them apart, use the time at which this broker lost its link to each absent broker.
         let vanished_at = |broker: &&BrokerStatus| {
             let start = self.of_broker(broker.id)?;
             let is_accepted = self.accepted_at.is_some_and(|accepted| start <= accepted);

@@ -226,8 +226,9 @@ impl Healer {
         if changes.is_any {
             self.on_disturbance(now);
         }
-        // A broker that returns after being replaced must stay up for as long as we waited for it. Otherwise each
-        // relapse would cost two replica copies.
+        // If a broker returns after its replicas were rebuilt elsewhere, it must stay up for `replace_after` before it
+        // gets replicas back. Otherwise each repeated failure would cost two replica copies, one to the broker and one
+        // away from it.
         if changes.longest_ended >= self.replace_after {
             self.steady_at = now + self.replace_after;
         }
@@ -237,7 +238,8 @@ impl Healer {
             self.on_disturbance(now);
         }
 
-        // The delay counts from the end of a step, so that a cancellation is not immediately undone.
+        // Keep the timestamp of a running step current, so that the retry delay counts from the step's end. Otherwise a
+        // canceled step could be restarted immediately.
         for (step, at) in &mut self.begun {
             if let Operation::Replace { lane, replicas } = step
                 && let Some(known) = status.lane(*lane)

@@ -4,8 +4,9 @@
 //! voters 1 2 (3), learner 4    ──► voters 1 2 4, learner (3)       (n): dead
 //! voters 1 2 3 4 (5)           ──► voters 1 2 3, learners 4 (5)
 //! ```
-//! Five voters with a dead one survive one more failure, and so do three. But three voters and a learner can heal again
-//! afterwards. When the dead broker returns, `membership.rs` restores five voters.
+//! Five voters of which one is dead survive one more failure, and so do three live voters. Shrinking to three is still
+//! better, because it leaves a live learner that can replace the next voter that fails. When the dead broker returns,
+//! `membership.rs` restores five voters.
 
 use std::cmp::Reverse;
 
@@ -78,7 +79,7 @@ impl Group<'_> {
         self.facts.candidates(&self.learners, &self.voters_except(of)).first().copied()
     }
 
-    /// The voters to demote, so that an odd number of at least three is left without the dead one.
+    /// Chooses the voters to demote, including the dead one. The number of remaining voters is odd, and at least three.
     fn shrink(&self, dead: BrokerId) -> Option<Vec<BrokerId>> {
         if self.voters.len() <= 3 {
             return None;

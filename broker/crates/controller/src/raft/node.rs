@@ -100,7 +100,8 @@ struct Disk {
     /// Term and vote of the last hard state record, and the number of that record.
     vote: (u64, u64),
     vote_record: RecordNumber,
-    /// The commit index at startup. Membership changes up to this index are known to be committed after any restart.
+    /// The commit index at startup. It was read from disk, so membership changes up to this index need no new hard
+    /// state record.
     recovered_commit: u64,
 }
 
@@ -466,8 +467,8 @@ impl RaftNode {
         stepped.map_err(|_| Refused::UnknownSender { from: message.from })
     }
 
-    /// Resets a member's progress so that it is sent a snapshot of the current state. This works because every log
-    /// begins with a snapshot, so no leader has an entry at index 1.
+    /// Resets a member's progress to index 1, so that the member is sent a snapshot of the current state. Every log
+    /// begins with a snapshot at index 1, so no leader has an entry there that it could send instead.
     fn on_log_lost(&mut self, member: ReplicaId) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader {

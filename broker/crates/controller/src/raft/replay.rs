@@ -95,7 +95,8 @@ impl LogReplay {
         let last = recovered.log.back().map_or(base, |entry| (entry.index, entry.term));
         let hard = &mut recovered.hard;
         if hard.term < last.1 {
-            // The first startup was interrupted after its first record. No other member can have asked for a vote yet.
+            // This happens only if the first startup was interrupted after its first record, the snapshot. No other
+            // member can have asked for a vote by then, so no vote was lost.
             *hard = HardState { term: last.1, vote: None, commit: hard.commit };
         }
         // Entries committed beyond the end of this log are on other members and will arrive again.

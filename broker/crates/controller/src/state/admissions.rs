@@ -41,8 +41,9 @@ impl State {
         admission.map(|admission| admission.version)
     }
 
-    /// Whether this broker's previous directories held a replica of the lane. If so, a replica without files is the
-    /// successor of one that may have promised any epoch and acknowledged any entry.
+    /// Whether this broker's previous directories held a replica of the lane. If so, the broker's replica must not be
+    /// treated as new even though it has no files, because the previous replica may have promised any epoch and
+    /// acknowledged any entry.
     pub fn is_inherited(&self, id: BrokerId, lane: LaneId) -> bool {
         self.admission(id).is_some_and(|admission| admission.inherited.contains(&lane))
     }

@@ -29,7 +29,8 @@ impl State {
             return Err(Outcome::Invalid);
         }
 
-        // A disk that is retired, not yet admitted or a stale copy is missing promises that the broker has made.
+        // Reject a disk that is retired, not yet admitted, or a stale copy, because it lacks promises that the broker
+        // has made.
         let is_other_disk =
             self.incarnation_of(record.id).is_some_and(|known| known != record.incarnation);
         let is_old_copy = |known: &BrokerRecord| {

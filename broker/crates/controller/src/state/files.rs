@@ -30,8 +30,9 @@ impl State {
 
     /// Returns the disk move that a report from the process `life` is allowed to finish.
     ///
-    /// A process registers before it opens a moving replica. A late report from an earlier process is therefore
-    /// rejected before the old files can gain entries that the new copy lacks.
+    /// A report from an earlier process may arrive late, after a restarted broker has written entries to the old files
+    /// that the new copy lacks. Such a report is always rejected, because a process registers its `life` before it
+    /// opens a moving replica.
     fn reported_disk_move(&self, id: LaneId, number: u64, life: u64) -> Option<DiskMove> {
         let disk_move = self.lane(id)?.disk_move.filter(|disk_move| disk_move.number == number)?;
         // A standalone broker is not registered, and its commands are never late.
@@ -102,7 +103,8 @@ impl State {
         replicas: impl Iterator<Item = LaneReplica>,
     ) -> Self {
         let with_one_copy = |(lane, replica): (&LaneRecord, LaneReplica)| LaneRecord {
-            // The other replicas' files may be reused in a later reassignment, and they have promised this epoch.
+            // Keep the epoch. The other replicas' files have promised it, and a later reassignment may reuse those
+            // files.
             epoch: lane.epoch,
             erasure: lane.erasure,
             class: lane.class,

@@ -85,8 +85,9 @@ impl State {
             Some(lane) if epoch > lane.epoch => self.change(id, |lane| {
                 lane.epoch = epoch;
                 if lane.is_leaving_one_copy() {
-                    // If there is no leader, this fence only skips the epochs that the log has already used. If there
-                    // is one, it has failed, and there is no other replica to elect.
+                    // The lane still has only one voting replica. If it has no leader, this fence only skips the epochs
+                    // that the log has already used. If it has a leader, that leader has failed and no other replica
+                    // can be elected, so cancel the reassignment.
                     if lane.leader.is_some() {
                         lane.cancel_transfer();
                     }

@@ -78,7 +78,8 @@ impl State {
     pub fn check_naming(&self, next: &CertificateNaming) -> Result<(), NamingRefusal> {
         let former = match (self.access.naming(), next) {
             (Some(stored), _) => vec![stored],
-            // The metadata does not record which of the two the brokers have used so far.
+            // No naming is stored yet, so the brokers may have used either the common name or the URI so far. Check
+            // both.
             (None, CertificateNaming::Subject(_)) => {
                 vec![&CertificateNaming::CommonName, &CertificateNaming::Uri]
             }

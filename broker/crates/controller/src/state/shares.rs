@@ -21,7 +21,8 @@ use crate::command::{Command, read_group};
 pub enum Resource {
     Topics,
     Partitions,
-    /// Includes the list of holders, so that the list does not increase the maximum snapshot size.
+    /// The size of all configs. The list of holders counts toward this limit too, so that storing the list does not
+    /// increase the maximum snapshot size.
     ConfigBytes,
 }
 
@@ -88,7 +89,8 @@ impl State {
     pub(super) fn apply_charged(&mut self, sender: &Account, command: &Command) -> Outcome {
         let mut next = self.clone();
         let outcome = next.apply(command);
-        // The two commands count as one.
+        // Applying the inner command has incremented the version. Undo that, because the `Charged` command that wraps
+        // it increments the version too, and the two count as one.
         next.version = self.version;
         let item = match (command, outcome) {
             (_, Outcome::Done(topic)) => Item::Topic(topic),
@@ -106,8 +108,8 @@ impl State {
             next.add_holder(item.clone(), sender);
         }
 
-        // Only growth is rejected, because other accounts may have lowered the ceiling and the holder must still be
-        // able to shrink.
+        // Reject the command only if it increases what the holder uses. A holder can be over its ceiling through no
+        // fault of its own, because the ceiling drops as other accounts grow, and it must still be able to shrink.
         if let Some(held) = next.holders.items.get(&item)
             && next
                 .shares_of(&held.account)
@@ -130,7 +132,8 @@ impl State {
     ) -> Result<Command, Outcome> {
         let found = self.topic_with_id(topic).ok_or(Outcome::UnknownTopic)?;
 
-        // The sender retries for as long as the marks are missing, and no-op commands would fill the log.
+        // The sender keeps retrying while the marks are missing. If the marks do not fit, each retry would add a no-op
+        // command to the log, so check first that they would be stored.
         let gains_marks = || {
             let mut next = self.clone();
             next.set_queues(topic, digest, marks);

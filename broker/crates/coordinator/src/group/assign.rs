@@ -26,8 +26,8 @@ type Pool = BTreeMap<TopicId, Vec<PartitionId>>;
 const SEARCHED_MAX: usize = 16;
 /// Limits the searches in one balancing run. A huge group with very different subscriptions may stay unbalanced.
 const BALANCE_SEARCHES_MAX: usize = 1 << 20;
-/// Also limits the searches, because a single search may skip thousands of topics when two members' subscriptions
-/// interleave.
+/// Limits how many non-matching topics the searches of one balancing run may visit. Limiting the number of searches is
+/// not enough, because a single search may skip thousands of topics when two members' subscriptions interleave.
 const BALANCE_JUMPS_MAX: usize = 1 << 18;
 
 /// A partition in a pool: its topic, and its index in that topic's list.
@@ -110,7 +110,8 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// Returns the donor's partition that best suits the taker: one in its rack, and from a topic that it is short of.
+    /// Chooses which of the donor's partitions to move to the taker. Prefers a partition with a replica in the taker's
+    /// rack, and then a topic of which the taker has few partitions.
     fn choose(&self, donor: usize, taker: usize) -> Option<Choice> {
         let Candidate { topics, rack, .. } = self.members[taker];
         let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
@@ -148,8 +149,9 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 /// Finds the topics that a donor has and a taker wants.
 #[derive(Default)]
 struct Searches {
-    /// For each donor and each set of wanted topics (keyed by address), the topic below which the two have nothing in
-    /// common. Without this, every move would rescan the topics that earlier moves had skipped.
+    /// Where the next search starts, for each donor and each set of wanted topics (identified by its address). The
+    /// donor has no wanted topic with a lower id. Without this, every move would rescan the topics that earlier moves
+    /// had skipped.
     starts: BTreeMap<usize, BTreeMap<*const BTreeSet<TopicId>, TopicId>>,
     /// The number of topics that searches have visited without finding a match.
     jumps: usize,

@@ -1,6 +1,7 @@
 //! [`Backlog`] decides whose requests must wait while a coordinator partition's journal is long.
 //!
-//! One offset commit may write a thousand records. Its account then waits for the log, while other accounts continue.
+//! One offset commit may write a thousand records. Further requests from the same account then wait until the log has
+//! caught up, while other accounts continue.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::Journal;
 const LONG_RECORDS: usize = 1_024;
 /// Records that each account may add to a long journal.
 const RECORDS_PER_ACCOUNT: usize = 256;
-/// At this many records the log has stalled, and no account may add more.
+/// A journal with this many records means that the log has stalled, so no account may add more.
 const RECORDS_MAX: usize = 131_072;
 
 /// The records that each account has written since the journal was last short.

@@ -36,11 +36,12 @@ pub struct Work {
 }
 
 impl WorkBudget {
-    /// A piece of work may start as long as this is false, so a time slice exceeds the budget by at most one piece.
+    /// Whether the current time slice has used up its budget. Callers check this before each piece of work, so a slice
+    /// exceeds the budget by at most one piece.
     #[inline]
     pub fn is_spent(&self) -> bool {
-        // A long slice lets most joins finish immediately. With a backlog, however, every slice is full, and long
-        // slices would delay every record.
+        // Normally the slice is long, so that most joins finish within one. While groups are waiting, however, every
+        // slice is used in full, and long slices would delay all records on the shard.
         let units_max = if self.has_backlog() { SLICE_WORK } else { GROUP_SLICE_WORK };
         self.spent_units() >= units_max
     }

@@ -31,8 +31,8 @@ use super::state::{Group, Rebalance};
 use super::subscriptions::{self, INVALID_PATTERN};
 use super::{Context, GroupError, topics};
 
-/// Limit on the total size of the topic lists in a group description, which repeats for every member the topics that
-/// the group stores only once.
+/// Limit on the total size of the topic lists in a group description. The group stores a shared list only once, but a
+/// description repeats it for every member.
 const DESCRIBED_BYTES_MAX: usize = 12 << 20;
 
 const INSTANCE_IN_USE: GroupError = GroupError::new(
@@ -70,8 +70,8 @@ impl GroupHandler<'_> {
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let is_join = request.epoch == GroupHeartbeat::JOIN;
-        // A group without offsets disappears when its last member's session expires. That member must rejoin, and
-        // clients do so only after this error.
+        // A group without offsets disappears when its last member's session expires. If that member sends another
+        // heartbeat, it has to rejoin, and Kafka clients do so only after an unknown-member error.
         if self.group.is_void() && !is_join {
             return Err(UNKNOWN_MEMBER);
         }
@@ -165,8 +165,8 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let metadata = self.cx.metadata;
         let owned: Vec<_> = self.member(id).owned.keys().copied().collect();
-        // The member owns partitions that our metadata does not know yet. We could not resolve them in its report,
-        // which would therefore appear to release them.
+        // The member owns partitions that this broker's metadata does not include yet. Those partitions could not be
+        // resolved in the member's heartbeat, so it would look as if the member had released them.
         if owned.last().is_some_and(|last| *last >= metadata.next_partition()) {
             return Err(METADATA_BEHIND);
         }
@@ -179,8 +179,8 @@ impl GroupHandler<'_> {
         // A client sends each change only once, so apply it even if the epoch is stale.
         self.update_consumer(id, registration, request)?;
         if !is_current {
-            // The member missed a response. If it is rejoining, it has released all its partitions and may never report
-            // that again.
+            // The member missed a response. A member that rejoins has already given up all its partitions and may not
+            // report them again, so release them now.
             if request.epoch == GroupHeartbeat::JOIN {
                 self.release(id, &[]);
             }

@@ -69,7 +69,8 @@ struct ClassicCount {
     metadata_version: u64,
     counted_at: Monotonic,
     unowned: usize,
-    /// All partitions had owners at some point in this generation, so any unowned ones are new.
+    /// Whether all partitions had owners at some point in this generation. If so, any unowned partitions were created
+    /// since, and the group's leader needs time to notice them.
     was_complete: bool,
 }
 
@@ -99,7 +100,7 @@ impl Group {
         if self.members.is_empty() {
             return self.classic_count().map_or(0, |count| count.unowned);
         }
-        // The result is too low while a member still has to release a topic that has lost its last subscriber.
+        // This undercounts while a member still owns partitions of a topic that no member subscribes to any more.
         let owned = self.members.values().map(|member| member.owned.len()).sum();
         self.subscribed.count().saturating_sub(owned)
     }

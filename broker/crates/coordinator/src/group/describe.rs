@@ -37,8 +37,8 @@ impl GroupHandler<'_> {
 
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
-        // A classic member may subscribe to any topic name. Unowned partitions must therefore not affect the reported
-        // group state, which would reveal that a hidden topic exists (I20).
+        // Unowned partitions do not affect the reported state of a classic group. A classic member may subscribe to any
+        // topic name, so it could otherwise tell from the state whether a topic that it may not see exists (I20).
         if self.classic.has_members() {
             return self.classic.state(cx);
         }
@@ -138,7 +138,8 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        // Keep unknown partitions for the check below.
+        // Partitions that the metadata does not know are not filtered out here, because the check below has to find
+        // them.
         let is_hidden =
             |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let is_shown =
@@ -163,8 +164,8 @@ impl Group {
         owners
             .extend(self.classic.owners_from(first).filter(|(id, _)| is_shown(*id)).take(PAGE + 1));
 
-        // An earlier coordinator may have had newer metadata. A response that omitted a partition's offset would be
-        // wrong.
+        // An earlier coordinator with newer metadata may have stored offsets for partitions that this broker does not
+        // know yet. Fail the request, because omitting those offsets would give a wrong response.
         let mut newer = owners.range(cx.metadata.next_partition()..);
         if newer.any(|(id, _)| cx.metadata.topic_of(*id).is_none()) {
             return Err(METADATA_BEHIND);

@@ -61,8 +61,8 @@ impl GroupHandler<'_> {
     /// groups.
     pub fn refresh(&mut self) {
         let metadata = self.cx.metadata;
-        // Heartbeats are scheduled based on the earliest deadline, so its lower bound must be exact if it falls within
-        // the next interval.
+        // `deadline_min` is only a lower bound on the members' deadlines, and heartbeats are scheduled from it. If it
+        // falls within the next interval, check all members, which also makes it exact.
         let next_heartbeat = self.cx.now.monotonic + self.cx.interval;
         if self.group.deadline_min.is_some_and(|deadline| deadline <= next_heartbeat) {
             self.expire_members();
@@ -188,14 +188,15 @@ impl GroupHandler<'_> {
         self.write_header(self.group.header.epoch);
     }
 
-    /// Writes the header with this epoch. A group's first header fixes the point at which the group began.
+    /// Writes the header with this epoch. A group's first header also records when the group began, which determines
+    /// the records that are new to it.
     pub fn write_header(&mut self, epoch: i32) {
         // A clock that is behind must not make the group look idle.
         let used_at = self.cx.now.wall.max(self.group.header.used_at);
         let mut header = Header { epoch, used_at, ..self.group.header };
         if self.group.is_void() {
             header.beginning = Beginning {
-                // Records that were appended earlier in this millisecond are not new.
+                // Add 1 ms, so that records appended earlier in this same millisecond do not count as new.
                 at: Wall(self.cx.now.wall.0.saturating_add(1)),
                 first_new_partition: self.cx.metadata.next_partition(),
             };
@@ -203,8 +204,8 @@ impl GroupHandler<'_> {
         self.write(Record::Header(header));
     }
 
-    /// Computes new target assignments if they are due, and notes when all members have reached them. They stay due if
-    /// the computation has to pause.
+    /// Recomputes the target assignments if they are out of date, and ends the rebalance once all members have reached
+    /// them. If the computation has to pause, a later call tries again.
     pub fn rebalance(&mut self) {
         let now = self.cx.now.monotonic;
         // A group that is queued for a time slice must not jump the queue by sending requests.
@@ -236,7 +237,8 @@ impl GroupHandler<'_> {
                 *rebalance = Rebalance::Due;
             }
             if has_changed? {
-                // Any earlier out-of-memory pause concerned different partitions.
+                // Clear any earlier out-of-memory pause, because the subscribed partitions have changed and may fit
+                // now.
                 self.group.pause = None;
             }
             self.note_late_members();
@@ -249,7 +251,8 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// During a rebalance, unassigned partitions are not held for a member whose heartbeat is overdue.
+    /// During a rebalance, schedules new targets if a member's heartbeat has become overdue, so that unassigned
+    /// partitions go to other members instead of waiting for that one.
     fn note_late_members(&mut self) {
         if self.group.rebalance == Rebalance::Done {
             return;
@@ -273,7 +276,7 @@ impl GroupHandler<'_> {
         let metadata = self.cx.metadata;
         let Group { members, selections, subscribed, target_bytes, .. } = &mut *self.group;
 
-        // The targets may be computed long after the memory check made at join time.
+        // Check the memory again, because the targets may be computed long after the check made when a member joined.
         let present: usize =
             members.values().map(|member| member.target.len().max(member.owned.len())).sum();
         // Reassigning the partitions of a member that has left does not count as growth.
@@ -334,7 +337,7 @@ impl GroupHandler<'_> {
         }
         self.admit_commit(&commit)?;
         commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
-        // An offset that needs memory must not hold back the member's other partitions.
+        // If memory is short, drop only the offsets that need more of it, and still commit the member's other offsets.
         commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
         commit.offsets.into_iter().for_each(|offset| self.advance_offset(offset));
         memory

@@ -106,8 +106,8 @@ impl GroupHandler<'_> {
         Ok(self.reply(&id, Some(&reported)))
     }
 
-    /// Rejects a request that uses the id of another principal's member. A member that predates the cluster key has no
-    /// principal yet.
+    /// Rejects a request that uses the id of another principal's member. A member that joined before the cluster had a
+    /// key has no principal yet.
     pub fn check_sender(&self, id: &str) -> Result<(), GroupError> {
         let Some(member) = self.group.members.get(id) else { return Ok(()) };
         let owner = &member.registration.subject;
@@ -132,7 +132,8 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// A member with a stale epoch releases nothing, so it may keep renewing its session for only one session timeout.
+    /// Whether a member with a stale epoch may still renew its session. This is allowed for only one session timeout,
+    /// because such heartbeats release no partitions and could otherwise block a rebalance forever.
     pub fn may_catch_up(&mut self, id: &str) -> bool {
         let now = self.cx.now.monotonic;
         let since = *self.member(id).outdated_since.get_or_insert(now);
@@ -190,7 +191,8 @@ impl GroupHandler<'_> {
         match members.find(|(_, member)| member.registration.instance == instance) {
             Some((id, old)) => {
                 self.check_sender(id)?;
-                // A replaced member rejoins as soon as it notices, and must not take the instance id back.
+                // A member that was replaced rejoins as soon as it notices. It must not take the instance id back from
+                // its replacement.
                 let may_replace =
                     request.previous_member.is_empty() || request.previous_member == **id;
                 if !may_replace {
@@ -298,8 +300,8 @@ impl GroupHandler<'_> {
             assigned.filter(|partition| member.target.binary_search(partition).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, reported);
-        // A member gains partitions only after it has released all revoked ones, because a new epoch would invalidate
-        // its pending report.
+        // A member gains partitions only after it has released all revoked ones. Gaining gives it a new epoch, and a
+        // heartbeat that reports the release under the old epoch would then be ignored.
         if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
             self.assign_free_partitions(id);
         }
@@ -361,8 +363,8 @@ impl GroupHandler<'_> {
         fitting.clamp(SMALL_ASSIGNMENT_PARTITIONS_MAX, MEMBER_PARTITIONS_MAX)
     }
 
-    /// Gives a member a new epoch. Call this at most once per heartbeat, because the member must know its previous
-    /// epoch.
+    /// Gives a member a new epoch. Call this at most once per heartbeat: a member that misses the response keeps
+    /// sending its old epoch, and only one previous epoch is remembered.
     pub fn raise_epoch(&mut self, id: &Arc<str>) {
         let epoch = self.next_epoch();
         self.amend(id, |registration| {
@@ -376,7 +378,8 @@ impl GroupHandler<'_> {
         let now = self.cx.now.monotonic;
         let timing = self.timing(id);
         let short = Nanos(timing.interval.0 / REBALANCE_SPEEDUP);
-        // If another member is about to expire, this one returns just in time to take over.
+        // If a member's deadline falls within the interval, schedule this heartbeat for that time, so that the sender
+        // can take over the expired member's partitions without delay.
         let interval = match self.group.rebalance {
             Rebalance::Done => match self.group.deadline_min {
                 Some(deadline) => (deadline - now).clamp(short, timing.interval),
@@ -395,7 +398,8 @@ impl GroupHandler<'_> {
         let mut interval_ms = self.schedule_heartbeat(id);
         let member = &self.group.members[id];
 
-        // T4: the committed offset of such a partition may be about to change, so the member must not begin there yet.
+        // T4: withhold a newly assigned partition while a transaction has staged an offset for it. The committed offset
+        // may be about to change, so the member must not start reading from it yet.
         let is_held_back = |partition: &PartitionId| {
             self.group.has_staged(*partition)
                 && reported.is_none_or(|reported| reported.binary_search(partition).is_err())
@@ -419,7 +423,8 @@ impl GroupHandler<'_> {
             self.cx.may_see_topic(&named.topic).then_some(GroupPartition { committed, ..named })
         };
 
-        // The member must stop reading before the coordinator may give its partitions to another one.
+        // Cap the lease at the member's deadline, so that it stops reading before the coordinator may give its
+        // partitions to another member.
         let session = member.deadline() - now;
         let lease = timing.lease.min(session);
 

@@ -128,8 +128,8 @@ impl GroupHandler<'_> {
             return Ok(existing.map(|topic| topic.id).collect());
         }
 
-        // A topic that has not been looked up yet may have a subscriber. Collecting the topics is work too, but
-        // only a large group has to wait for that.
+        // The result would be incomplete while the group is still looking up its topics, so the client must retry.
+        // Collecting the topics also costs work, but only a large group has to wait for the budget.
         let is_costly = self.group.selections.topic_count() > CHEAP_TOPICS_MAX;
         if self.group.pause.is_some() || is_costly && self.cx.budget.is_spent() {
             return Err(GroupError::new(SUBSCRIPTIONS_PENDING.code, SUBSCRIPTIONS_PENDING.message));
@@ -195,8 +195,8 @@ fn page_of<'a>(
     all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
     unstable: Vec<PartitionId>,
 ) -> ConsumerReply {
-    // Keep unknown partitions, because the sender's view may be newer. The sender checks their topic names against the
-    // ACL rules itself.
+    // Include partitions that this broker does not know, because the shard that sent the request may have newer
+    // metadata. That shard checks their topic names against the ACL rules itself.
     let is_unknown = |partition| cx.metadata.topic_of(partition).is_none();
     let mut all =
         all.filter(|offset| cx.may_see_partition(offset.partition) || is_unknown(offset.partition));

@@ -100,7 +100,7 @@ const SWEPT_GROUPS: usize = 16;
 /// The most classic groups with an expired deadline that one sweep handles.
 const DUE_GROUPS_MAX: usize = 64;
 
-// One member may read the whole cluster.
+// A single member must be able to subscribe to every topic in the cluster.
 const _: () = assert!(SUBSCRIPTION_TOPICS_MAX >= TOPICS_MAX);
 const _: () = assert!(MEMBER_PARTITIONS_MAX >= PARTITIONS_MAX as usize);
 
@@ -198,8 +198,8 @@ pub struct Coordinator {
     /// The groups that have members or a partially replayed classic state. There may be far more dead groups, and no
     /// step scans all of those.
     active: BTreeSet<Arc<str>>,
-    /// The earliest deadline of each classic group that has one. Its members may all be waiting, so we cannot rely on a
-    /// request to trigger the deadline in time.
+    /// The earliest deadline of each classic group that has one. All members of such a group may be waiting for
+    /// responses, in which case no request arrives that would trigger the deadline check.
     deadlines: BTreeSet<(Monotonic, Arc<str>)>,
     answers: Vec<Answer>,
     /// The groups with staged offsets.

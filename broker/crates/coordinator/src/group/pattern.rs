@@ -4,8 +4,9 @@ use regex_lite::{Regex, RegexBuilder};
 
 use super::budget::WorkBudget;
 
-/// The library does not expose a compiled program's size, so these limits are tried in order. The last allows about
-/// 8,000 characters or 4,000 classes, where `x{64}` counts 64 times.
+/// The regex library does not expose a compiled program's size. To estimate it, the pattern is compiled with each of
+/// these size limits in turn until one succeeds. The last allows about 8,000 characters or 4,000 classes, where `x{64}`
+/// counts 64 times.
 const PROGRAM_BYTES_LIMITS: [usize; 6] =
     [1 << 10, 3 << 10, 12 << 10, 32 << 10, 96 << 10, 256 << 10];
 /// The largest program that is compiled even if the step's work budget is spent.
@@ -58,9 +59,11 @@ fn build(text: &str, program_bytes_max: usize) -> Option<Regex> {
     build(text).and_then(|_| build(&format!("^(?:{text})$")))
 }
 
-/// Turns `(a)|(b)`, as librdkafka joins its patterns, into `(?:a)|(?:b)`, which needs far less memory.
+/// Makes groups non-capturing, which needs far less memory. librdkafka joins its patterns as `(a)|(b)`, and this
+/// becomes `(?:a)|(?:b)`.
 ///
-/// Within a class such as `[(a]` this adds `?` and `:`, which no topic name has. The range `[(-z]` stays as it is.
+/// A `(` inside a character class such as `[(a]` is rewritten too. That only adds `?` and `:` to the class, and no
+/// topic name contains them. The range `[(-z]` stays as it is.
 fn without_captures(text: &str) -> String {
     let may_follow = |next: &char| !matches!(next, '?' | '-' | '#') && !next.is_whitespace();
     let mut rewritten = String::new();

@@ -92,12 +92,14 @@ pub struct Header {
     pub beginning: Beginning,
 }
 
-/// When a group began. A group that starts at the end skips only the records that existed then.
+/// When a group began. A group that starts reading at the end of its partitions skips only the records that existed at
+/// this time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Beginning {
     /// Records appended at or after this time are new to the group.
     pub at: Wall,
-    /// Partitions with this id or higher are new to the group. For these, we do not depend on any clock being correct.
+    /// Partitions with this id or higher were created after the group began. All their records are new to the group,
+    /// regardless of any clock.
     pub first_new_partition: PartitionId,
 }
 

@@ -13,9 +13,9 @@ use corelog_protocol::message::CommittedOffset;
 use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
-    /// Removes all members, and moves each offset that is at or past its partition's end to the first new record.
-    /// `gap_of` returns the offset jump from that end to the first new record, if the end is known. Returns the number
-    /// of offsets that were beyond the end.
+    /// Removes all members, and moves each committed offset that is at or past the restored end of its partition to the
+    /// first offset that new records will get. `gap_of` returns the range between those two offsets (the offset jump),
+    /// if the partition's end is known. Returns the number of committed offsets that were beyond the end.
     ///
     /// The groups count as used at `now`, so that the time elapsed since the restore point does not expire any offsets.
     pub fn mend_restored(

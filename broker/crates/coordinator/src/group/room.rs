@@ -21,7 +21,8 @@ use super::state::{GROUP_BYTES, Group, OFFSET_BYTES, offset_bytes};
 
 /// A group is small while its offsets take at most this much. That is about 130 partitions.
 const SMALL_OFFSETS_BYTES: usize = 16 << 10;
-/// A group with offsets prepays for members that it may not currently have: a fixed amount, plus an amount per offset.
+/// The account of a group with offsets is charged in advance for a few members, even while the group has none. The
+/// charge is a fixed amount plus an amount per offset.
 const PREPAID_BYTES: usize = 3 << 10;
 const PREPAID_BYTES_PER_OFFSET: usize = 40;
 
@@ -80,8 +81,9 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// A group follows its application to a new address or user. It never stays with an account that has no share
-    /// limit.
+    /// Whether this client account may take over paying for the group, for example because the application has moved to
+    /// a new address or user. If the current account has no share limit, it always may. Otherwise the group must be
+    /// empty and fit in the new account's share.
     fn may_take_over(&self, account: &Account) -> bool {
         let is_client = |account: &Account| !matches!(account, Account::Unknown | Account::Reserve);
         if !is_client(account) || account == self.group.account() {
@@ -156,8 +158,8 @@ impl GroupHandler<'_> {
         let share = charge.held_by_account() + charge.room();
         let capacity = self.cx.stored.capacity();
 
-        // An application that gets a new address on every start has many accounts, so the last part of the ledger is
-        // reserved too.
+        // Keep a reserve in the whole ledger as well as in each share. An application that gets a new address on every
+        // start has many accounts, and could otherwise fill the ledger.
         let (kept_of_share, kept_of_ledger) = match growth {
             Growth::LargeOffsets => (share / 8, capacity / 32),
             Growth::SmallGroup => (share / 16, capacity / 64),

@@ -235,7 +235,8 @@ struct Selection {
 enum Program {
     /// The subscription has no pattern, or none that this broker can compile.
     None,
-    /// The member has not had permission for any topic so far.
+    /// The pattern is compiled on first use. It has not been needed yet, because the member has had no permission for
+    /// any topic so far.
     NotCompiled,
     Compiled(Pattern),
 }

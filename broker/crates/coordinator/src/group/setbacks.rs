@@ -73,8 +73,8 @@ impl Removal {
         )
     }
 
-    /// How many removals at one offset count as a standstill. A stalled member reports which record it was on, whereas
-    /// a crash may have any cause.
+    /// How many removals at one offset count as a standstill. This depends on the reason: a stalled member reports the
+    /// exact record that it was processing, whereas a crash may have nothing to do with the record.
     fn standstill_after(self) -> u32 {
         if self == Self::Stalled { 2 } else { 3 }
     }
@@ -109,8 +109,8 @@ impl Setbacks {
         self.failures.len() * FAILURES_BYTES
     }
 
-    /// Called when a partition's owner has failed at this offset. The next owner may work for `processing_max` before
-    /// it fails too.
+    /// Called when a partition's owner has failed at this offset. The failure is remembered for an extra
+    /// `processing_max`, because the next owner may work on the record that long before it fails too.
     pub fn on_failure(
         &mut self,
         now: Monotonic,
@@ -131,14 +131,14 @@ impl Setbacks {
         }
     }
 
-    /// Called when the group's offset was lowered or removed, after which earlier failures say nothing about its
-    /// position.
+    /// Forgets a partition's failures. Called when the group's offset was lowered or removed, because the failures then
+    /// no longer apply to the group's position.
     pub fn on_reset(&mut self, partition: PartitionId) {
         self.failures.remove(&partition);
     }
 
-    /// Called when a member has survived a full session. This clears the crash counts of its partitions, even if they
-    /// have no record to commit.
+    /// Called when a member has survived a full session. Clears the crash counts of its partitions, which no commit
+    /// would do for a partition without new records.
     pub fn on_survived(&mut self, owned: impl Iterator<Item = PartitionId>) {
         if self.failures.is_empty() {
             return;

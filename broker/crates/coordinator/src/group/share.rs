@@ -1,8 +1,8 @@
 //! Kafka's share groups (KIP-932). Their records are delivered by queues named after the group; see `crate::queue`.
 //!
 //! Every member gets all partitions of its topics, so partitions have no owners and nothing is rebalanced. The group
-//! only reports those partitions to its members, and reports its members and the topics on which it has queues to
-//! tools.
+//! only has two jobs: it tells its members which partitions exist, and it lets tools list the members and the topics on
+//! which the group has queues.
 
 use std::sync::Arc;
 
@@ -120,7 +120,8 @@ impl GroupHandler<'_> {
 
         if request.epoch == GroupHeartbeat::LEAVE {
             if let Some((id, _)) = known {
-                // The member may have read a topic that was created since its last heartbeat.
+                // Record the member's topics one last time, because it may have read a topic that was created since its
+                // last heartbeat.
                 let topics: Vec<_> = self.group.share_topics_of(self.cx.metadata, &id).collect();
                 if self.may_add_share_topics(topics.iter().map(|topic| topic.id)) {
                     self.add_share_topics(topics.iter().map(|topic| topic.id));
@@ -154,7 +155,8 @@ impl GroupHandler<'_> {
         };
 
         self.renew_session(&id);
-        // This computes no targets. It looks up the topics of a new member or a new subscription.
+        // For a share group, `rebalance` computes no targets. It only looks up the topics of a new member or a new
+        // subscription.
         self.rebalance();
         let assignment = self.share_assignment(&id, request)?;
         let interval_ms = self.schedule_heartbeat(&id);

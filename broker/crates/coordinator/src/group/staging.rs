@@ -153,8 +153,9 @@ impl GroupHandler<'_> {
                     lost,
                     ..CommittedOffset::clone(&staged)
                 })));
-                // I11: another transaction must not move this offset backward. The producer's own record is written
-                // last, so that after a crash the next leader repeats these steps.
+                // I11: drop lower offsets that other transactions have staged, because committing them later would move
+                // this offset backward. This producer's `Unstaged` record is written last, so that after a crash the
+                // next leader repeats these steps.
                 let lower = self.group.staged_in(partition);
                 let lower = lower.filter(|(of, offset)| *of != producer && *offset < staged.offset);
                 for (other, _) in lower.collect::<Vec<_>>() {

@@ -270,7 +270,8 @@ impl Group {
                 self.subscriptions.remove(&member.registration.subscription);
             }
             Record::Ownership(id, partition, ownership) => {
-                // The member's record may be before the log start offset. In that case a snapshot of the group follows.
+                // The member may be unknown if the record that added it is below the log start offset. Skipping is
+                // safe, because a snapshot of the group then follows later in the log.
                 let Some(member) = self.members.get_mut(id) else { return };
                 self.bytes -= member.owned.len() * OWNERSHIP_BYTES;
                 match ownership {

@@ -119,7 +119,8 @@ fn heap_bytes(subscription: &Subscription) -> usize {
     subscription.bytes() + subscription.topics.len() * NAME_BYTES
 }
 
-/// A snapshot repeats a small subscription for each member.
+/// The snapshot bytes that each member with this subscription adds. A small subscription is repeated in every member's
+/// record, while a large one is stored once.
 fn bytes_per_member(subscription: &Subscription) -> usize {
     if subscription.is_small() { subscription.bytes() } else { 0 }
 }

@@ -26,7 +26,8 @@ pub fn existing<'a>(
 pub fn visible(cx: &Context<'_>, member: &Registration, bytes_max: usize) -> Subscription {
     let mut shown = Subscription::default();
 
-    // A pattern may spell out any name.
+    // A pattern may contain any topic name, so show it only to the member's own principal or to a sender that may
+    // describe all topics.
     let owner = member.subject.principal();
     if owner.is_some() && owner == cx.subject.principal()
         || cx.rights().on_every(Operation::Describe, ResourceKind::Topic)

@@ -30,8 +30,8 @@ impl WallWatch {
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
-    /// Called when another broker's clock is far behind, which makes the groups it coordinated look older than they
-    /// are.
+    /// Called when another broker's clock is far behind this one's. Groups that were last used under that broker then
+    /// look older than they are.
     pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
         self.trusted_from_ms =
             self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);

@@ -1,7 +1,7 @@
 //! The census counts the records whose first delivery is not due yet, for a queue's status.
 //!
-//! Delays are stored only in the records themselves. The census sees the records that the window reads anyway, and
-//! reads the rest of the backlog once, for as long as an operator or a metric is asking for the status.
+//! Delays are stored only in the records themselves. The census counts the records that the queue reads for delivery
+//! anyway. While an operator or a metric is asking for the status, it also reads through the rest of the backlog once.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,8 +16,8 @@ use super::progress::Progress;
 pub struct Census {
     /// The first offset that is not counted yet.
     head: Offset,
-    /// The delayed records by due time. Times are rounded down, leaving about 64 distinct values for each doubling of
-    /// the delay.
+    /// The delayed records by due time. To limit the number of entries, times are rounded down, and more coarsely for
+    /// longer delays: each doubling of the delay adds about 64 distinct values.
     delayed: BTreeMap<Wall, Bucket>,
 }
 

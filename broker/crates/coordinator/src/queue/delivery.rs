@@ -183,7 +183,8 @@ impl Queue {
             && let Some(next) = self.peek(cx, fetcher, allowance)
         {
             let offset = next.offset;
-            // `availability` has the same limit, but does not see the attempts of this lease yet.
+            // Stop if the queue is out of memory. `availability` applies the same limit, but cannot count the records
+            // in this lease, whose attempts are not stored yet.
             if !self.has_room(cx) && records.len() as u64 >= ATTEMPTS_MIN {
                 break;
             }
@@ -296,7 +297,8 @@ impl Queue {
             self.roster.on_accepted(worker);
         }
 
-        // A refusal or a renewal may write no record of its own, but a deposed leader must not report it.
+        // A refused acknowledgment or a renewal may write no journal record, so nothing would stop a deposed leader
+        // from replying. The barrier makes the reply wait for a commit.
         if !refused.positions.is_empty() || acks.iter().any(|ack| !ack.action.is_final()) {
             cx.write_barrier();
         }

@@ -10,7 +10,8 @@ use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 /// a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
 
-/// The bound on due times in both directions, 285,000 years from 1970. The index needs the remaining bits.
+/// The limit on due times before and after 1970, about 285,000 years. It leaves the due-time index enough bits to pack
+/// an offset into the same integer.
 const DUE_MS_MAX: i64 = (1 << 53) - 1;
 
 /// A record's position in delivery order, which is by due time and then by offset.
@@ -20,7 +21,8 @@ pub struct Rank {
     pub offset: Offset,
 }
 
-/// Prevents a clock that used to be ahead from delaying records by the amount of its error.
+/// The wall clock as a queue sees it. If the clock was once set too far ahead, times stored during that period lie in
+/// the future. This type corrects them, so that the error does not delay records.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// When the queue was loaded or the clock last jumped back. Used in place of stored times that are in the future.
@@ -49,7 +51,7 @@ impl Clock {
         let start = if start > later(self.latest, DRIFT_MS_MAX) { self.since } else { start };
         match delay_ms {
             ..=0 => start.min(self.latest),
-            // The start was rounded down to a whole ms.
+            // Add 1 ms, because the start was rounded down to a whole ms and the delay must not end early.
             _ => later(start, delay_ms.saturating_add(1)),
         }
     }

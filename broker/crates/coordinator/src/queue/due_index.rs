@@ -194,7 +194,7 @@ impl Zone {
     fn insert(&mut self, entry: Entry) {
         assert!(!self.has(entry.slot()), "a record with two entries would be delivered twice");
 
-        // A list that doubled its capacity could take twice the memory.
+        // Grow in small steps, because doubling the capacity could make the list take twice the memory that it needs.
         let len = self.entries.len();
         if len == self.entries.capacity() {
             self.entries.reserve_exact((len / 8 + 4).min(ZONE_OFFSETS as usize - len));

@@ -36,7 +36,8 @@ impl Head {
         self.next
     }
 
-    /// Whether this rank is guaranteed to be lower than that of every record from [`Self::next`] on.
+    /// Whether a record with this rank is guaranteed to be delivered before every unread record, from [`Self::next`]
+    /// on.
     pub fn is_before_unread(&self, rank: Rank) -> bool {
         self.time.is_some_and(|due| rank < Rank { due, offset: self.next })
     }
@@ -52,7 +53,8 @@ impl Head {
         }
     }
 
-    /// Called when a read has covered these offsets. No later record is due before their append time.
+    /// Called when a read has covered these offsets. `appended` is their append time, and no later record can be due
+    /// before it.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
         if offsets.contains(&self.next) {
             self.next = offsets.end;
@@ -60,7 +62,8 @@ impl Head {
         }
     }
 
-    /// Marks a record as unread again if it comes just before the unread ones. Returns whether it did so.
+    /// Moves the head back to a record, so that the record counts as unread again. This is done only if the record is
+    /// close to the head and is due before all unread ones. Returns whether the head moved.
     pub fn step_back_to(&mut self, rank: Rank) -> bool {
         let Rank { due, offset } = rank;
         let is_near =

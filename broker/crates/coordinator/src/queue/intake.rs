@@ -47,7 +47,8 @@ impl Queue {
                 continue;
             }
 
-            // Each record may add a key or a due time, and a single batch may add more than the state has space for.
+            // Check the space for each record, because each may add a key or a due time, and a single batch could
+            // otherwise exceed the state's limit.
             if self.is_index_full(cx) || self.settings().order_by_key && !self.has_room(cx) {
                 self.window.stop_head();
             }

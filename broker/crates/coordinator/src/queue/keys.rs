@@ -10,8 +10,8 @@
 //! ```
 //!
 //! When only skipped records are left, the key is starved, and the queue rescans the log from the remembered offset in
-//! a series of contiguous reads. One scan refills every key that it follows, that is, every key whose skipped records
-//! it has seen from the first one on.
+//! a series of contiguous reads. One scan can refill many keys. It *follows* a key, and may refill it, if it started
+//! early enough to see the key's first skipped record.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -69,7 +69,8 @@ struct Key {
 struct Skipped {
     /// The next record after the cached ones has this offset, or a higher one.
     from: Offset,
-    /// The number of a scan that may already have passed that record, and therefore cannot follow the key.
+    /// The number of a scan that may already have passed `from`. That scan cannot refill this key, because it could
+    /// miss the key's next record.
     missed_by: Option<u64>,
 }
 
@@ -135,8 +136,8 @@ impl Keys {
             }
         };
 
-        // The log is read more than once, so a record is added to its key only if no unfinished record can precede it
-        // unseen.
+        // Scans reread parts of the log, so this record may be one that was seen before, or one that comes after
+        // skipped records. Add it to its key only if it is certain to be the key's next unfinished record.
         let is_next = match key.skipped {
             Some(skipped) => skipped.from <= offset && self.scan.follows(skipped),
             None => key.last < offset,
@@ -215,7 +216,8 @@ impl Keys {
     pub fn next_read(&mut self, progress: &Progress, start: Offset) -> Option<Offset> {
         while let Some(&(from, hash)) = self.starved.range((start, Hash::MIN)..).next() {
             let key = self.keys.get_mut(&hash)?;
-            // If the current scan follows a starved key, it has not found that key's next record yet.
+            // If the current scan follows this key and the key is still starved, the range scanned so far has no record
+            // for it. The search can then continue at the end of that range.
             let is_followed = self.scan.follows(key.skipped?);
             let searched_end = if is_followed { from.max(self.scan.offsets.end) } else { from };
             let next = progress.finished.next_missing(searched_end);

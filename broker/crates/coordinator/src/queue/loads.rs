@@ -13,22 +13,24 @@ use super::due::Rank;
 use super::due_index::Indexed;
 use super::{READ_BYTES_MAX, WantedRead};
 
-/// A read continues to the next requested record if it is at most this far away. A separate read would start about this
-/// far before that record anyway, at an index entry.
+/// A read is extended to the next requested record if that record is at most this far away. This wastes little, because
+/// a separate read would have to start at an index entry, about as far before the record.
 const GAP_BYTES_MAX: usize = 32 << 10;
 
-/// The corresponding limit for records whose segment location is known. A separate read would waste about one block.
+/// The same limit as `GAP_BYTES_MAX`, but for records whose exact position in the segment is known. It is smaller
+/// because a separate read would waste only about one block.
 const EXTENT_GAP_BYTES_MAX: usize = 4 << 10;
 
-/// A queue issues one read at a time. Reading more than this many records individually would take seconds and deliver
-/// them late, so above this count reads also span the wider distance.
+/// With more than this many requested records, reads of exact positions also use the larger `GAP_BYTES_MAX`. A queue
+/// issues one read at a time, so reading so many records individually would take seconds and deliver them late.
 const EXACT_READS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub struct Loads {
     wanted: BTreeMap<Offset, Indexed>,
     ranks: BTreeSet<Rank>,
-    /// The offset of the latest read. The records below it wait until those above it are loaded.
+    /// The offset of the latest read. Reads sweep upward through the log, so requested records below this offset wait
+    /// until those above it are loaded.
     position: Offset,
 }
 

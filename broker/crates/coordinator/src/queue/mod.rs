@@ -198,7 +198,7 @@ impl Queue {
     ) -> Self {
         let mut queue = Self::resume(cx, name, progress);
         queue.configure(cx, settings, owner);
-        // Older leases belong to a deleted queue, and this queue does not know how they ended.
+        // Leases with lower ids belong to an earlier, deleted queue, so this queue cannot tell how they ended.
         let horizon = cx.next_lease_id();
         queue.write(cx.journal, Record::Revocations { horizon, list: Vec::new() });
         queue.drop_records(cx, Outcome::Uncounted, Offset(0)..start);
@@ -250,7 +250,8 @@ impl Queue {
         self.write(cx.journal, Record::settings(settings, owner));
         self.overridden = None;
 
-        // Rebuilding the index requires reading all delayed records.
+        // Reschedule only if the delivery order has changed, because rebuilding the index requires reading all delayed
+        // records.
         if !keeps_order {
             self.reschedule();
         }
@@ -297,7 +298,8 @@ impl Queue {
         self.expire_leases(cx);
         self.census.refresh(cx.now.wall, &self.progress);
 
-        // Keep the overflow flag set when a refill briefly frees space, or it would never be reported.
+        // Clear the overflow flag only once the queue has caught up. Each refill briefly frees space in the index, and
+        // if that cleared the flag, the overflow would never be reported.
         let is_index_full = self.is_index_full(cx);
         let has_caught_up = self.window.unread_count(cx.readable.end) == 0
             || self.window.index_bytes() < self.state_limit(cx) / 4;
@@ -323,8 +325,8 @@ impl Queue {
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
 
-        // The limit drops when the account's other queues grow. An index that then exceeds it must not stop deliveries,
-        // because only deliveries can shrink it.
+        // The index can be over its limit, because the limit drops when the account's other queues grow. Do not count
+        // the excess: it would stop deliveries, and only deliveries can shrink the index.
         let surplus_bytes = self.window.index_bytes().saturating_sub(self.index_limit(cx));
         bytes - surplus_bytes <= self.state_limit(cx)
     }
@@ -365,8 +367,8 @@ impl Queue {
     /// Returns the read that the queue needs next. Retries and dead letters come first, then the window, and the
     /// delayed-record census last.
     ///
-    /// `may_grow` is false if the shard has no memory for more records. In that case the window reads only if it is
-    /// already full.
+    /// `may_grow` is false if the shard has no memory for more records. In that case the window reads new records only
+    /// if it is already full, because they then replace others and need no more memory.
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
         let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();

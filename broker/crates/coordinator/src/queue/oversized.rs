@@ -1,8 +1,9 @@
 //! Handles records larger than [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects
 //! them itself.
 //!
-//! Such a record enters the rejecting stage with [`Rejection::Oversized`]. Because its dead letter contains only the
-//! origin and the reason, it finishes as unreadable, which keeps the original in a topic with the `queue` policy.
+//! Such a record enters the rejecting stage with [`Rejection::Oversized`]. Its dead letter contains only the origin and
+//! the reason, not the contents. The record is therefore finished as unreadable, so that a topic with the `queue`
+//! policy does not remove the original.
 
 use std::ops::Range;
 
@@ -62,8 +63,8 @@ impl Queue {
         self.reject_oversized(cx, record);
     }
 
-    /// A record that was leased by an earlier leader with more memory still blocks its key. Call this before the window
-    /// sees later records.
+    /// Keeps an oversized record's key blocked if the record is leased, which happens if an earlier leader had more
+    /// memory. Call this before the window sees later records.
     pub(super) fn hold_key_if_leased(&mut self, now: Wall, record: Oversized) {
         if let Some(key) = record.key
             && let Some(attempt) = self.progress.attempts.get(record.offset)
@@ -104,7 +105,7 @@ impl Queue {
                 let deliveries = Rejection::Oversized.deliveries();
                 let attempt = Attempt { deliveries, stage: Stage::Rejecting { reason } };
                 self.write_attempts(cx.journal, &[(offset, attempt)], None);
-                // A retry that stayed scheduled would deliver the record without its contents.
+                // Remove the record's pending retry, which would otherwise deliver the record without its contents.
                 if was_scheduled {
                     self.reschedule_failed();
                 }

@@ -68,7 +68,8 @@ impl Progress {
             Record::FinishedWords { words } => {
                 for &(index, bits) in words {
                     self.finished.insert_word(index, bits);
-                    // Such attempts exist only if the record that finished them was lost.
+                    // A finished offset normally has no attempt left. It can have one if the journal record that
+                    // finished it was lost.
                     self.attempts.remove_word(index, bits);
                 }
             }
@@ -136,7 +137,8 @@ impl Progress {
             ],
         };
         records.extend(finishing(&self.finished));
-        // These offsets are finished by now, so they are not counted again.
+        // The records above have already marked these offsets as finished, so replaying the following ones does not add
+        // them to the totals again.
         for chunk in self.skipped.ranges().chunks(RANGES_MAX) {
             records.push(Record::Finished { outcome: Outcome::Unreadable, ranges: chunk.into() });
         }

@@ -39,8 +39,9 @@ impl Removal {
         jobs.add_to(&mut self.removed);
     }
 
-    /// Returns a new log start offset if all queues have advanced. The journal must have no backlog, because the log
-    /// start offset must not be committed without the records that justify it.
+    /// Returns a new log start offset if all queues have advanced. Call this only when the journal has no backlog.
+    /// Otherwise the new log start offset could be committed without the journal records that mark the removed jobs as
+    /// finished.
     pub fn advance_log_start<'q>(
         &mut self,
         cx: &Context<'_>,
@@ -89,8 +90,8 @@ impl Removal {
         }
 
         let first = finished.next_missing(Offset(0));
-        // The cleaner has to read the whole partition, which is not worth it for a few slow jobs ahead of a large
-        // backlog.
+        // To remove holes, the cleaner has to read the whole partition. Skip that if the holes are small compared with
+        // the records that stay, as when a few slow jobs precede a large backlog.
         let holes = finished.count() - first.0;
         let kept = cx.readable.end.0.saturating_sub(finished.count());
         if !has_queue || holes == 0 || holes < kept / 2 {

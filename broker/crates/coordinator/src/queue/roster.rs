@@ -30,7 +30,8 @@ const WORKER_BYTES: usize = 192;
 /// A worker without a lease counts as active for one lease time after its last fetch, but no longer than this.
 const SILENCE_MAX: Nanos = Nanos::from_secs(30);
 
-/// Time for idle workers to wake up and take a retry. Their watches are anonymous, so they cannot be ranked.
+/// How long a worker that has just failed leaves a retry to idle workers, so that they can wake up and take it. Idle
+/// workers wait in anonymous watches, so the queue cannot tell whether they are better.
 const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
 /// How long a retry waits for a better worker. This is short because a recovered worker needs a record to prove itself.
 const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
@@ -39,8 +40,8 @@ const LAST_HEAD_START: Nanos = Nanos::from_secs(600);
 
 /// A worker is paused once it has failed this many different records in a row.
 const PAUSED_FROM_RECORDS: u32 = 3;
-/// A worker's backoff grows only if there is a healthy worker. Otherwise a run of bad records would hold up the good
-/// ones.
+/// How long a failing worker is paused. The pause grows only if there is a healthy worker. Without one, the records may
+/// be to blame, and long pauses would hold up the good records that follow them.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(10) };
 /// A worker counts as broken after this many pauses. With one record at a time, that is its eighth consecutive failure.
 const BROKEN_FROM_PAUSES: u32 = 6;
@@ -82,7 +83,7 @@ struct Streak {
     /// Start and length of the latest pause.
     paused_at: Monotonic,
     pause: Nanos,
-    /// A watch was open at the latest failure.
+    /// Whether some worker was idle, waiting in a watch, at the time of the latest failure.
     had_idle_workers: bool,
 }
 
@@ -215,7 +216,8 @@ impl Roster {
             return Allowance::FULL;
         }
 
-        // A silent worker may just be busy in another partition. Waiting on that chance is better than using a broken
+        // A better worker that has not fetched recently may just be busy in another partition. If this worker is
+        // broken, keep counting the silent one as active for much longer, because waiting is better than using a broken
         // worker.
         let is_broken = standing.if_broken().is_some();
         let silence_max = if is_broken { LAST_HEAD_START } else { lease_time.min(SILENCE_MAX) };
@@ -225,7 +227,8 @@ impl Roster {
         };
         let is_outranked = has_worker_better_than(standing.rank());
         let Standing::Failing(streak) = standing else {
-            // A new worker is probably healthy, and a waiting retry holds up the ones after it.
+            // A new worker waits only briefly even for a last delivery, because it is probably healthy and a waiting
+            // retry holds up the retries after it.
             let last_wait = is_outranked.then_some(RETRY_HEAD_START);
             return Allowance { last_wait, ..Allowance::FULL };
         };

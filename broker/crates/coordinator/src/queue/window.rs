@@ -93,9 +93,9 @@ impl Window {
             self.bytes_max -= bytes_max / 4;
         }
 
-        // For a plain backlog, rewind the read head instead of indexing the evicted records. Otherwise every idle queue
-        // would keep an index of its last window. Key ordering cannot do this, because it relies on the head never
-        // moving back.
+        // When evicting records of a plain backlog, rewind the read head instead of adding the records to the index.
+        // Otherwise every idle queue would keep an index of its last window. This is not possible with key ordering,
+        // which relies on the head never moving back.
         while self.keys.is_none()
             && let Some(last) = self.surplus()
             && self.head.step_back_to(last)
@@ -127,14 +127,15 @@ impl Window {
             self.move_to_index(offset);
         }
 
-        // The restored records may come earlier in delivery order than those that have taken their space.
+        // The restored records may be due earlier than records that have entered the window in the meantime.
         while let Some(&last) = self.order.last()
             && self.index.first().is_some_and(|first| first < last)
         {
             self.move_to_index(last.offset);
         }
 
-        // An unread record may have any key, so with key ordering no later record can overtake it.
+        // With key ordering, the head must not skip ahead. A skipped record could have any key, so a later record with
+        // the same key might be delivered before it.
         if self.keys.is_none() {
             self.head.restart_at(start);
         }
@@ -142,7 +143,7 @@ impl Window {
 
     /// Moves the read head past the records that need not be read.
     pub fn skip_settled(&mut self, progress: &Progress) {
-        // A record with an attempt matters to the window only for its key.
+        // Records that were already delivered need to be read only with key ordering, to learn which keys they block.
         match &mut self.keys {
             Some(keys) => {
                 self.head.skip(|from| progress.finished.next_missing(from));
@@ -163,14 +164,15 @@ impl Window {
         if self.bytes_max == 0 {
             return None;
         }
-        // Pending loads already have their space reserved, and a full window only swaps records.
+        // Without spare memory, only reads that need none are allowed. Pending loads already have their space reserved,
+        // and a full window evicts a record for each one that it adds.
         if !may_grow && self.bytes() < self.bytes_max {
             return self.loads.next_read(self.disk_start);
         }
         self.refill(now);
 
-        // While an unread record may be next in order, a loaded record could not be delivered and might even be evicted
-        // again, so advance the read head first.
+        // If an unread record could be the next one to deliver, advance the read head before loading anything. A record
+        // loaded now could not be delivered yet, and might even be evicted again.
         let can_read_head = self.can_advance() && self.head.next() >= self.reachable_start;
         let is_head_urgent =
             can_read_head && self.first().is_none_or(|first| !self.head.is_before_unread(first));
@@ -182,7 +184,8 @@ impl Window {
         let starved =
             self.keys.as_mut().and_then(|keys| keys.next_read(progress, self.reachable_start));
 
-        // Blocked records that do not fit in the cache have to be read a second time.
+        // Stop reading ahead when many records are blocked by their keys, because those that do not fit in the cache
+        // have to be read a second time.
         let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
         let has_room = self.is_low() && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
         let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
@@ -218,7 +221,8 @@ impl Window {
         self.index.first().is_some_and(|first| first.due <= time)
     }
 
-    /// Whether the records that precede all unread ones are more than the window can hold.
+    /// Whether the queue already knows of more records than the window can hold, counting only those that are due
+    /// before all unread ones.
     fn has_backlog(&self) -> bool {
         self.index.first().is_some_and(|first| self.head.is_before_unread(first))
     }
@@ -237,8 +241,8 @@ impl Window {
     /// Called when a read has covered these offsets of a batch. The caller then offers the record at the last offset,
     /// if there is one.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
-        // The delayed-record census reads the whole backlog. Those records are already in order, and must not fill the
-        // index.
+        // The delayed-record census reads the whole backlog, but the read head must not follow it. Backlog records are
+        // already in delivery order in the log, so adding them to the index would only fill it up.
         if self.can_advance() && !self.has_backlog() {
             self.head.pass(offsets, appended);
         }
@@ -275,7 +279,8 @@ impl Window {
     pub fn offer(&mut self, record: Indexed, now: Wall, copy: impl FnOnce() -> QueueRecord) {
         let offset = record.rank.offset;
         if let Some(load) = self.loads.remove(offset) {
-            // The record keeps its original rank, because rereading it after a clock error may give a different one.
+            // Keep the rank from the first read, because after a clock error this read may have computed a different
+            // due time.
             self.bytes -= load.bytes;
             return self.insert(load, copy());
         }

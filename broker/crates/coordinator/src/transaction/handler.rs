@@ -121,9 +121,10 @@ impl IdHandler<'_, '_> {
         connected_at: Option<Monotonic>,
         loaded_at: Monotonic,
     ) -> Result<Answer, Refusal> {
-        // In version 1, all of a producer's transactions share one epoch, so a delayed end request would hit the next
-        // transaction. Clients retry a request only on a new connection, so reject older connections. An earlier
-        // coordinator may have seen a connection that this one has not.
+        // In version 1, all of a producer's transactions share one epoch, so a delayed end request could end the next
+        // transaction by mistake. A client retries a request only on a new connection, so a delayed request can be
+        // recognized by its older connection and rejected. Connections from before this coordinator was loaded count as
+        // old too, because an earlier coordinator may have seen a newer one.
         if let (Action::End { raises_epoch: false, .. }, Some(connection)) = (action, connected_at)
             && Some(connection) != self.id.newest_connection
             && connection < self.id.newest_connection.unwrap_or(loaded_at).max(loaded_at)
@@ -140,7 +141,8 @@ impl IdHandler<'_, '_> {
             Action::Abort => Ok(self.abort()),
         }?;
 
-        // An id that predates cluster version 3 is assigned to its producer, which does not have to reinitialize it.
+        // An id created before cluster version 3 has no owner. Make the sender its owner when it ends a transaction, so
+        // that the producer does not have to reinitialize.
         if self.id.state.owner == Account::Unknown && matches!(action, Action::End { .. }) {
             self.set_owner(sender);
         }
@@ -163,8 +165,8 @@ impl IdHandler<'_, '_> {
         if self.id.state.ending.is_some() {
             return Ok(Answer::Later);
         }
-        // A different principal needs its own epoch, because lanes may associate the current epoch with the previous
-        // owner.
+        // A retry gets the current epoch again, unless it comes from a different principal. That principal needs a new
+        // epoch, because lanes may associate the current one with the previous owner.
         if is_repeated && !is_foreign(&self.id.state.owner, sender) {
             return Ok(Answer::AfterCommit(changed(producer)));
         }
@@ -263,7 +265,8 @@ impl IdHandler<'_, '_> {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
                 Cause::Request => Err(NOTHING_TO_END),
-                // A version 1 producer would continue with its old epoch.
+                // Report success only if the producer takes its new epoch from the response. A version 1 producer does
+                // not, and would continue with its old epoch.
                 Cause::Timeout if last.outcome == outcome && raises_epoch => {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
@@ -276,7 +279,8 @@ impl IdHandler<'_, '_> {
         match self.id.state.open {
             Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),
             Some(_) => {}
-            // The producer cannot know whether a write has opened the transaction. The new epoch fences a late write.
+            // Allow an abort even though no transaction is open. The producer cannot know whether one of its writes has
+            // opened one, and the new epoch fences such a write if it arrives late.
             None if raises_epoch && outcome == TransactionOutcome::Abort => {}
             None => return Err(NOTHING_TO_END),
         }

@@ -37,10 +37,11 @@ pub use state::Record;
 
 /// Backoff before an unconfirmed decision is resent to a lane.
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
-/// A lane retries its join request, so the coordinator may forget one that it has not responded to.
+/// How long the coordinator keeps a join request that it has not responded to. Dropping it is safe, because the lane
+/// retries.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
-/// Once a coordinator partition has this many ids with the same prefix before their first digit, they are treated as
-/// one program leaking ids.
+/// Ids are similar if they are the same up to their first digit. Once a coordinator partition has this many similar
+/// ids, they are assumed to come from one program that leaks ids.
 const SIMILAR_IDS_MAX: usize = 8;
 /// The number of ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
 const PAGE: usize = 200;
@@ -101,8 +102,9 @@ pub struct Coordinator {
     unfinished: BTreeSet<Arc<str>>,
     /// The ids with no open or ending transaction, sorted by last use.
     idle: BTreeSet<(Wall, Arc<str>)>,
-    /// The ids whose ending transaction is complete in memory but not yet in the journal. No response waits for that
-    /// record, and the id's next change usually carries it, which saves an fsync.
+    /// The ids whose ending transaction has completed, but whose completion is not in the journal yet. Writing it is
+    /// deferred because no response waits for it. The id's next record usually includes the completion, which saves an
+    /// fsync.
     completed: BTreeSet<Arc<str>>,
     joins: BTreeMap<(ProducerId, LaneId), PendingJoin>,
     /// Messages that wait until the journal is committed up to an offset.
@@ -151,9 +153,9 @@ impl Coordinator {
 
     /// Writes the records that fence the producers of all ids after a restore. Returns the number of open transactions.
     ///
-    /// A producer that outlived the old cluster may have any later epoch except the highest, which is never handed out.
-    /// The id's next change generates a new producer id. Decided transactions still finish, and open ones time out
-    /// immediately.
+    /// A producer that outlived the old cluster may have a later epoch than the restored one. Each id is therefore set
+    /// to the highest epoch, which no producer is ever given. The id's next change generates a new producer id. Decided
+    /// transactions still finish, and open ones time out immediately.
     pub fn fence_restored(&self, journal: &mut Journal) -> usize {
         for (name, id) in &self.ids {
             let producer = ProducerEpoch { epoch: PRODUCER_EPOCH_MAX, ..id.state.producer };
@@ -212,8 +214,8 @@ impl Coordinator {
             return Err(NO_ROOM);
         }
         let producer = handler::new_producer(cx, name);
-        // The producer of an expired id may retry this request. The producer that it names must not belong to another
-        // id.
+        // A producer whose id has expired names its old producer id and epoch here. Remember them so that a retry of
+        // this request is recognized, unless that producer id belongs to another transactional id.
         let previous = current.filter(|current| !self.by_producer.contains_key(&current.id));
         let (open, ending, last_end) = Default::default();
         let state = IdState {
@@ -236,8 +238,8 @@ impl Coordinator {
         Ok(Answer::AfterCommit(handler::changed(producer)))
     }
 
-    /// Whether an account may store a new id. No other id is evicted to make space, because that would stop fencing the
-    /// evicted id's zombies.
+    /// Whether an account may store a new id. Ids are never evicted to make space, because the zombie producers of an
+    /// evicted id would no longer be fenced.
     fn has_room_for(&self, stored: &Ledger, name: &str, sender: &Account) -> bool {
         let Some(room) = stored.room(sender).checked_sub(ID_BYTES + name.len()) else {
             return false;
@@ -246,8 +248,8 @@ impl Coordinator {
             return true;
         }
 
-        // Several programs may share the account, so a series such as `job-1`, `job-2` may not use the last part of its
-        // share.
+        // Keep the last part of the share from a program that leaks ids such as `job-1`, `job-2`, because other
+        // programs may use the same account.
         let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
         let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
         from_stem.nth(SIMILAR_IDS_MAX - 1).is_none_or(|(other, _)| !other.starts_with(stem))
@@ -265,8 +267,9 @@ impl Coordinator {
                 token,
                 decided_end,
             } => {
-                // A journal that was recovered from an older replica must catch up, or the lane would reject all its
-                // responses.
+                // If this journal was recovered from an outdated replica, the lane may have seen a later journal
+                // offset, and would reject all responses as stale. Pad the journal with barriers until it reaches that
+                // offset.
                 while cx.journal.end() < decided_end && cx.journal.backlog() < PAGE {
                     cx.journal.push(&Arc::default(), Record::Barrier);
                 }

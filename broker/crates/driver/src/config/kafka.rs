@@ -107,7 +107,8 @@ impl KafkaSettings {
                     .into(),
             ));
         }
-        // Another broker may still present itself as a single node, whose id is its broker number.
+        // Check for node id collisions. Another broker may still present itself as a single node whose id is its broker
+        // number, and that number could equal the node id of one of this broker's shards.
         let own = cluster.broker_id().0;
         match cluster
             .named_brokers()?

@@ -151,13 +151,15 @@ pub fn establish(
     // Directories are updated one after the other, so a difference of one is normal.
     let age_min = newest_age.saturating_sub(1);
     for directory in &listed {
-        // With stale metadata, the broker would vote despite having forgotten its promises.
+        // The metadata directory must never be outdated, even if the operator accepts lost files. Otherwise the broker
+        // could vote in elections after forgetting its earlier promises.
         let has_metadata =
             directory.identity.is_some_and(|it| it.directory_index == last.metadata_directory.0);
         let may_be_outdated = expected.accepts_lost_files && !has_metadata;
         check_directory(directory, &last, if may_be_outdated { 0 } else { age_min })?;
     }
-    // A recovery abandons the directories that it was not given. Their lanes have restarted empty elsewhere.
+    // Reject a directory that was left out of a recovery and still has the old cluster id. Its lanes have since
+    // restarted empty elsewhere.
     for Listed { path, identity } in &listed {
         if let Some(old) = identity.filter(|identity| identity.cluster != last.cluster) {
             return Err(foreign(path, &name(old.cluster), &name(last.cluster)));
@@ -184,8 +186,9 @@ pub fn establish(
             (next.in_use, next.metadata_directory) != (last.in_use, last.metadata_directory);
         next.generation += u32::from(has_changed);
     }
-    // Write new directories before the existing ones list them as in use. On first startup the first directory is
-    // written last, so until it has its identity, an interrupted startup simply starts over.
+    // Write the identities of new directories first, so that no existing identity lists a directory that has none yet.
+    // On first startup, the first directory is written last. If startup is interrupted before that, the next one simply
+    // starts over.
     let mut writes: Vec<_> = listed.iter().zip(numbers).rev().collect();
     writes.sort_by_key(|(it, _)| it.identity.is_some());
     for (it, directory_index) in writes {
@@ -231,7 +234,8 @@ fn check_not_copied(
     last: &Identity,
     expected: Expected,
 ) -> Result<(), StartError> {
-    // A standalone broker connects to no other broker. Recovered directories may still have to be moved to their hosts.
+    // A copy is harmless for a standalone broker, which connects to no other broker. It is also allowed after a
+    // recovery, because the recovered directories may have to be copied to their hosts.
     let is_member = !matches!(last.number, 0 | STANDALONE);
     let is_recovered = listed.iter().any(|directory| recover::is_pending(directory.path));
     if !is_member || is_recovered || expected.is_moved {
@@ -263,7 +267,8 @@ fn number_to_store(
     configured: u32,
 ) -> Result<u32, StartError> {
     let number = match (stored, configured) {
-        // The broker may have been in a cluster, and its configuration may be missing by mistake.
+        // Do not mark an existing broker as standalone. It may have been in a cluster, and its cluster settings may be
+        // missing by mistake.
         (0, 0) if has_identity => 0,
         (0 | STANDALONE, 0) => STANDALONE,
         // A newly configured number may be a mistake, and is stored only after the cluster has registered the broker.
@@ -287,7 +292,8 @@ pub fn check_directory(
     age_min: u32,
 ) -> Result<(), StartError> {
     match identity {
-        // Metadata without an identity is an interrupted copy from another directory, unless this is the first startup.
+        // A directory with lane files but no identity is rejected. The exception is one with only metadata files after
+        // the first startup, which is left over from an interrupted copy of the metadata.
         None if holds_data_lanes(path) || holds_lanes(path) && last.directory_count == 0 => {
             Err(foreign(path, "no broker (it holds data without an identity)", "a broker"))
         }

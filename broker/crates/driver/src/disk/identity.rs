@@ -114,8 +114,8 @@ impl Stamp {
 
     /// Compares the stored stamp with the `actual` one of its file.
     fn origin(self, actual: Self) -> Origin {
-        // Some file systems renumber inodes on each mount, and a fresh file system may give a copy the same inode
-        // number.
+        // Prefer the birth time, because inode numbers are unreliable: some file systems renumber inodes on each mount,
+        // and a fresh file system may give a copy the same number.
         let is_same = match (self.born_ns, actual.born_ns) {
             (0, _) | (_, 0) => self.inode == actual.inode,
             (stored, actual) => stored == actual,

@@ -175,13 +175,14 @@ impl Recovery {
     /// # Errors
     /// If a file cannot be written.
     pub fn carry_out(self) -> Result<Mended, StartError> {
-        // The first conversion destroys metadata that the plan is based on, so a rerun needs the surveys.
+        // Store the surveys first. Converting a broker destroys metadata that the plan is based on, so a rerun after a
+        // crash could not compute the same plan without them.
         for survivor in self.survivors.iter() {
             survivor.survey.write(&survivor.holder.join(SURVEY_FILE))?;
         }
 
-        // This file makes a broker refuse to start, so it is written before any lane changes. A lane
-        // with the new batches must never rejoin the old cluster, whose logs lack them.
+        // Write the file that makes a broker refuse to start before changing any lane. Once batches have been appended
+        // to a lane, it must never rejoin the old cluster, whose logs lack those batches.
         for Survivor { holder, .. } in self.survivors.iter() {
             write_durably(&holder.join(UNFINISHED_FILE), &self.plan.metadata().image()).map_err(
                 |error| StartError::directory(holder, "write the new metadata to", error),

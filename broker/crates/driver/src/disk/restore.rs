@@ -156,7 +156,7 @@ fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
     let broker_of = |directory: &Path| Some(identity::read(directory).ok()??.broker);
 
     // An earlier attempt may have been interrupted while removing the marker files. The first directory's marker is
-    // removed last.
+    // removed last, so while it exists, an unmarked directory with the same broker id also belongs to that attempt.
     let unfinished = broker_of(&directories[0]).filter(|_| is_marked(&directories[0]));
     for directory in directories {
         let is_own =

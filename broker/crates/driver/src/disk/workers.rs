@@ -47,7 +47,8 @@ pub async fn work(core: Rc<Core>) {
                 DiskDone::Failed(error)
             }
         };
-        // Dozens of reads may complete at once, and the shard checks the bytes of each.
+        // Yield if needed before reporting a read. Dozens of reads may complete at once, and the shard verifies the
+        // bytes of each, which would hold up other work.
         if matches!(request, DiskRequest::Read { .. }) {
             yield_if_due().await;
         }
@@ -256,7 +257,8 @@ fn rename_open(core: &Core, file: FileId, path: PathBuf) -> Result<(), DiskError
         let open = inner.disks.files.get_mut(&file).ok_or(DiskError::Missing)?;
         match Rc::get_mut(open) {
             Some(open) => open.path = path,
-            // Another request for this file is in flight, and keeps the old path.
+            // Another request for this file is in flight and shares this entry. Leave the old entry to that request,
+            // and create a new one with the new path.
             None => {
                 let direct = open.direct.try_clone().map_err(disk_error)?;
                 *open = Rc::new(OpenFile::new(direct, path, open.paced.clone()));
@@ -350,7 +352,8 @@ pub async fn close_all(core: &Core) {
     }
 }
 
-/// Reads a non-empty file on the device of a data directory, before any other file: see [`DirectFile::open`].
+/// Opens and reads a non-empty file in a data directory. Must run before any other file on that device is opened; see
+/// [`DirectFile::open`] for the reason.
 pub async fn probe(directory: &Path) -> io::Result<()> {
     let path = directory.join(identity::FILE);
     let file = DirectFile::open(&path, OpenMode::default()).await?;

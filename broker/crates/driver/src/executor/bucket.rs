@@ -23,8 +23,8 @@ pub fn new_worker(directories: &Directories, shard_cores: &[Option<usize>]) -> A
     Arc::new(Worker::new(paths, move || _ = pin_thread(&cores)))
 }
 
-/// Prefers cores without a shard. The kernel spreads the dozens of threads that read a directory evenly, so it would
-/// otherwise put some on every shard's core.
+/// Returns the cores that have no shard, or all cores if every one has a shard. Reading a directory uses dozens of
+/// threads, and the kernel would otherwise spread them over all the shards' cores.
 fn spare_or_all(cores: Vec<usize>, shard_cores: &[Option<usize>]) -> Vec<usize> {
     let mut spare = cores.clone();
     spare.retain(|core| !shard_cores.contains(&Some(*core)));

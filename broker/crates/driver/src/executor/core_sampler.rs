@@ -33,7 +33,8 @@ pub async fn sample_loop(core: Rc<Core>) {
         let (sums, elapsed) = (read(), sampled_at.elapsed());
         let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));
         (before, sampled_at) = (sums, sampled_at + elapsed);
-        // A paused process or virtual machine does not show up as run queue time, but its timer fires late.
+        // The time during which the process or virtual machine was paused does not show up as run queue time. Detect it
+        // from how late the timer fired instead.
         let late = elapsed.saturating_sub(INTERVAL).as_nanos() as u64;
         core.deliver(Event::CoreSampled(CoreSample {
             elapsed: Nanos(elapsed.as_nanos() as u64),

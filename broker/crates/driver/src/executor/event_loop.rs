@@ -30,7 +30,8 @@ pub async fn run(core: Rc<Core>) {
         // Handle completions first, so that the workers can issue the fsyncs and send the acknowledgments.
         reactor.take_completions();
         reactor.run_tasks().await;
-        // A shard without a backlog submits only once, together with its wait.
+        // Submit now only if the shard is busy. Otherwise the wait at the end of the pass submits the requests in the
+        // same system call.
         if is_busy {
             reactor.submit();
         }

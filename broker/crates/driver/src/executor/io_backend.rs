@@ -59,7 +59,7 @@ impl ChosenIo {
         config: &Config,
         cores: &[Option<usize>],
     ) -> Result<(IoBackend, Vec<IdleExecutor>), StartError> {
-        // A local cluster has several brokers in one process.
+        // Warn only once per process, because a local cluster runs several brokers in one.
         static WARNED: Once = Once::new();
         if let Some(warning) = self.warning() {
             WARNED.call_once(|| tracing::warn!("{warning}"));

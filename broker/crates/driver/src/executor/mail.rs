@@ -94,7 +94,8 @@ impl Mailbox {
             return None;
         }
         let next = self.incoming.try_recv().or_else(|_| {
-            // A sender that found the flag set did not signal. The swap makes its message visible to the second check.
+            // Clear the flag and check again. A sender that saw the flag still set did not signal, and the swap
+            // guarantees that the second check sees that sender's message.
             self.own().is_signaled.swap(false, Ordering::SeqCst);
             self.incoming.try_recv()
         });

@@ -221,8 +221,8 @@ impl DmaMemory {
         self.state_mut(slot).lent += 1;
     }
 
-    /// Counts `bytes` allocated outside the pool as used, replacing the `counted` bytes for the same owner. The owner
-    /// is a connection with TLS buffers.
+    /// Counts a connection's TLS buffers, which are allocated outside the pool, as used memory. `bytes` is their
+    /// current size. `counted` is the size that was counted before, and is updated.
     #[inline]
     pub fn count_external(&mut self, counted: &mut usize, bytes: usize) {
         self.used_bytes = self.used_bytes - *counted + bytes;

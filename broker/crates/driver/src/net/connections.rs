@@ -22,8 +22,9 @@ pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 /// The most connections in a lingering close at one time. They count toward no other limit.
 const LINGERING_MAX: usize = 256;
 
-/// Memory limit for the incomplete TLS records of one shard. Above it, only a complete record counts as progress.
-/// The limit applies to all connections together, because these bytes are not charged to any account.
+/// Memory limit for the incomplete TLS records of one shard. Above it, receiving part of a record no longer counts as
+/// progress, so slow connections time out. The limit applies to all connections together, because these bytes are not
+/// charged to any account.
 const INCOMPLETE_RECORD_BYTES_MAX: usize = 2 << 20;
 
 /// Where the next bytes of a connection go.
@@ -236,7 +237,8 @@ impl Connection {
 
     /// Drops all unsent bytes after a failed send. Returns the number of sends that they belong to.
     fn discard_output(&mut self, memory: &mut DmaMemory) -> u32 {
-        // Whatever the error was, reads must now end after the bytes that have already arrived.
+        // Shut down the socket, so that whatever the send error was, reads return the bytes that have already arrived
+        // and then end.
         _ = socket2::SockRef::from(&self.socket).shutdown(Shutdown::Both);
         self.input = Input::Ended;
 
@@ -359,8 +361,8 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
 pub enum Priority {
     /// New input has arrived.
     New,
-    /// Like `Backlog`, but for a link to another broker, which carries all clients' small write groups in between its
-    /// large ones.
+    /// Like `Backlog`, but for a link to another broker. A link has its own queue because the small write groups of all
+    /// clients wait behind its large transfers.
     Link,
     /// Input or output was left over, or the connection must close.
     Backlog,
@@ -543,8 +545,9 @@ impl Connections {
         chosen.map(|(index, entry)| Conn { index, generation: entry.generation }).collect()
     }
 
-    /// Closes the connections on which more than `stalls_max` calls have found an incomplete TLS record and no
-    /// progress. Time during which the shard is not reading does not count. Returns the number of connections closed.
+    /// Closes the connections that are stuck in the middle of a TLS record, meaning that more than `stalls_max`
+    /// consecutive calls have seen no progress. Calls made while the shard is not reading the connection do not count.
+    /// Returns the number of connections closed.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
         let sessions =
             self.entries.iter().filter_map(|entry| entry.connection.as_ref()?.tls.as_ref());

@@ -42,7 +42,7 @@ impl FurtherPorts {
     pub fn bind(config: &Config, shards: usize) -> Result<Self, StartError> {
         let mut further = Self::default();
         for listener in &config.listeners {
-            // The native protocol carries IP addresses, not names.
+            // Resolve the advertised name now, because the native protocol carries only IP addresses.
             let advertised = listener.advertised();
             let address = name_resolution::await_address("listeners", &advertised, listener.listen);
             further.advertised.native.insert(listener.name, address);

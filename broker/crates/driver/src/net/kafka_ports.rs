@@ -68,7 +68,7 @@ impl KafkaPorts {
         let ordinary = config.ordinary_shards(shards);
         let (sockets, addresses) = match (config.kafka.listen, layout) {
             (Listen::Off, _) => return Ok(None),
-            // Configuration validation has already rejected this with one node per shard.
+            // The automatic port always means one shared port, because validation rejects it with one node per shard.
             (Listen::Auto, _) if is_claimed => bind_shared(near, ordinary)?,
             (Listen::Auto, _) => bind_near(near, ordinary)?,
             (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, ordinary)?,

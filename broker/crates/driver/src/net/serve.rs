@@ -172,7 +172,8 @@ impl Inner {
             Flushed::Empty => {}
             Flushed::Partly => self.connections.push_transfer(conn),
             Flushed::Blocked => self.counters.sends_blocked += 1,
-            // The client may have closed right after its last writes, and those are still carried out.
+            // Keep reading. The client may have closed the connection right after sending its last requests, and those
+            // must still be executed.
             Flushed::Broken => {
                 self.pending.push_back(Event::PeerClosed { conn });
                 self.connections.resume_reading(conn);
@@ -207,7 +208,8 @@ impl Inner {
             Closing::Now => drop(self.remove_connection(conn)),
             Closing::AfterSends if connection.has_queue() => {}
             Closing::AfterSends => {
-                // Above the limit the last reply may be lost, but no descriptor is held for it.
+                // If too many connections are already lingering, close this one immediately. Its last reply may be
+                // lost, but it does not tie up a descriptor.
                 if let Some(socket) = self.remove_connection(conn)
                     && let Some(place) = self.connections.begin_lingering()
                 {

@@ -28,8 +28,8 @@ const SEND_AHEAD_BYTES: usize = 64 << 10;
 /// parking an unfinished handshake message in rustls.
 const EMPTY_BYTES_MAX: usize = 4 << 10;
 
-/// Each record without plaintext must be paid for by this much plaintext, in either direction. A key update makes the
-/// shard derive keys, which costs about as much as decrypting these bytes.
+/// A connection earns one record without plaintext for each this many bytes of plaintext that it sends or receives.
+/// This limits key updates, because deriving the new keys costs the shard about as much as decrypting that many bytes.
 const EMPTY_RECORD_PRICE: usize = 64 << 10;
 
 /// The credit of a new connection, and the most that one can save up: enough for 16 records without plaintext.
@@ -139,7 +139,8 @@ impl Tls {
         target: &mut [u8],
         receive: impl FnOnce(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        // Any ciphertext beyond what fills the target would have to be copied aside.
+        // Read only about as much ciphertext as fills the target, because any excess would have to be copied to
+        // `unread`.
         let wanted = (target.len() + target.len() / 256).clamp(RECORD_BYTES_MAX, CIPHERTEXT_BYTES);
         let kept = self.unread.len();
         assert!(kept < RECORD_BYTES_MAX, "only an incomplete record is kept");

@@ -16,8 +16,9 @@ pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);
 
-/// How many distinct events per window keep their details. The same number again are merged by client and result, and
-/// the rest are dropped, so a client without any permissions cannot fill a disk by inventing names.
+/// How many distinct events per window are logged with their details. Further events are merged by client and result
+/// into at most as many lines again, and the rest are dropped. This keeps a client without any permissions from filling
+/// a disk by inventing names.
 const REJECTIONS_MAX: usize = 256;
 const OTHERS_MAX: usize = 4_096;
 

@@ -138,8 +138,8 @@ impl Monitor {
         ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
     }
 
-    /// The brokers' host names in the last observed metadata. That metadata need not be current, because the names are
-    /// what helps the broker catch up.
+    /// The brokers' host names in the last observed metadata. Stale metadata is acceptable here, because the broker
+    /// needs these names to reach the others and catch up.
     pub(crate) fn registered_names(&self) -> Vec<(BrokerId, String)> {
         let view = Arc::clone(&self.lock().view);
         let brokers = view.state().brokers();
@@ -166,7 +166,8 @@ impl Monitor {
             report.faults.extend(self.audit.fault());
         }
 
-        // 0.5 brokers would reject a report with this fault, so until the upgrade only this broker shows it.
+        // Brokers of release 0.5 would reject a report that contains this fault. Until the cluster is upgraded, the
+        // fault is therefore shown only on this broker.
         let mut log_fault = results.log_losses.fault();
         let is_known_to_all = facts.view.state().settings().version > CLUSTER_VERSION_0_5;
         report.faults.extend(log_fault.take_if(|_| is_known_to_all));
@@ -246,7 +247,7 @@ fn log(change: &Change) {
     let Finding { condition, severity, summary, advice, .. } = finding;
     match (change, severity) {
         (Change::Ended(_), _) => tracing::info!(target: "health", %condition, "ended: {summary}"),
-        // Every startup passes through this state.
+        // Log this only as info, because a broker is briefly not ready during every startup.
         _ if condition == Condition::BrokerNotReady.name() => {
             tracing::info!(target: "health", %condition, next = advice, "{summary}");
         }

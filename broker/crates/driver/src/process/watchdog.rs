@@ -73,7 +73,8 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
         let stuck = watch.tick(now, beats.iter().map(|beat| beat.load(Ordering::Relaxed)));
         if let Some(shard) = stuck {
             let seconds = patience.as_secs();
-            // A program that embeds the broker may log without the queue. Its log may then be the reason for the hang.
+            // Log with a timeout. A program that embeds the broker may log without the queue, and a blocked logger may
+            // be the very reason why the shard hangs.
             log_queue::with_timeout(move || {
                 tracing::error!(shard, seconds, "no heartbeat from shard: aborting the process");
             });

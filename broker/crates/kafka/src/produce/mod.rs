@@ -192,8 +192,8 @@ impl Produces {
                 self.open.push_back(request);
             }
             Item::Topic(name) => {
-                // `dispatch` checks each batch too, but the errors returned before then would reveal that the topic
-                // exists.
+                // Check the permission now, although `dispatch` checks each batch too. Otherwise an error returned
+                // before `dispatch` would reveal that the topic exists.
                 let may_write =
                     |name: &str| match shard.grants.require_write(shard.view.state(), name) {
                         Ok(()) => true,
@@ -260,8 +260,8 @@ impl Produces {
         Ok(())
     }
 
-    /// Discards a batch of `len` bytes that was rejected before it arrived. Its producer's later batches are still
-    /// tracked as following it.
+    /// Discards a batch of `len` bytes that was rejected before it arrived. Its header is still read and recorded, so
+    /// that the producer's later batches are known to follow a rejected one.
     fn skip_refused_batch(&mut self, bytes: &[u8], len: usize, error: KafkaError) -> ProduceStep {
         let start_bytes = len.min(Self::BATCH_START_BYTES);
         let Some(start) = bytes.get(..start_bytes) else { return ProduceStep::Need(start_bytes) };
@@ -308,7 +308,8 @@ impl Produces {
         let header = header_of(start);
         let named = self.arriving.as_ref().expect("a request has begun").partition;
 
-        // A batch that waits for its lane is read again, and must not look like its own retry.
+        // Record the batch only once. A batch that has to wait for its lane is read again, and the second read would
+        // otherwise look like a retry by the producer.
         if part.sequenced.is_none() {
             part.sequenced = header.and_then(|header| self.unconfirmed.on_received(named, &header));
         }

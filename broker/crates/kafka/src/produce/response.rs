@@ -16,7 +16,8 @@ use crate::message::{
 };
 use crate::{KafkaError, ids};
 
-/// Clients send timeouts as low as 0, meant only for the wait for followers. Our timeout also covers the append.
+/// A lower bound on the request timeout. Clients send timeouts as low as 0, because in Kafka the timeout covers only
+/// the wait for followers. Here it also covers the append.
 const TIMEOUT_MS_MIN: i32 = 1_000;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_FROM: i16 = 4;
@@ -60,8 +61,8 @@ impl OpenProduce {
     pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32, listener: ListenerName) -> Self {
         let durability = match acks {
             0 => Some(Durability::None),
-            // A Kafka leader has the batch in the page cache, which survives a process crash. Our in-process memory
-            // would not.
+            // `acks=1` waits for the leader's disk. In Kafka the acknowledged batch is in the page cache, which
+            // survives a process crash, but here it would only be in process memory, which does not.
             1 => Some(Durability::LeaderDurable),
             -1 => Some(Durability::QuorumDurable),
             _ => None,

@@ -11,8 +11,9 @@
 //!   `OUT_OF_ORDER_SEQUENCE_NUMBER` by bumping its epoch, and then duplicates its unacknowledged batches on all
 //!   partitions. So such a batch gets a retriable error instead.
 //!
-//! In the meantime, the rejected batch may be stored through another broker. The producer then retries only the later
-//! batch, which starts a new run, so a stale run costs one retry.
+//! A run can be out of date, because the producer may have stored the rejected batch through another broker in the
+//! meantime. The later batch is then rejected unnecessarily, but only once: the producer retries it, and the retry
+//! starts a new run.
 
 use std::collections::BTreeMap;
 
@@ -54,8 +55,8 @@ struct Position {
 struct Run {
     first: Position,
     newest: Position,
-    /// Whether the latest error was one after which producers abandon the batch. They must then be told about the
-    /// sequence gap.
+    /// Whether the latest error makes producers abandon the batch instead of retrying it. The sequence gap is then
+    /// permanent, so later batches must get the out-of-order error.
     has_given_up: bool,
 }
 
@@ -135,8 +136,8 @@ impl Unconfirmed {
         }
         run.has_given_up = !is_retriable(error);
 
-        // Later batches need not wait for a batch whose records no retry can store. A producer may split an oversized
-        // batch, though.
+        // If no retry can ever store the run's first batch, end the run, so that later batches do not wait for it. An
+        // oversized batch counts only if it has a single record, because a producer may split a larger one and retry.
         let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
         if is_final && run.first == batch.position {

@@ -213,7 +213,8 @@ fn is_known_to_kafka(topic_config: &str) -> bool {
         .is_some_and(|key| key.is_of_kafka() || key == ConfigKey::POOL)
 }
 
-/// A change to a config that is the same for all groups is accepted only if it is a no-op.
+/// Converts config changes into edits for a group. Some configs are fixed for all groups, and setting one of those is
+/// accepted only if the value stays the same.
 fn group_edits(
     broker: &Broker,
     changes: &[ConfigChange],

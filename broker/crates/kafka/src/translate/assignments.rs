@@ -99,8 +99,8 @@ impl<'a> Assigner<'a> {
         Ok(chosen)
     }
 
-    /// Prefers a lane led by the requested leader, then one whose followers would be reported as assigned, then the
-    /// emptiest one.
+    /// Chooses a lane for one partition. Prefers a lane led by the requested leader, then one whose reported replica
+    /// list matches the assignment, and then the one with the fewest partitions.
     fn best_lane(
         &mut self,
         pool: Option<PoolName>,
@@ -142,7 +142,7 @@ invalid_assignment(format!(
     }
 }
 
-/// Whether the lane has a replica on each of these brokers, and at least that many replicas.
+/// Whether the lane has a replica on each of these brokers, and has at least as many replicas as the list has entries.
 pub(super) fn has_brokers(lane: &LaneRecord, brokers: &[BrokerId]) -> bool {
     brokers.len() <= lane.replicas.len()
         && brokers.iter().all(|broker| lane.replica(*broker).is_some())

@@ -143,8 +143,8 @@ pub(super) async fn make_changes(
 
 /// Makes the calls that have not already failed. Returns one result per request, in order.
 ///
-/// Clients can only retry a whole request, and would then find some of its changes already applied. So the calls wait
-/// out an election.
+/// During a controller election, the calls wait for the new controller instead of failing. A client can only retry its
+/// whole request, and the retry would find some of the changes already applied.
 pub(super) async fn call_controller(
     broker: &Broker,
     requests: &[Result<AdminRequest, Failure>],

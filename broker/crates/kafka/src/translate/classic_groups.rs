@@ -87,8 +87,8 @@ fn joined_response(broker: &Broker, member_id: String, joined: Joined) -> JoinGr
         if broker.version() >= JOIN_SKIPS_ASSIGNMENT_FROM {
             response.skip_assignment = true;
         } else {
-            // An older client always runs the assignment if it is the leader, so it must be told that another member
-            // is.
+            // An older client cannot be told to skip the assignment, and always runs it if it is the leader. So the
+            // response names the member's previous id as the leader, which makes the client act as a follower.
             response.leader = previous_id;
             response.members.clear();
         }
@@ -218,8 +218,8 @@ pub(super) fn error_of(result: Result<ClassicReply, KafkaError>) -> KafkaError {
     }
 }
 
-/// Kafka never tells a member of the current generation that the coordinator is loading, and the Java client treats
-/// that error as fatal.
+/// Like `error_of`, but replaces `COORDINATOR_LOAD_IN_PROGRESS`. Kafka never sends that error to a member of the
+/// current generation, and the Java client treats it as fatal.
 fn error_within_generation(result: Result<ClassicReply, KafkaError>) -> KafkaError {
     match error_of(result) {
         KafkaError::COORDINATOR_LOAD_IN_PROGRESS => KafkaError::COORDINATOR_NOT_AVAILABLE,

@@ -36,12 +36,13 @@ const ANSWER_BYTES: usize = 512;
 const CREATION_POLLS_MAX: u32 = 100;
 const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 
-/// An election takes a fraction of this time. Sarama gives up after three errors, which can take less time than an
-/// election.
+/// How long a request waits for a coordinator election, which usually takes much less. Without the wait, Sarama could
+/// get three errors before the election ends, and would give up.
 const ELECTION_WAIT_MAX: Nanos = Nanos::from_secs(1);
 const ELECTION_POLL_INTERVAL: Nanos = Nanos::from_millis(50);
 
-/// A coordinator usually resolves a group's topics in its next turn.
+/// How long a request waits for the coordinator to look up a group's topics. The lookup usually finishes in the
+/// coordinator's next turn.
 const SUBSCRIPTIONS_WAIT_MAX: Nanos = Nanos::from_secs(1);
 const SUBSCRIPTIONS_POLL_INTERVAL: Nanos = Nanos::from_millis(10);
 
@@ -203,7 +204,8 @@ pub(super) async fn find_coordinator(
         node_id, host, port, error_code, error_message, ..
     } = answer(request.key);
 
-    // After the third such error, librdkafka's producer asks again only when a connection opens or closes.
+    // After three `COORDINATOR_NOT_AVAILABLE` errors, librdkafka's producer asks again only when a connection opens or
+    // closes. So close the connection instead of returning the error.
     if error_code == KafkaError::COORDINATOR_NOT_AVAILABLE && broker.client_family().is_librdkafka()
     {
         return broker.disconnect("its coordinator is not available").await;

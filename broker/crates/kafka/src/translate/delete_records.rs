@@ -16,7 +16,8 @@ use crate::{Broker, KafkaError};
 
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-/// An unreplicated Kafka succeeds within any timeout, because it does not wait for an fsync.
+/// Shorter request timeouts are raised to this. Clients may rely on a very short timeout, which works with an
+/// unreplicated Kafka because Kafka does not wait for an fsync.
 const TIMEOUT_MS_MIN: i32 = 1_000;
 
 struct Deletion {

@@ -213,7 +213,7 @@ pub(super) fn topic_configs(
             Some(value) => (value.into(), Source::Topic),
             // Kafka hides this config unless it is set.
             None if key == ConfigKey::INTERNAL_SEGMENT_BYTES => return None,
-            // Tools raise an alarm if fewer replicas are listed as in sync.
+            // Tools raise an alarm if the number of in-sync replicas listed is below this config.
             None if key == ConfigKey::MIN_INSYNC_REPLICAS => {
                 let count = view.state().smallest_quorum().min(configs.listed_replicas_max());
                 (count.to_string(), Source::Default)
@@ -225,7 +225,8 @@ pub(super) fn topic_configs(
             value: Some(value),
             source,
             value_type: key.value_type(),
-            // MirrorMaker copies no read-only config, and its target may not know this one.
+            // MirrorMaker does not copy read-only configs. Mark this one as read-only, because the target cluster may
+            // not know it.
             is_read_only: key == ConfigKey::POOL,
             key: Some(key),
         })

@@ -112,8 +112,8 @@ fn election_of(
     Ok((lane.id, lane.preferred_leader()))
 }
 
-/// Makes each broker the preferred leader of its lane, and waits until it becomes leader. Returns the lanes for which
-/// that fails.
+/// Makes each given broker the preferred leader of its lane, and waits for the broker to take over. Returns the lanes
+/// whose transfer failed.
 pub(super) async fn transfer_leaders(
     broker: &Broker,
     mut leaders: BTreeMap<LaneId, BrokerId>,

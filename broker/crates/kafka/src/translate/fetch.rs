@@ -40,7 +40,7 @@ const READS_BEHIND_EMPTY_MAX: usize = 4;
 
 /// Looking up this many topics takes about one time slice, and so does building their responses.
 const TOPICS_PER_TURN: usize = 250;
-/// The corresponding limit for sorting partition results.
+/// Number of partition results that are processed in one time slice.
 const RESULTS_PER_TURN: usize = 1_000;
 
 /// Heap bytes per partition from the end of the read until the response is encoded, assuming a long topic name.
@@ -109,7 +109,8 @@ impl Found {
         if read_committed { self.result.stable_end } else { self.result.committed_end }
     }
 
-    /// Appends the result of a later sub-fetch, whose offset bounds cover the batches of both.
+    /// Appends the result of a later sub-fetch. The later result's offset bounds replace the earlier ones, because they
+    /// cover the batches of both sub-fetches.
     pub fn append(&mut self, mut later: Self) {
         // A transaction may have batches in both sub-fetches. Clients expect it to be listed once, in offset order.
         let aborted = &mut later.result.aborted;
@@ -151,7 +152,8 @@ pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchAn
     response.into()
 }
 
-/// Clients accept a full response without partitions only if it has a throttle time.
+/// The response for a throttled client, without partitions. Its throttle time is at least 1 ms, because clients
+/// otherwise reject a full response that has no partitions.
 pub(super) fn throttled(broker: &Broker) -> FetchResponse {
     FetchResponse { throttle_time_ms: broker.fetch_throttle_ms().max(1), ..Default::default() }
 }
@@ -215,8 +217,9 @@ async fn read_plan(
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
     fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
-    // Consumers have no error code for an overload or a hidden failure, and some make no progress on empty batches.
-    // They would all retry immediately, so delay the response.
+    // Delay a response without records in three cases, because the consumer would retry immediately: the broker is
+    // overloaded, a failed read is being hidden from the client, or only empty batches were found. The first two have
+    // no error code that the consumer could back off on, and some consumers do not advance past empty batches.
     let has_silent_error = found.values().any(|Found { result, .. }| {
         result.error == Some(ErrorCode::Overloaded) || hides_failed_read(broker, request, result)
     });
@@ -286,8 +289,9 @@ impl<'a> ResponseBuilder<'a> {
                 broker.version() >= STORAGE_ERROR_FROM && !may_be_kafka_go(broker, request);
             fill(&mut answer, &found.result, retries_storage_error);
             if found.batches.is_empty() && found.end_of_empty_batches().is_some() {
-                // Only withheld batches remain. kafka-go considers a response broken if it has no batches while the
-                // position is below the high watermark.
+                // Only empty batches were found, and they are not sent to kafka-go. That client considers a response
+                // broken if it has no batches while the fetch position is below the high watermark, so report the
+                // position as the high watermark.
                 answer.high_watermark = wanted.position.offset;
                 answer.last_stable_offset = answer.last_stable_offset.min(wanted.position.offset);
             }
@@ -419,8 +423,8 @@ pub(super) fn not_negative(value: i32) -> u32 {
     value.max(0).cast_unsigned()
 }
 
-/// If none of a partition's batches contains a record, replaces them with later batches. kafkajs would otherwise fetch
-/// them forever.
+/// If all batches read from a partition are empty, replaces them with later batches. kafkajs would otherwise fetch the
+/// same empty batches forever.
 ///
 /// An empty batch at the end of a partition is kept, because it lets the other clients advance to the high watermark.
 async fn read_behind_empty_batches(
@@ -524,8 +528,8 @@ pub(super) async fn read(
     found
 }
 
-/// kafka-go sends no client name, but always uses version 10 without a session. The responses tailored to it also work
-/// for other clients that do the same.
+/// Guesses whether the client is kafka-go, which sends no client name but always uses version 10 without a session. A
+/// wrong guess is harmless, because the responses tailored to kafka-go also work for other clients.
 fn may_be_kafka_go(broker: &Broker, request: &FetchRequest) -> bool {
     broker.version() == 10 && request.session_epoch == -1
 }

@@ -59,7 +59,7 @@ impl Filter {
     }
 }
 
-/// Fails rather than omitting a group. Clients retry on both errors.
+/// Lists the groups that this node coordinates. Returns a retriable error rather than an incomplete list.
 async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError> {
     let mut listed: Vec<ListedGroup> = Vec::new();
     for home in own_homes(broker).await? {
@@ -156,7 +156,7 @@ fn described(description: Description) -> DescribeGroupsResponseDescribedGroup {
     }
 }
 
-/// Older versions just report such a group as dead.
+/// Describes a group that does not exist or is not a classic group. Older versions report it as dead, without an error.
 fn missing(
     broker: &Broker,
     group: &str,

@@ -205,7 +205,8 @@ pub(super) async fn offset_fetch(
     broker: &Broker,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    // An outdated view would have no offset for a new topic, or the offset of a deleted topic with the same name.
+    // Use a confirmed view. With an outdated one, a new topic would appear to have no offsets, or would get the offsets
+    // of a deleted topic with the same name.
     let view =
         confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error);
     let view = view.as_deref().map_err(|error| *error);
@@ -285,10 +286,11 @@ fn member_of(wanted: &OffsetFetchRequestGroup) -> Option<MemberClaim> {
     })
 }
 
-/// Whether any broker should serve this fetch by forwarding it to the coordinator.
+/// Whether a broker that is not the coordinator should forward this fetch to the coordinator.
 ///
-/// librdkafka's admin client never forgets a coordinator that is still up, and crashes on `NOT_COORDINATOR`. Its
-/// requests name no member, and by default accept offsets that a transaction is about to change.
+/// This is for librdkafka's admin client, which keeps using a former coordinator as long as that broker is up, and
+/// crashes on `NOT_COORDINATOR`. We recognize the admin client because its requests name no member and, by default, do
+/// not require stable offsets.
 fn is_relayed(broker: &Broker, member: &Option<MemberClaim>, requires_stable: bool) -> bool {
     let may_be_admin = broker.client_family().is_librdkafka() && member.is_none();
     may_be_admin && !requires_stable
@@ -304,8 +306,8 @@ fn errors_of_failed_fetch(
         _ if is_relayed && has_missed_coordinator(error) => {
             KafkaError::COORDINATOR_LOAD_IN_PROGRESS
         }
-        // Java clients before 3.9 throw an exception on the first of these errors, but look up the coordinator again on
-        // the second.
+        // Java clients before 3.9 throw an exception on `COORDINATOR_NOT_AVAILABLE`, but look up the coordinator again
+        // on `NOT_COORDINATOR`.
         KafkaError::COORDINATOR_NOT_AVAILABLE => KafkaError::NOT_COORDINATOR,
         error => error,
     };
@@ -315,8 +317,8 @@ fn errors_of_failed_fetch(
     let of_partitions = if broker.version() < GROUP_ERROR_FROM {
         Some(error)
     } else if is_transient && broker.client_family().is_librdkafka() {
-        // This is the only error that always makes librdkafka retry. Otherwise it keeps the partitions but never reads
-        // them.
+        // This is the only error that always makes librdkafka retry. After any other error, it may keep its assigned
+        // partitions but never read them.
         Some(KafkaError::UNSTABLE_OFFSET_COMMIT)
     } else {
         // Sarama checks only the partition errors.
@@ -422,10 +424,12 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// The leader epoch of a committed offset, unless it is above the epoch that Metadata reports to this client.
+    /// Returns the leader epoch of a committed offset, or `None` if it is above the epoch that Metadata reports to this
+    /// client.
     ///
-    /// The client may ignore the partition's leader until Metadata reaches the committed epoch, which may never happen.
-    /// In a single-replica lane, for example, each startup increases only the epoch in the batches.
+    /// A client that has seen the higher epoch may ignore the partition's leader until Metadata reports that epoch too,
+    /// which may never happen. In a single-replica lane, for example, each startup increases the epoch stored in
+    /// batches, but not the epoch in Metadata.
     fn leader_epoch(&self, view: &View, committed: &CommittedOffset) -> Option<i32> {
         // A stored 0 means unknown.
         let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0)?;

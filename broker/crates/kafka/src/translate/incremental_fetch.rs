@@ -82,7 +82,7 @@ async fn fetch_changes(
 ) -> Option<FetchResponse> {
     let returned = apply_request(broker, session, request)?;
     broker.hold_only(request.rack_id.len() + size_of_val(&returned[..]));
-    // A client that re-adds a partition may have forgotten its offset bounds.
+    // A client that re-adds a partition may have forgotten the partition's offset bounds, so report them again.
     let report_returned =
         || returned.iter().for_each(|&partition| session.borrow().report_again(partition));
     if broker.withholds_records() {
@@ -95,7 +95,8 @@ async fn fetch_changes(
         broker.now().monotonic + Nanos::from_millis(wait_ms.min(FETCH_WAIT_MS_MAX).into());
     let is_watching = watch(broker, session, request, deadline).await;
 
-    // Watches do not count bytes, so a wait for more than one batch continues as a long poll on all partitions.
+    // A watch reports that records have arrived, but not how many bytes. So if `min_bytes` may need more than one
+    // batch, the request continues as a long poll on all partitions.
     let counts_bytes = request.min_bytes > BATCH_BYTES_MIN && session.borrow().due_count() > 0;
     let is_long_poll = counts_bytes || !is_watching;
     if is_long_poll {
@@ -105,15 +106,17 @@ async fn fetch_changes(
 
     let mut response = read_due(broker, session, request, is_long_poll.then_some(deadline)).await?;
 
-    // A watch does not notice when a load completes, and a fetch does not cover the watched partitions. A long poll on
-    // all partitions does both.
+    // Some records are still being loaded, so the request has to wait for either the load or new records. A watch does
+    // not fire when a load completes, and a fetch of only the due partitions would miss new records in the others. A
+    // long poll on all partitions wakes up for both.
     let awaits_load = response.responses.is_empty() && session.borrow().has_unfinished();
     if awaits_load && !is_long_poll && remaining_ms(broker, deadline) > 0 {
         session.borrow().make_all_due();
         response = read_due(broker, session, request, Some(deadline)).await?;
     }
 
-    // Back off, because the client would retry immediately and that request would not wait either.
+    // The response is empty, so the client would retry immediately, and the retry would return without waiting too.
+    // Back off to avoid a busy loop.
     if response.responses.is_empty() && (!is_watching || session.borrow().has_unfinished()) {
         let pause_ms = remaining_ms(broker, deadline).min(RETRY_AFTER_MS);
         broker.sleep(Nanos::from_millis(pause_ms.into())).await;
@@ -121,8 +124,8 @@ async fn fetch_changes(
     Some(response)
 }
 
-/// Reads the due partitions, as a long poll if a deadline is given. Returns those that the client needs, or `None` if
-/// the session must be closed.
+/// Reads the due partitions, as a long poll if a deadline is given. Returns a response without the unchanged
+/// partitions, or `None` if the session must be closed.
 async fn read_due(
     broker: &Broker,
     session: &FetchSession,
@@ -132,7 +135,8 @@ async fn read_due(
     let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
     let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
 
-    // A long poll on only some partitions would delay the others.
+    // If memory is too short to read all due partitions, do not wait. A long poll on some of them would delay the
+    // others.
     let deadline = deadline.filter(|_| session.borrow().due_count() <= count_max);
     let wait_ms = deadline.map_or(0, |deadline| remaining_ms(broker, deadline));
     let mut response = answer(broker, request, &plan, wait_ms).await;

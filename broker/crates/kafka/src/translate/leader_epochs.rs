@@ -1,11 +1,12 @@
 //! OffsetForLeaderEpoch: after a leader change, a consumer asks whether records that it has read were truncated.
 //!
-//! They never are, because consumers see only committed records (I3). So every epoch is reported as extending to the
-//! end of the leader's log. Reporting the high watermark would be wrong: a follower may have served records that the
-//! leader has not fsynced yet, and an end offset below a consumer's position rewinds that consumer.
+//! Such records are never truncated, because consumers see only committed records (I3). So every epoch is reported as
+//! extending to the end of the leader's log. Reporting the high watermark would be wrong: a follower may have served
+//! records that the leader has not fsynced yet, and an end offset below a consumer's position rewinds that consumer.
 //!
-//! The same applies to an epoch above the lane's, whose records were copied from another cluster or written by a
-//! single-replica lane. A consumer that gets "unknown epoch" jumps to the end of the partition.
+//! A consumer may also ask about an epoch above the lane's, if the records were copied from another cluster or written
+//! by a single-replica lane. It gets the same response, because "unknown epoch" would make it jump to the end of the
+//! partition.
 
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};

@@ -19,7 +19,7 @@ enum Wanted {
     LogStart,
     /// The first offset that is read from local disk.
     LocalStart,
-    /// For a client that reads committed records: the last stable offset.
+    /// The high watermark, or the last stable offset if the client reads only committed records.
     HighWatermark,
     FirstFrom(i64),
     HighestTimestamp,
@@ -147,7 +147,8 @@ fn fill(response: &mut ListOffsetsResponsePartition, asked: &Asked, answer: &Off
         }
         (Wanted::FirstFrom(time), Some(offset)) => {
             response.offset = offset.0.cast_signed();
-            // An unreadable record has no timestamp, and Java's consumer throws an exception for -1.
+            // An unreadable record has no timestamp. Report the requested time instead, because Java's consumer throws
+            // an exception for -1.
             response.timestamp = answer.timestamp.unwrap_or(time);
         }
         (Wanted::HighestTimestamp, Some(offset)) => {

@@ -30,7 +30,8 @@ const OPERATIONS_OMITTED: i32 = i32::MIN;
 /// Maximum number of topics that one Metadata request creates. Each needs a commit. The client asks again for the rest.
 const CREATIONS_MAX: usize = 32;
 
-/// If a list of all topics has waited this long and the ACL rules have changed, it is rebuilt, up to a few times.
+/// If a client has waited this long for the list of all topics and the ACL rules have changed in the meantime, the list
+/// is rebuilt. This is attempted only a few times.
 const RIGHTS_AGE_MAX: Nanos = Nanos::from_millis(500);
 const LIST_ATTEMPTS_MAX: usize = 4;
 
@@ -90,7 +91,8 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Estimated encoded size of a topic with up to five replicas. The structs exist only within one step.
+/// Estimated encoded size of a topic with up to five replicas. The decoded structs are not counted, because they exist
+/// only within one step.
 fn description_bytes(name: &str, partitions: usize) -> usize {
     32 + name.len() + 64 * partitions
 }
@@ -126,8 +128,9 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         cluster = Cluster::confirmed(broker).await;
     }
 
-    // A few names can expand to many partitions. A request with many names is already paced by its own size, and would
-    // hold a lot of memory while waiting.
+    // A request with a few names can produce a response with many partitions, so it waits for its own time slice. A
+    // request with many names does not wait: its size already limits how often it can be sent, and it would hold a lot
+    // of memory while waiting.
     let response_bytes = wanted.response_bytes(&cluster);
     let name_count = request.topics.as_ref().map_or(0, Vec::len);
     if response_bytes > description_bytes("", SLICE_ITEMS) && name_count <= SLICE_ITEMS {
@@ -138,7 +141,7 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
     let mut topics = metadata_topics(&cluster, &wanted, &pending, broker.version());
     for topic in &mut topics {
         let Some(name) = topic.name.as_deref() else { continue };
-        // As in Kafka, a client is told that it lacks permission to create a missing topic.
+        // As in Kafka, if a topic is missing and the client may not create it, the client gets an authorization error.
         if denied.contains(name) && topic.error_code != KafkaError::NONE {
             topic.error_code = KafkaError::TOPIC_AUTHORIZATION_FAILED;
         }
@@ -180,8 +183,9 @@ fn without_topics(
     cluster: &Cluster,
     request: &MetadataRequest,
 ) -> MetadataResponse {
-    // If a coordinator that librdkafka remembers disappears from the list, its next `send_offsets_to_transaction` never
-    // returns. Other clients get only live nodes, because the Java tools ask every listed node for its groups.
+    // librdkafka also gets the nodes that were recently alive: if a coordinator that it remembers disappears from the
+    // list, its next `send_offsets_to_transaction` never returns. Other clients get only live nodes, because the Java
+    // tools ask every listed node for its groups.
     let lists_recent = broker.client_family().is_librdkafka();
     let listed = cluster.nodes().filter(|node| {
         cluster.is_live(node) || lists_recent && cluster.live().was_recently_live(node.broker)
@@ -205,7 +209,8 @@ fn without_topics(
     }
 }
 
-/// Creates topics with the default settings. Leaves in `pending` those that exist now, or may exist at the next request.
+/// Creates the topics in `pending` with the default settings. A topic stays in `pending` if it exists now, or may exist
+/// by the client's next request.
 async fn create_missing(broker: &Broker, pending: &mut BTreeSet<&str>) {
     let first: Vec<&str> = pending.iter().copied().take(CREATIONS_MAX).collect();
     for name in first {
@@ -355,7 +360,8 @@ pub(super) async fn describe_topic_partitions(
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let page = partitions_page(broker, &Cluster::confirmed(broker).await, &request);
-    // A page is small enough to build before reserving memory. A slow client may hold on to its bytes for a long time.
+    // A page is small enough to build before reserving memory. The reservation is still needed, because the response
+    // stays in memory until a slow client has read it.
     let topic_bytes = |topic: &DescribeTopicPartitionsResponseTopic| {
         description_bytes(topic.name.as_deref().unwrap_or_default(), topic.partitions.len())
     };

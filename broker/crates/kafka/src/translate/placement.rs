@@ -21,7 +21,7 @@ use crate::{Broker, ClientFamily, KafkaError, ids};
 /// The node id that stands for no node.
 pub(super) const NO_NODE: i32 = -1;
 
-/// Well below the 60 s for which librdkafka awaits a response.
+/// How long a librdkafka request waits for a quorum. This is well below librdkafka's response timeout of 60 s.
 const OUTAGE_WAIT_MAX: Nanos = Nanos::from_secs(20);
 const OUTAGE_POLL_INTERVAL: Nanos = Nanos::from_millis(200);
 
@@ -85,7 +85,7 @@ impl Cluster {
         &self.live
     }
 
-    /// Whether both describe each topic in the same way.
+    /// Whether both snapshots of the cluster produce the same description for every topic.
     pub fn has_same_partitions(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.live.view, &other.live.view) && self.placements == other.placements
     }
@@ -171,7 +171,8 @@ impl Cluster {
 /// hang.
 pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
     let ask = async || match broker.call(AdminRequest::LiveView).await? {
-        // The client would replace its bootstrap addresses with ones that it cannot reach.
+        // This broker has not registered the client's listener yet. If it responded now, the client would replace its
+        // bootstrap addresses with addresses that it cannot reach.
         Reply::LiveView(live) if live.view.awaits_own_listener(broker.identity().listener) => {
             Err(NOT_CAUGHT_UP)
         }
@@ -195,8 +196,8 @@ fn place(live: &LiveView, lane: &LaneRecord, client: ClientFamily) -> Placement 
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
     let leader_epoch = match client.leader_epoch(view, lane.id) {
-        // A lane's epoch starts before its leader is chosen, but librdkafka 2.4 to 2.6 accepts a leader only if the
-        // epoch increases.
+        // A lane's epoch increases before its new leader is chosen, but librdkafka 2.4 to 2.6 accepts a new leader only
+        // together with a higher epoch. So report the previous epoch until there is a leader.
         epoch if leader.is_none() && epoch > 0 => epoch - 1,
         epoch => epoch,
     };

@@ -254,8 +254,8 @@ pub(super) async fn list_reassignments(
     response
 }
 
-/// The replicas that the lane is about to have. Also returns `None` if the topic's replication factor hides some of the
-/// replicas involved in the move.
+/// The replicas that the lane is moving to. Returns `None` if the lane is not moving, or if the topic's replication
+/// factor is too low to list all replicas involved in the move.
 fn listed_target<'a>(topic: &Topic, lane: &'a LaneRecord) -> Option<&'a [LaneReplica]> {
     let target = lane.target_replicas.as_deref()?;
     (target.len().max(lane.replicas.len()) <= topic.configs.listed_replicas_max()).then_some(target)

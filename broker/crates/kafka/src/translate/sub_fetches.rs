@@ -54,7 +54,7 @@ pub(super) async fn fill_response(
         let count_before = filling.batch_count;
         filling.add(found, read(broker, request, sub_fetch).await);
 
-        // Of each sub-fetch, the response keeps only the list of batches.
+        // The response keeps only the list of batches from each sub-fetch, so release the rest of the memory.
         broker.hold_only(held_bytes + filling.batch_count * size_of::<Piece>());
         filling.keep_unfinished(request, found);
         if filling.batch_count == count_before {
@@ -109,8 +109,8 @@ impl Filling {
         self.batch_count += found.batches.len();
         behind.next.offset = end;
 
-        // Include the entry headers, as the broker does. Otherwise each sub-fetch would leave space for yet another
-        // one.
+        // Count the entry headers too, as the native fetch does. Otherwise the partition would always appear to have
+        // some space left, and each sub-fetch would be followed by another.
         let room = behind.room.saturating_sub(found.result.bytes as usize);
         behind.room = if room >= last.len as usize { room } else { 0 };
         true
@@ -125,7 +125,8 @@ impl Filling {
 
     /// Returns `None` if the response is complete.
     fn next_sub_fetch(&self, broker: &Broker) -> Option<SubFetch> {
-        // A client may never read its response, so leave at least as much memory for the other clients of its account.
+        // A client may never read its response, which then stays in memory. So let the response grow only while at
+        // least as much memory remains for the other clients of the same account.
         let account_room = broker.room_bytes().saturating_sub(self.bytes) / 2;
         let room = self.bytes_max.saturating_sub(self.bytes).min(account_room);
         let average_batch_bytes = self.bytes.checked_div(self.batch_count)?;

@@ -377,8 +377,8 @@ async fn check_new_partitions<'v>(
             .await?;
     }
 
-    // Kafka allows adding partitions to a compacted topic, and its clients have no way to force a change. A queue's
-    // ordering is still protected.
+    // Force the change, because Kafka allows adding partitions to a compacted topic and its clients cannot ask to
+    // force. A topic with an ordered queue is the exception, since new partitions would break the ordering.
     let force = !topic.has_ordered_queue;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
     Ok((

@@ -45,7 +45,7 @@ const ABORT_POLL_INTERVAL: Nanos = Nanos::from_millis(100);
 /// Limits on the size of an id pattern and on the memory of its compiled program.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const PROGRAM_BYTES_MAX: usize = 16 << 10;
-/// The largest program takes about a millisecond to match this many bytes of ids.
+/// Bytes of transactional ids matched per turn. The largest allowed pattern takes about a millisecond for this many.
 const MATCHED_BYTES_PER_TURN: usize = 128;
 
 fn state_name(state: TransactionState) -> &'static str {
@@ -132,7 +132,8 @@ async fn list(
     Ok(states)
 }
 
-/// The client controls the cost of a match, so the ids are matched a few at a time.
+/// Returns the transactions whose id matches `pattern`. A client can send an expensive pattern, so only a few ids are
+/// matched per turn.
 async fn matching(
     broker: &Broker,
     pattern: &regex_lite::Regex,

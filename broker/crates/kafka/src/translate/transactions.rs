@@ -151,8 +151,9 @@ pub(super) async fn end(broker: &Broker, request: EndTxnRequest) -> EndTxnRespon
             producer_epoch: next.epoch.cast_signed(),
             ..Default::default()
         },
-        // The transaction never reached the coordinator. This error is fatal to librdkafka. The substitute makes it
-        // bump its epoch, which completes the abort and fences off late requests.
+        // The client is aborting a transaction that never reached the coordinator. `INVALID_TXN_STATE` is fatal to
+        // librdkafka, so return `INVALID_PRODUCER_ID_MAPPING` instead. That makes librdkafka bump its epoch, which
+        // completes the abort and fences off late requests.
         Err(KafkaError::INVALID_TXN_STATE)
             if !request.committed && broker.client_family().is_librdkafka() =>
         {
@@ -295,7 +296,7 @@ async fn coordinate(
     match call(broker, TransactionRequest::Coordinate(request)).await {
         Ok(TransactionReply::Changed(changed)) => Ok(changed),
         Ok(_) => Err(coordinator_error(WRONG_REPLY)),
-        // A client that is still waiting for the response retries on a new connection.
+        // Close the connection. If the client is still waiting for the response, it retries on a new one.
         Err(refusal) if refusal.code == ErrorCode::StaleConnection => {
             broker.disconnect(refusal.message).await
         }
@@ -313,8 +314,8 @@ pub(super) async fn call(
     }
 }
 
-/// A commit that lost the race against the timeout is reported as fenced, because `INVALID_TXN_STATE` is fatal to Kafka
-/// Streams.
+/// Maps a rejection to a Kafka error. A commit that arrives after the transaction has timed out is reported as fenced,
+/// because `INVALID_TXN_STATE` is fatal to Kafka Streams.
 fn transaction_error(refusal: Refusal, fenced: KafkaError) -> KafkaError {
     match refusal.code {
         ErrorCode::ProducerFenced | ErrorCode::TransactionAborted => fenced,

@@ -46,7 +46,7 @@ impl RevocationList {
         ))
     }
 
-    /// Whether the newer of the two lists replaces the other one.
+    /// Whether both lists have the same scope, so that the newer one replaces the older one.
     fn has_scope_of(&self, other: &Self) -> bool {
         let agree_on = |id| self.extension(id) == other.extension(id);
         self.issuer() == other.issuer()
@@ -85,7 +85,8 @@ pub(super) fn parse_newest(
         let number = list.extension(NUMBER).map(<[u8]>::to_vec);
         Reverse((list.fields.this_update.to_system_time(), number))
     });
-    // rustls rejects additional kinds of lists, such as delta lists. Those must not replace a complete list.
+    // Let rustls validate the lists first. It rejects some kinds that our parser accepts, such as delta lists, and such
+    // a list must not replace a complete one.
     let all: Vec<_> = authorities.iter().collect();
     verifier::build(&all, lists.iter()).map_err(|error| wrong(error.to_string()))?;
 

@@ -40,8 +40,8 @@ pub(crate) enum Distrust {
     Signer,
 }
 
-/// Identifies a name and key by the position of their first certificate in the file. A renewal with the same key has
-/// the same id.
+/// Identifies a CA by the position of the first certificate in the file that has the CA's name and key. A certificate
+/// renewed with the same key therefore has the same id.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AuthorityId(usize);
 
@@ -68,7 +68,8 @@ impl ClientTrust {
     /// For each CA in file order, returns the reason it is not trusted at `now`, if any.
     pub(crate) fn distrust(&self, now: SystemTime) -> Vec<Option<Distrust>> {
         let mut reasons: Vec<_> = self.authorities.iter().map(|one| one.distrust(now)).collect();
-        // Each pass goes at least one level down the chains.
+        // A CA is not trusted if its signer is not. Each pass propagates this at least one level down the certificate
+        // chains.
         loop {
             let trusted: Vec<_> = self.trusted(&reasons).map(|authority| authority.id).collect();
             let mut has_changed = false;
@@ -92,8 +93,8 @@ impl ClientTrust {
         Ok(Arc::new(ClientVerifier::new(self.trusted(&self.distrust(now)), &self.lists)?))
     }
 
-    /// The expiry of the trusted CA that expires first. If none is trusted, so that no certificate can log in, all CAs
-    /// are considered.
+    /// The expiry of the trusted CA that expires first. If no CA is trusted, which means that no client can log in with
+    /// a certificate, the untrusted CAs are considered instead.
     pub(crate) fn expiry(&self, now: SystemTime) -> Option<Expiry> {
         let reasons = self.distrust(now);
         let trusted = self.trusted(&reasons).map(|authority| &authority.der);

@@ -45,8 +45,8 @@ impl ClientVerifier {
                 let named = group.iter().find(|authority| authority.subject() == list.issuer());
                 named.is_none_or(|authority| list.signer == Some(authority.id))
             };
-            // Without any list, rustls would skip revocation checks. These CAs have no list, so their clients are
-            // rejected.
+            // Revocation lists are configured, but none applies to this group's CAs. Leave the group out, so that its
+            // clients are rejected. Given no list, rustls would skip revocation checks.
             if !lists.is_empty() && !lists.iter().any(|list| fits(&list)) {
                 continue;
             }

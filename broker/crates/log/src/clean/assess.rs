@@ -1,8 +1,8 @@
 //! Assesses each sealed segment individually: whether it may be dropped, whether it may be rewritten, and whether a
 //! rewrite is worthwhile now. `plan` then chooses among the segments that are due.
 //!
-//! Superseded records are those that compaction may remove. If they belong to a strict compaction cycle, they must be
-//! removed from disk even if that frees little space.
+//! Superseded records are those that compaction may remove. A compaction cycle can be marked as strict, in which case
+//! its superseded records must be removed from disk even if that frees little space.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::Lsn;
@@ -13,13 +13,13 @@ use super::swap::CleanContext;
 use crate::format::WRITE_GROUPS_START;
 use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 
-/// Ticks that a half-live segment waits before a rewrite, since the rest often expires soon. Emptier segments wait
-/// less.
+/// Ticks that a half-live segment waits before it is rewritten, because its remaining entries often expire soon. A
+/// segment with less live data waits proportionally less.
 const WAIT_TICKS: u64 = 120;
 
 pub struct Assessment {
     pub candidate: Candidate,
-    /// To be stored with the segment until the next tick.
+    /// The segment's new cleaning state, which the caller stores until the next tick.
     pub state: CleaningState,
     /// The time at which the segment became due for a rewrite, or `None` if it is not due.
     pub due_at: Option<Monotonic>,
@@ -30,9 +30,12 @@ pub struct Assessment {
 impl Cleaner {
     /// Whether the segment must stay unchanged, however little of it is live.
     fn is_pinned(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
-        // The reasons, in order: the active segment's first checkpoint is not durable, so recovery needs the older
-        // segments. The segment has uncommitted entries (`None` sorts below every LSN). Its file is being written. The
-        // shard still needs its entries for a replay. A restore point has yet to upload it.
+        // A segment is pinned for any of these reasons, in the order of the conditions:
+        // - The active segment's first checkpoint is not durable yet, so recovery needs the older segments.
+        // - The segment has uncommitted entries (`None` sorts below every LSN).
+        // - The segment's file is being written.
+        // - The shard still needs the segment's entries for a replay.
+        // - A restore point has yet to upload the segment.
         cx.segments.active().is_none_or(|active| active.durable_position == WRITE_GROUPS_START)
             || cx.committed_end < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
@@ -40,8 +43,10 @@ impl Cleaner {
             || self.waits_for_cut(cx, sealed)
     }
 
-    /// Whether a restore point needs the segment unchanged. Reclaiming space and repairs must not wait for the bucket
-    /// (I29), so they take priority and the restore point is abandoned.
+    /// Whether the segment must stay unchanged until a restore point has uploaded it.
+    ///
+    /// Returns false if disk space is low or a repair is pending, because these must not wait for the bucket (I29). The
+    /// cleaner then goes ahead, and the restore point is abandoned.
     pub(super) fn waits_for_cut(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         let is_urgent = self.is_space_low
             || cx.segments.preparer.is_full()
@@ -53,8 +58,8 @@ impl Cleaner {
         let sealed = cx.segments.sealed();
 
         let Some(oldest) = sealed.front() else { return false };
-        // The first segment of a replicated log is kept until the first segment with batches has expired, because a log
-        // that still has all its batches can send them to a new follower without a snapshot.
+        // A log that starts at LSN 0 can bring a new follower up to date without a snapshot. So a replicated log keeps
+        // its first segment, even one without batches, until the oldest segment that does contain batches has expired.
         let decisive = if cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
             sealed.iter().find(|sealed| !sealed.parts.is_empty())
         } else {
@@ -82,7 +87,8 @@ impl Cleaner {
         let kept_index_entries = sealed.index_entry_count() * kept_bytes.min(sealed.batch_bytes)
             / sealed.batch_bytes.max(1);
 
-        // Remove superseded records from a tiny segment immediately, unless a scan is about to find more.
+        // A tiny segment is cheap to rewrite, so remove its superseded records immediately, unless a running compaction
+        // scan may find more.
         let is_cheap = superseded.bytes > 0
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
@@ -91,8 +97,8 @@ impl Cleaner {
             self.erasure.is_some_and(|erasure| erasure.is_due(sealed, cx.partitions, now));
         let is_urgent = superseded.is_strict || is_cheap || is_erased;
 
-        // A rewrite that keeps half of the segment frees as much as it writes. When space is low,
-        // freeing an eighth is enough.
+        // Normally a rewrite must free at least half of the segment, so that it frees as much as it writes. When disk
+        // space is low, an eighth is enough.
         let eighths_max = if self.is_space_low { 7 } else { 4 };
         let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
 
@@ -103,17 +109,18 @@ impl Cleaner {
             _ => CleaningState::WorthwhileSince(now),
         };
 
-        // The more of a segment is live, the longer it waits, because entries that die in the meantime need not be
-        // copied.
+        // Entries that expire during the wait need not be copied, so a segment with more live data waits longer.
         let wait = if is_urgent || self.is_space_low {
             Nanos(0)
         } else {
             cx.common.config.ticks(2 * WAIT_TICKS * kept_bytes / file_bytes)
         };
 
-        // A segment that extends past the latest lane checkpoint (`cleanable_end`) keeps all entries from there on, so
-        // only a strict compaction cycle justifies rewriting it. A rewrite would fail at a corrupt entry, but does not
-        // read a fully expired segment.
+        // A rewrite must keep all entries from the latest lane checkpoint (`cleanable_end`) on. So a segment that
+        // extends past that checkpoint is rewritten only for a strict compaction cycle.
+        //
+        // A rewrite fails when it reads a corrupt entry. So a corrupt segment can be rewritten only once it has fully
+        // expired, because the rewrite then does not read it.
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.cleanable_end || superseded.is_strict)
@@ -143,16 +150,17 @@ impl Cleaner {
 
 /// Estimates the size of a segment after a rewrite.
 fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
-    // Stuck bytes have expired, but share a batch with live records, so the last rewrite had to keep them. They count
-    // as live until the whole segment has expired.
+    // `stuck_bytes` counts expired records that the last rewrite had to keep, because they share a batch with live
+    // records. Treat them as live until the whole segment has expired.
     let stuck = if sealed.expired_bytes < sealed.batch_bytes { sealed.stuck_bytes } else { 0 };
     let dead = (sealed.expired_bytes - stuck + superseded_bytes).min(sealed.batch_bytes);
-    // A segment that was never rewritten keeps just its live batches.
+    // For a segment that was never rewritten, the estimate is just the size of its live batches.
     if sealed.replaces_through.is_none() {
         return sealed.batch_bytes - dead;
     }
-    // A rewritten segment's header, gaps and footer shrink only along with its batches. If they counted as dead, the
-    // segment would be rewritten forever.
+    // In a segment that was already rewritten, another rewrite cannot remove the header, gaps and footer. If they
+    // counted as dead, the segment would be rewritten forever. So assume that the file shrinks in proportion to its
+    // dead batches.
     let unused = match &sealed.index_location {
         IndexLocation::Footer(trailer) => {
             trailer.image_position.saturating_sub(sealed.write_groups_end)

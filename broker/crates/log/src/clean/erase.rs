@@ -19,11 +19,11 @@ use crate::store::segments::Segments;
 #[derive(Clone, Copy, Debug)]
 pub struct Erasure {
     number: u64,
-    /// Segments with this sequence number or higher are new files.
+    /// Segments with this sequence number or higher are in newly created files, never in reused ones.
     fresh_from: u64,
     start_lsn: Lsn,
     bytes_per_second: u64,
-    /// Earliest start of the next rewrite.
+    /// Earliest time at which the rate limit allows the next rewrite to start.
     resume_at: Monotonic,
 }
 
@@ -31,9 +31,10 @@ pub struct Erasure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErasureState {
     pub number: u64,
-    /// Size of the files that may still contain deleted data. At least 1 until the last of them is gone.
+    /// Total size of the files that may still contain deleted data. It is at least 1 as long as any such file remains.
     pub bytes_left: u64,
-    /// End of the log when the erasure began, or its current end if it was truncated below that.
+    /// The end of the log when the erasure began. If the log has since been truncated below that LSN, this is the
+    /// current end.
     pub start_lsn: Lsn,
 }
 
@@ -61,7 +62,7 @@ impl Erasure {
         now >= self.resume_at && self.is_tainted(sealed, partitions)
     }
 
-    /// Called when a rewrite of this size starts. The next one waits until the rate limit allows it.
+    /// Called when a rewrite of `bytes` starts. Delays the next rewrite according to the rate limit.
     pub fn on_rewrite(&mut self, bytes: u64, now: Monotonic) {
         self.resume_at =
             now + Nanos::from_millis(bytes.saturating_mul(1_000) / self.bytes_per_second.max(1));
@@ -78,7 +79,8 @@ impl Cleaner {
         start_lsn: Lsn,
         now: Monotonic,
     ) {
-        // If an erasure is already running, no file has been reused since it started.
+        // If an erasure is already running, keep its `fresh_from`, because no file has been reused since that erasure
+        // started.
         let fresh_from =
             self.erasure.map_or(segments.next_sequence(), |running| running.fresh_from);
         self.erasure =
@@ -114,7 +116,8 @@ impl Cleaner {
         let active_bytes = match segments.active() {
             Some(active) if erasure.is_active_tainted(active, partitions) => active.position,
             Some(_) => 0,
-            // The first segment since startup has not been started yet, so the cleaner has not run.
+            // There is no active segment yet after startup, so the cleaner has not run. Report the erasure as
+            // unfinished.
             None => 1,
         };
         let removes_spare = common.purposes().any(|purpose| {

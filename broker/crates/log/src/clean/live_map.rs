@@ -1,7 +1,8 @@
-//! Uses a segment's index to find where the live batches are, so that a rewrite reads only those parts.
+//! Uses a segment's index to find the live batches, so that a rewrite can skip the rest of the segment.
 //!
-//! An index entry says at which LSN a stretch of a partition's offsets begins, but not where it ends. The reader has to
-//! find that out, so a stretch stays open until its last offset has been read.
+//! A `Stretch` is the range of a partition's offsets that one index entry covers. The index gives the LSN of its first
+//! batch, but not of its last. So a stretch counts as open from its first LSN until the reader has seen its last
+//! offset, and nothing can be skipped while any stretch is open.
 
 use std::collections::BTreeMap;
 

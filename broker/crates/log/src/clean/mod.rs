@@ -4,9 +4,9 @@
 //! before   │ 0 1 2 3 │ 4 5 6 7 │ 8 9 │ 10 = lane checkpoint …        only 2 and 8 are alive
 //! after    │ gap 0..2, 2, gap 3..8, 8, gap 9..10 │ 10 …
 //! ```
-//! The cleaner never decides that a record is dead. That follows from committed log start offsets and local start
-//! offsets, topic deletions and compaction offsets. The cleaner drops the oldest segment if nothing in it is live, and
-//! rewrites other segments below the latest lane checkpoint.
+//! The cleaner never decides that a record is dead. Which records are dead follows from committed state: log start
+//! offsets, local start offsets, topic deletions and compaction offsets. The cleaner drops the oldest segment if
+//! nothing in it is live, and rewrites other segments below the latest lane checkpoint.
 //!
 //! A rewrite replaces a run of adjacent segments with one file. It copies the surviving entries and writes gaps for the
 //! rest, so that the LSNs stay contiguous. Erasure is in `erase`.
@@ -110,8 +110,8 @@ impl Cleaner {
         self.rewrite.is_none() && self.removals.is_empty()
     }
 
-    /// Drops the segments that recovery found to be invalid or empty. The sealed segments are sorted by sequence number
-    /// and LSN only after this.
+    /// Drops the segments that recovery found to be invalid or empty. Until this has run, the sealed segments may not
+    /// be in order of sequence number and LSN.
     pub fn drop_unused(&mut self, cx: &mut CleanContext<'_, '_>) {
         while let Some(at) = cx.segments.sealed().iter().position(|sealed| sealed.is_unused) {
             self.drop_segment(cx, at);
@@ -125,7 +125,8 @@ impl Cleaner {
         self.remove(cx, &sealed);
     }
 
-    /// Whether the active segment needs a rewrite, for which it must be sealed first.
+    /// Whether the active segment should be sealed early because it needs a rewrite. Only sealed segments can be
+    /// rewritten.
     pub fn wants_roll(
         &self,
         segments: &Segments,
@@ -156,8 +157,8 @@ impl Cleaner {
         }
         self.watch_space(cx);
 
-        // The files of replaced segments must be gone before the next rewrite, because only their replacement's header
-        // tells recovery to ignore them.
+        // Do not start a rewrite until the files replaced by the previous one are gone. Recovery knows to ignore those
+        // files only from the header of the segment that replaced them, and a new rewrite could replace that header.
         if !self.removals.is_empty() {
             return;
         }
@@ -198,20 +199,23 @@ impl Cleaner {
     }
 
     fn remove(&mut self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) {
-        // A reused file would fill up with new records, so replenish the disk reserve first.
+        // If free space is below the disk reserve, delete the file to free its space. A reused file would just fill up
+        // with new records.
         let is_reserve_whole =
             cx.common.free_bytes.is_none_or(|free| free >= cx.common.config.reserve_bytes);
-        // A segment that was sealed early is larger than the next one needs to be.
+        // Do not reuse a file that is too small, or one that was sealed less than half full, since that one is larger
+        // than the next segment needs to be.
         let is_worth_keeping = sealed.file_bytes >= cx.reusable_bytes
             && (sealed.is_unused || 2 * sealed.written_bytes() >= sealed.file_bytes);
-        // The metadata lane rarely needs another segment, and does not watch the free space.
+        // The metadata lane does not keep spare files waiting: it rarely needs another segment, and it does not monitor
+        // free space, so it would not release them when space runs low.
         let ticks = if cx.common.config.has_topics() { SPARE_TICKS } else { 0 };
         let until = cx.io.now.monotonic + cx.common.config.ticks(ticks);
         self.removals.push(sealed, is_reserve_whole && is_worth_keeping, until);
     }
 
-    /// Releases spare files whose space other lanes may need, and polls the free space while this lane has files that
-    /// it could release.
+    /// Discards expired spare files, or all of them if disk space is low, because other lanes may need the space. Also
+    /// measures the free space again, as long as this lane has files that it could release.
     fn watch_space(&mut self, cx: &mut CleanContext<'_, '_>) {
         // Spare files that expire by `until` are discarded, so `NEVER` discards all of them.
         let until = if self.is_space_low { Monotonic::NEVER } else { cx.io.now.monotonic };
@@ -263,11 +267,12 @@ impl Cleaner {
         has_ended
     }
 
-    /// Returns true if the rewrite was discarded, or if its segment can now replace the old ones.
+    /// Returns true if the rewrite was discarded, or if the new segment is ready to replace the old ones.
     fn advance_rewrite(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
         let Some(rewrite) = &mut self.rewrite else { return false };
 
-        // Between two disk requests, an ordinary rewrite yields to a pause or a repair.
+        // An ordinary rewrite is abandoned if the cleaner is paused or a repair is pending, but only while it has no
+        // disk request in flight.
         let is_repair = rewrite.repair_counts().is_some();
         let must_yield = self.is_paused || cx.damage.needs_rewrite().is_some();
         if must_yield && !is_repair && rewrite.can_continue() {
@@ -293,8 +298,8 @@ impl Cleaner {
             return false;
         }
 
-        // The old segments stay while they are in use. New reads are held back, because they could otherwise delay the
-        // swap forever.
+        // The old segments cannot be replaced while they are in use. Hold back new reads of them, because a steady
+        // stream of reads could delay the swap forever.
         let is_in_use = old.any(|sealed| cx.is_in_use(sealed));
         cx.reads.hold_back(cx.common, is_in_use.then_some(sequences));
         !is_in_use
@@ -342,7 +347,8 @@ impl Cleaner {
         cx.put_segment(indexes.start, new);
 
         if let Some(counts) = rewrite.repair_counts() {
-            // A copy from another replica may have brought superseded records back.
+            // An entry fetched from another replica may contain superseded records that this replica had already
+            // removed, so compaction must scan again.
             cx.compactor.start_over(cx.reads);
             counts.report(cx.common, sequence, false);
         }
@@ -358,7 +364,7 @@ impl Cleaner {
         done: &DiskDone,
     ) {
         let Some(spare) = self.removals.on_done(common, io, done) else { return };
-        // A reused file keeps its old bytes, which an erasure must get rid of.
+        // During an erasure, discard the file instead of reusing it, because a reused file keeps its old bytes.
         let surplus =
             if self.erasure.is_some() { Some(spare) } else { preparer.offer_spare(spare) };
         if let Some(surplus) = surplus {
@@ -380,8 +386,8 @@ impl Cleaner {
                 let place = name::preparation(directory, lane, sequence);
                 common.request(io, Purpose::RemoveSpare, DiskRequest::Remove { place });
             }
-            // Only an erasure depends on the result, because a power failure must not bring the file back after the
-            // erasure has finished.
+            // Outside an erasure, it does not matter whether the removal succeeded or is durable. An erasure needs
+            // both, so that a power failure cannot bring the file back after the erasure has finished.
             _ if self.erasure.is_none() => {}
             _ if has_failed => common.fail(LogFailure::Write),
             Purpose::RemoveSpare => {

@@ -17,7 +17,8 @@ use crate::step::Body;
 use crate::store::segment::{ActiveSegment, Indexed};
 use crate::write::write_group::OpenWriteGroup;
 
-/// Write group size in bytes. A producer's write group may have to queue behind one, which takes 0.2 ms at 1.3 GB/s.
+/// Size of the write groups in a rewritten segment, in bytes. A producer's write may have to wait for one of these
+/// writes, which takes 0.2 ms at 1.3 GB/s.
 const WRITE_GROUP_BYTES: usize = 256 << 10;
 
 /// Blocks waiting to be written. They hold a reference to their buffer pool slot.

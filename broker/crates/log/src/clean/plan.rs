@@ -1,8 +1,8 @@
 //! Chooses the run of adjacent segments to rewrite. This is pure computation.
 //!
 //! The emptiest segment goes first, as in the greedy policy of Rosenblum and Ousterhout, "The Design and Implementation
-//! of a Log-Structured File System" (1992). A segment is rewritten when it is at most half live, so the cleaner writes
-//! no more than it frees, and sealed segments take at most twice their live bytes (I16).
+//! of a Log-Structured File System" (1992). A segment is rewritten once at most half of it is live. As a result, the
+//! cleaner writes no more than it frees, and sealed segments occupy at most twice the size of their live data (I16).
 
 use std::ops::Range;
 
@@ -25,12 +25,13 @@ pub struct Candidate {
 pub enum Readiness {
     /// The segment must stay as it is for now.
     Pinned,
-    /// The segment may be merged into the rewrite of an adjacent segment.
+    /// The segment is not due itself, but may be merged into the rewrite of an adjacent segment.
     Idle,
     Due,
 }
 
-/// Returns the segment indexes of the next run. If `is_space_low` is set, the new file is kept as small as possible.
+/// Returns the indexes of the adjacent segments to rewrite next. If `is_space_low` is set, the new file is kept as
+/// small as possible.
 pub fn choose_run(
     all: &[Candidate],
     segment_bytes: u64,
@@ -40,20 +41,22 @@ pub fn choose_run(
     let (at, first) =
         due.min_by_key(|(_, candidate)| candidate.kept_bytes * 1024 / candidate.file_bytes)?;
 
-    // The new file needs its space before the old files release theirs.
+    // Limit the size of the new file, because it takes up disk space before the old files are removed.
     let tiny_bytes = (segment_bytes / 64).max(32 << 10);
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
     let mut kept = first.kept_bytes;
     let mut total = first.file_bytes;
-    // Space is reclaimed only when a run finishes, so a run reads at most a few segments.
+    // Space is reclaimed only when the whole rewrite finishes, so limit the amount that it reads to a few segments.
     let mut read = 0;
     let mut index_entries = first.kept_index_entries;
 
     // Merging small files keeps the number of open files low.
     let mut joins = |next: &Candidate| {
-        // `joins` adds an adjacent segment to the run's totals if it returns true. A segment that is not due may join
-        // if it is tiny. It may also join if it is small, the run already copies a fair amount, and the run would still
-        // free three quarters of its files' size.
+        // Decides whether an adjacent segment joins the run, and if so adds it to the totals.
+        //
+        // A segment that is not due can join in two cases. Either it is tiny, or it is small and adds little to the
+        // cost: the run already copies a fair amount of data, and would still free three quarters of its files' total
+        // size.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;

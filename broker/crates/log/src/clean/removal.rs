@@ -27,8 +27,8 @@ pub struct Removals {
 struct Removal {
     spare: Spare,
     is_reused: bool,
-    /// Whether recovery found that the segment's entries had been truncated or replaced. The name of the file that
-    /// invalidates the segment may not be durable yet.
+    /// Whether recovery found the segment to be obsolete, because another segment's header says that its entries were
+    /// truncated or replaced. That other file's directory entry may not be durable yet.
     is_void: bool,
 }
 
@@ -66,8 +66,8 @@ impl Removals {
     /// Begins the next removal, if none is in progress.
     pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>) {
         if let (None, Some(next)) = (self.step, self.queue.front()) {
-            // An invalid segment may be removed only once the name of the file that invalidates it is durable, so fsync
-            // the directory first.
+            // An obsolete segment may be removed only once the file that made it obsolete is sure to survive a crash,
+            // so fsync the directory first.
             let step = if next.is_void { Step::SyncingBefore } else { next.first_step() };
             self.request(common, io, step);
         }
@@ -102,7 +102,7 @@ impl Removals {
     ) -> Option<Spare> {
         let step = match self.step.take()? {
             _ if matches!(done, DiskDone::Failed(_)) => {
-                // The old name may still exist, so nothing may be written to the file.
+                // The file may still exist under its segment name, so it must not be reused.
                 common.fail(LogFailure::Write);
                 self.queue.pop_front();
                 return None;

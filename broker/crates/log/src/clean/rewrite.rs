@@ -37,7 +37,8 @@ use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// Bytes written between two fsyncs. Any fsync for a producer has to persist these bytes too.
+/// Maximum number of bytes that a rewrite writes between two fsyncs. It is limited because an fsync for a producer has
+/// to wait for these bytes too.
 const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;
 
 #[derive(Debug)]
@@ -59,8 +60,7 @@ pub struct Rewrite {
     pace: Pace,
 }
 
-/// The parts of the log that a rewrite uses. It only reads the log: `swap` puts its result in
-/// place.
+/// The parts of the log that a rewrite uses. A rewrite does not modify the log. `swap` later inserts the new segment.
 pub struct RewriteContext<'a, 'i> {
     pub io: &'a mut Io<'i>,
     pub common: &'a mut Common,
@@ -104,7 +104,7 @@ enum Wait {
     Nothing,
     Disk,
     Read(ReadId),
-    /// Another replica's copy of this entry.
+    /// Waiting for another replica to send this entry.
     Entry(Lsn),
 }
 
@@ -138,7 +138,8 @@ impl Run {
             incarnation: config.incarnation,
             sequence: *self.sequences.start(),
             nonce: self.nonce,
-            // One of the replaced headers may have recorded a truncation of older segments.
+            // One of the replaced segments may have recorded in its header that older segments were truncated. The new
+            // header must preserve that.
             supersedes: Some(self.lsns.start),
             is_from_snapshot: false,
             durable_end: self.lsns.end,
@@ -163,7 +164,8 @@ impl Rewrite {
         let last = &cx.segments.sealed()[indexes.end - 1];
         let sequences = first.sequence..=last.last_sequence();
         let lsns = first.first_lsn..last.end_lsn;
-        // The manifest stores the sum of these counts, so that a stale copy from before the rewrite can be detected.
+        // Each segment counts how often it was rewritten, and the manifest stores the sum. The new count exceeds the
+        // sum of the old ones, so recovery can detect a stale file from before the rewrite.
         let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
@@ -205,7 +207,8 @@ impl Rewrite {
         &self.run.sequences
     }
 
-    /// Time of the next step, if nothing else holds it back.
+    /// The time at which throttling allows the next step. `None` if the rewrite has ended or is waiting for something
+    /// else.
     pub fn deadline(&self) -> Option<Monotonic> {
         self.can_continue().then(|| self.pace.resume_at())
     }
@@ -214,7 +217,7 @@ impl Rewrite {
         self.stage
     }
 
-    /// Whether only throttling is holding back the next step.
+    /// Whether the rewrite is ready for its next step, apart from throttling.
     pub fn can_continue(&self) -> bool {
         self.wait == Wait::Nothing && !matches!(self.stage, Stage::Done | Stage::Discarded)
     }
@@ -261,13 +264,14 @@ impl Rewrite {
         }
     }
 
-    /// Gives the source the live map of the segment that it reads next. If the footer must be read first, returns that
-    /// request.
+    /// Builds the live map for the segment that is read next, and passes it to `source`. The map comes from the
+    /// segment's footer, so the first call for each segment returns a request to read the footer.
     fn map_segment(&mut self, cx: &mut RewriteContext<'_, '_>) -> Option<DiskRequest> {
         let sealed = cx.segments.sealed_with(self.source.next()?)?;
         let trailer = sealed.trailer()?;
         if let Some(slot) = self.footer_slot.take() {
-            // After a failed read the checksums do not match, and the whole segment is read.
+            // If the footer read failed, the checksums do not match. There is then no live map, and the whole segment
+            // is read.
             if let Some(index) =
                 footer::decode_whole(trailer, cx.io.memory.bytes(slot), sealed.file_bytes)
             {
@@ -326,8 +330,8 @@ impl Rewrite {
         }
 
         match self.source.next() {
-            // Any blocks still pending here do not fit in the file size that the first pass measured. Entries have
-            // expired since then, and the remaining ones happen to need more padding.
+            // The pending blocks do not fit in the file size that the first pass measured, so give up. This can happen
+            // if entries have expired since the first pass, and the remaining ones need more padding.
             _ if !self.output.ready.is_empty() => self.discard(),
             Some(from) => self.read(cx, from),
             None if is_written => self.stage = Stage::Rename,
@@ -338,8 +342,9 @@ impl Rewrite {
 
     fn finish_output(&mut self, cx: &mut RewriteContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
-        // A single-replica lane must not reuse offsets if later checkpoints are lost. A replicated log may be truncated
-        // here, so it must not record later offsets.
+        // A single-replica lane stores its partitions' current offsets in the footer, so that it does not reuse offsets
+        // even if later checkpoints are lost. A replicated log does not, because it may be truncated back to this
+        // segment, which would make those offsets wrong.
         if !cx.common.config.replicated {
             index.states = cx.partitions.committed_states();
         }

@@ -37,15 +37,16 @@ pub struct Source {
     pass: Pass,
     /// The LSN after the last entry read.
     read_end: Lsn,
-    /// LSN of the lane checkpoint that justifies the gaps. All entries from there on survive.
+    /// LSN of the lane checkpoint that makes the earlier dead entries safe to drop. All entries from this LSN on are
+    /// kept.
     cleanable_end: Lsn,
     /// The compaction offsets at the start of the rewrite.
     committed: HousekeepingImage,
     /// Entries from other replicas that replace unreadable ones.
     copies: BTreeMap<Lsn, Vec<u8>>,
     thinner: Thinner,
-    /// Records removed by key. They are counted in the first pass, because the second skips ranges without surviving
-    /// entries.
+    /// Number of records that compaction removes in this rewrite. They are counted in the first pass, because the
+    /// second pass skips ranges without surviving entries.
     pub records_compacted: u64,
 }
 
@@ -152,9 +153,10 @@ impl Source {
                     Piece::new(piece.slot, at + ENTRY_HEADER_BYTES, header.body_len as usize);
                 at += header.entry_bytes();
 
-                // A costly batch (compressed or large) is undecided until the helper thread has removed its superseded
-                // records. From the first such batch on, this loop only collects copies for that thread. `range.start`
-                // stays at that batch, so the next read returns these entries again.
+                // Compressed and large batches are re-encoded on the helper thread, and are `Undecided` until it has
+                // finished. After the first such batch, this loop outputs nothing more, and only copies further batches
+                // for the helper thread. `range.start` stays at the first undecided batch, so the next read returns
+                // these entries again.
                 let bytes = cx.io.memory.piece(body);
                 let fate =
                     if costly.is_empty() { self.fate(cx, &header, bytes) } else { Fate::Undecided };
@@ -198,8 +200,8 @@ impl Source {
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
             let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
-            // Skip ahead to the next live batch. Never skip past `cleanable_end`, from where all
-            // entries survive, or past an undecided batch, which must be read again.
+            // Skip ahead to the next live batch. Do not skip past `cleanable_end`, because all later entries must be
+            // kept, or past an undecided batch, because it must be read again.
             if let Some(next) = next.map(|next| next.min(range.end))
                 && next <= self.cleanable_end
                 && costly.is_empty()
@@ -247,9 +249,9 @@ impl Source {
             }
         }
 
-        // An emptied batch is dropped, with two exceptions. The last batch below the compaction offset lets consumers
-        // and followers advance to the end of the partition. The marker for a batch lost on all replicas tells readers
-        // about the loss.
+        // A batch with no records left is dropped, with two exceptions. The last batch below the compaction offset is
+        // kept, so that consumers and followers can advance to the end of the partition. A lost-entry marker, which
+        // stands for a batch lost on all replicas, is kept so that readers learn of the loss.
         let is_last = next_offset >= self.committed.compacted_end(header.partition);
         if !is_last
             && !header.is_lost(body)

@@ -31,8 +31,8 @@ pub struct CleanContext<'a, 'i> {
     pub retention: &'a Retainer,
     /// Nonces of the segments that a restore point has yet to upload.
     pub cut_segments: &'a [u64],
-    /// The commit index: entries below this LSN are committed. `None` while recovered log start offsets may still be
-    /// truncated.
+    /// The commit index: entries below this LSN are committed. `None` after a restart, as long as the recovered log
+    /// start offsets could still be undone by a log truncation.
     pub committed_end: Option<Lsn>,
     /// See [`crate::Log::cleanable_end`].
     pub cleanable_end: Lsn,
@@ -72,15 +72,15 @@ impl<'i> CleanContext<'_, 'i> {
             let at = self.partitions.ensure_at(new.parts[part].partition);
             self.partitions.add_bytes(at, new.parts[part].bytes);
 
-            // A log start offset may fall inside a batch, which the rewrite then had to keep whole. Its expired bytes
-            // are recorded as stuck, because they would otherwise trigger one rewrite after another.
+            // If a log start offset falls inside a batch, the rewrite had to keep the whole batch. Record the expired
+            // part in `stuck_bytes`, so that it does not count as reclaimable and trigger one rewrite after another.
             let is_all_expired = new.count_expired(&mut self.partitions.list[at as usize]);
             if !is_all_expired {
                 new.stuck_bytes += new.parts[part].expired_bytes;
             }
         }
 
-        // The tail cache still has the removed records.
+        // Evict the rewritten range from the tail cache, which still has the removed records.
         self.writer
             .evict(self.io.memory, self.partitions, |_, oldest| oldest.first_lsn < new.end_lsn);
         self.segments.insert_sealed(index, new);

@@ -1,8 +1,8 @@
 //! Re-encodes batches without the records that compaction has found to be superseded. Compressed and large batches are
 //! processed on the helper thread.
 //!
-//! A rewrite stops before such a batch, and offloads copies of all such batches in the current read. When the results
-//! arrive, it repeats the read, so it holds no pool buffers in the meantime.
+//! When a rewrite reaches such a batch, it pauses and sends the helper thread copies of all such batches in the current
+//! read. The rewrite repeats the read once the results arrive, so that it need not hold pool buffers while waiting.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,8 +17,8 @@ use roaring::RoaringTreemap;
 
 /// Largest uncompressed batch that is re-encoded within a step.
 const STEP_BYTES_MAX: usize = 128 << 10;
-/// A task stops after the batch that brings its uncompressed size to this limit. This bounds its run time and the size
-/// of its result.
+/// A helper thread task stops once it has processed this many uncompressed bytes, after finishing its current batch.
+/// This bounds the task's run time and the size of its result.
 const TASK_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ fn superseded_in(header: &EntryHeader, superseded: &RoaringTreemap) -> RoaringTr
     offsets
 }
 
-/// Adds the batch's approximate uncompressed size to `bytes`.
+/// Removes the superseded records from a batch, and adds the batch's approximate uncompressed size to `bytes`.
 fn thin(
     codec: &mut Codec,
     header: &EntryHeader,
@@ -128,8 +128,8 @@ fn thin(
         // Nothing was removed, or recompression made the batch too large.
         Ok(_) => Thinned::Unchanged,
         Err(_) => {
-            // The batch cannot be decoded, and stays as it is. Finding that out may have cost a
-            // whole decompression, so the batch uses up the task's budget.
+            // The batch cannot be decoded, so it is left unchanged. The failed attempt may have cost a full
+            // decompression, so charge the task's whole budget for it.
             *bytes += TASK_BYTES;
             Thinned::Unchanged
         }

@@ -10,8 +10,8 @@ use crate::state::partitions::Partition;
 
 /// The tombstones and aborted ranges that the cleaner must keep for tiered storage.
 ///
-/// The bucket retains records that the cleaner later removes, so it must also get the tombstones that delete them and
-/// the ranges that abort them. Both are simply kept a little longer.
+/// Uploaded records stay in the bucket even after the cleaner has removed them locally. The bucket therefore also needs
+/// the tombstones and aborted ranges that apply to those records, so both are kept locally a little longer.
 #[derive(Debug)]
 pub struct BucketNeeds {
     /// The bucket's contents, as the next lane checkpoint will list them. `None` if the lane has never had a bucket.
@@ -36,13 +36,13 @@ impl BucketNeeds {
         let Some(image) = &self.image else { return false };
         let listed = image.partition(partition.id);
 
-        // The remote log is never compacted, so it may contain any older value.
+        // The remote log is never compacted, so it may still hold a value that one of these tombstones deletes.
         if listed.remote_log_end > partition.log_start {
             return true;
         }
 
-        // A restore from a backup that has a value, but not its tombstone, would bring the key back
-        // (I30).
+        // Keep the tombstones until they are backed up. If the backup had a value but not its tombstone, a restore
+        // would bring the deleted key back (I30).
         let is_backed_up = listed.end.max(partition.log_start) >= end && image.renewal.is_none();
         self.may_write && (self.is_uploading || !is_backed_up)
     }

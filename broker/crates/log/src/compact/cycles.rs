@@ -2,8 +2,8 @@
 //! compaction offsets for the next lane checkpoint. This module changes no state.
 //!
 //! A cycle starts because enough records are new, because `segment.ms` has elapsed while many records are superseded
-//! (`plan_by_key`), or as a purge. A purge forces the rewrites however little they free, and the leader waits until all
-//! replicas have finished it. There are two reasons for a purge.
+//! (`plan_by_key`), or as a purge. In a purge, every segment with superseded records is rewritten, however little space
+//! that frees, and the leader waits until all replicas have finished. There are two reasons for a purge.
 //!
 //! **Tombstones.** If a tombstone were removed before the value that it deletes, a replica that had been offline could
 //! bring that value back. So tombstones go through three states:
@@ -15,8 +15,8 @@
 //! tombstones.
 //!
 //! **Aborted transactions.** The lane remembers each aborted range until no replica has its records. The abort markers
-//! are kept until then, because clients end a range at its marker. A lane that accumulates too many ranges purges
-//! early, even in partitions that are not compacted. Such a purge also uses the `Purging` state.
+//! are kept until then, because clients rely on the marker to find the end of an aborted range. A lane that accumulates
+//! too many ranges purges early, even in partitions that are not compacted. Such a purge also uses the `Purging` state.
 
 use std::collections::BTreeSet;
 
@@ -78,10 +78,11 @@ impl CyclePlanner<'_> {
             *self.tail.housekeeping.compaction(partition.id).unwrap_or(&first);
 
         match self.compactor.partitions.get(&partition.id) {
-            // The next cycle depends on this cycle's scan results.
+            // Wait until the current cycle has been scanned, because planning the next one needs the scan's results.
             Some(progress) if progress.scanned_cycle() < compaction_offset.cycle => {}
             Some(progress) => match progress.policy() {
-                // `min.compaction.lag.ms` and the tombstone grace period rely on the clock.
+                // Do not plan a cycle until the clock is confirmed, because `min.compaction.lag.ms` and the tombstone
+                // grace period depend on it.
                 Thinning::ByKey(_) if !self.config.is_clock_confirmed => {}
                 Thinning::ByKey(policy) => {
                     self.plan_by_key(&mut compaction_offset, partition, progress, policy)
@@ -90,7 +91,8 @@ impl CyclePlanner<'_> {
                     self.plan_without_keys(&mut compaction_offset, partition, progress)
                 }
             },
-            // The compactor will pick up this purge in one of its next ticks.
+            // A purge is running, but the compactor does not track this partition yet. It will start to in one of its
+            // next ticks.
             None if matches!(compaction_offset.tombstones, Tombstones::Purging { .. }) => {}
             None => self.plan_aborted(&mut compaction_offset, partition),
         }
@@ -111,12 +113,14 @@ impl CyclePlanner<'_> {
         let mut begins_cycle =
             progress.is_cycle_due(policy, partition, since_last_ms, stable_end, self.now);
 
-        // Partitions start purging at aligned times, so that they share the rewrites.
+        // Purges start only at period boundaries, which are the same for partitions with the same grace period. One
+        // rewrite of a segment then serves all of them.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
         let is_new_period =
             time_max.div_euclid(period_ms) > compaction_offset.time_max.div_euclid(period_ms);
 
-        // A purge ignores `min.compaction.lag.ms`, so it may reach only as far as the last scan did.
+        // A purge does not check `min.compaction.lag.ms`. If that lag is set, limit the purge to the records that the
+        // last scan covered, which are known to be old enough.
         let findings = progress.findings();
         let purge_end = if policy.lag_ms_min == 0 { stable_end } else { findings.end };
 
@@ -127,7 +131,8 @@ impl CyclePlanner<'_> {
             }
             Tombstones::Purging { end, cycle } if self.purged_everywhere(progress) >= cycle => {
                 compaction_offset.tombstones = Tombstones::InGrace { end, since: self.time };
-                // A later cycle may be strict for a different reason.
+                // Clear `strict_cycle` only if it belongs to this purge. A later cycle may have set it for a different
+                // reason.
                 if compaction_offset.strict_cycle == cycle {
                     compaction_offset.strict_cycle = 0;
                 }
@@ -141,9 +146,9 @@ impl CyclePlanner<'_> {
                 compaction_offset.tombstones = Tombstones::None;
                 begins_cycle = true;
             }
-            // The lane's transaction table is half full, so its aborted ranges cannot wait. A compaction offset has
-            // only one tombstone state, so tombstones in their grace period join this purge and get a new grace period
-            // afterward.
+            // The lane's transaction table is half full, so purge now to drop aborted ranges. Each partition has only
+            // one tombstone state, so this purge also takes over any tombstones that are in their grace period. Their
+            // grace period starts again when the purge ends.
             Tombstones::None | Tombstones::InGrace { .. }
                 if self.wants_purge(partition, purge_end) =>
             {
@@ -153,9 +158,9 @@ impl CyclePlanner<'_> {
             _ => {}
         }
 
-        // Kafka can compact superseded records once `segment.ms` has rolled their segment. A lane's segment is shared
-        // by its partitions and may stay open much longer. So once per `segment.ms`, a strict cycle is forced if the
-        // superseded fraction reaches the dirty ratio.
+        // In Kafka, superseded records can be compacted once `segment.ms` has rolled their segment. Here a segment is
+        // shared by all partitions of the lane, and may stay open much longer. To match Kafka, force a strict cycle
+        // once per `segment.ms` if the fraction of superseded data has reached the dirty ratio.
         let is_rewrite_due = progress.is_rewrite_due(policy, compaction_offset.time_max..time_max);
         if begins_cycle || is_rewrite_due {
             self.begin_cycle(compaction_offset, partition, time_max);
@@ -178,7 +183,8 @@ impl CyclePlanner<'_> {
             if self.purged_everywhere(progress) >= cycle {
                 end_purge(compaction_offset);
             }
-            // This purge's ranges are still listed, and must not trigger another purge.
+            // Do not plan further yet. The aborted ranges of this purge are still in the transaction table, and would
+            // trigger another purge.
             return;
         }
 
@@ -195,7 +201,7 @@ impl CyclePlanner<'_> {
             self.begin_cycle(compaction_offset, partition, self.time);
             self.begin_purge(compaction_offset, end);
         } else {
-            // A previous policy may have left its state behind.
+            // Clear any purge state left over from the partition's previous cleanup policy.
             end_purge(compaction_offset);
         }
     }
@@ -208,8 +214,8 @@ impl CyclePlanner<'_> {
     ) {
         compaction_offset.cycle = self.new_cycle();
         compaction_offset.time_max = time_max;
-        // A record in an open transaction may still be aborted, so it must not supersede anything. A compaction offset
-        // never decreases.
+        // Stop at the last stable offset, because a record in an open transaction may still be aborted and so must not
+        // supersede anything. A compaction offset never decreases.
         compaction_offset.end = compaction_offset.end.max(self.stable_end(partition));
     }
 
@@ -227,7 +233,8 @@ impl CyclePlanner<'_> {
         self.tail.transactions.stable_end(partition).0
     }
 
-    /// Whether the lane has too many aborted ranges, and purging this partition up to `end` would drop one.
+    /// Whether the lane has too many aborted ranges, and purging this partition up to `end` would drop at least one of
+    /// them.
     fn wants_purge(&self, partition: &Partition, end: u64) -> bool {
         let transactions = &self.tail.transactions;
         transactions.is_crowded(self.config)
@@ -237,8 +244,9 @@ impl CyclePlanner<'_> {
     /// The latest compaction cycle whose superseded records are gone from all replicas.
     fn purged_everywhere(&self, progress: &Progress) -> u64 {
         if self.bucket.is_uploading {
-            // Returning 0 keeps any purge from completing. The upload may have read aborted records, and looks up their
-            // ranges only when it finishes.
+            // Returning 0 keeps any purge from completing during an upload. The upload may have read aborted records,
+            // and it looks up their aborted ranges only when it finishes. Completing a purge would drop those ranges
+            // too early.
             0
         } else if self.config.replicated {
             progress.purged_cycle().min(self.compactor.purged_by_followers)
@@ -253,7 +261,8 @@ fn end_purge(compaction_offset: &mut CompactionOffset) {
     compaction_offset.tombstones = Tombstones::None;
 }
 
-/// Stores new compaction offsets in a lane checkpoint, and drops the aborted ranges of each purge that they complete.
+/// Stores new compaction offsets in a lane checkpoint. Where they mark a purge as complete, also drops the aborted
+/// ranges that the purge covered.
 pub fn move_compaction_offsets(
     image: &mut CheckpointImage,
     compaction_offsets: Vec<CompactionOffset>,
@@ -270,8 +279,8 @@ pub fn move_compaction_offsets(
                 .map(|compaction_offset| compaction_offset.tombstones)
         };
         match stage(&old) {
-            // The purge is complete, so no replica has aborted records below `end`. A range is kept only if it reaches
-            // `end`, or if the bucket has its records but not yet its marker.
+            // The purge is complete, so no replica has aborted records below `end`. An aborted range is still needed
+            // only if it extends to `end` or beyond, or if the bucket has its records but not yet its marker.
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.housekeeping) => {
                 range.last.0 >= end || bucket.needs_range(range)
             }

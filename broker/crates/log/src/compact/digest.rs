@@ -1,4 +1,4 @@
-//! [`Digest`]: the keys and sizes of a batch's records. A scan processes them in time slices, however costly the batch was to decode.
+//! [`Digest`]: the keys and sizes of a batch's records. A batch is decoded into a digest once, which may be expensive. A scan can then process the records over several time slices.
 
 use std::ops::Range;
 
@@ -25,8 +25,8 @@ struct Listed {
 pub struct DigestRecord<'a> {
     pub offset_delta: u32,
     pub key: Option<&'a [u8]>,
-    /// A compressed record has no individual size on disk, so each record is assigned a proportion of its entry's
-    /// bytes.
+    /// The record's share of the entry's size on disk, in proportion to its uncompressed size. A record in a compressed
+    /// batch has no size of its own on disk.
     pub stored_bytes: u32,
     pub is_tombstone: bool,
 }

@@ -45,8 +45,8 @@ pub struct Compactor {
     scan: Option<Box<Scan>>,
     /// Totals over all partitions as of the last tick, keyed by the segment's first LSN.
     by_segment: BTreeMap<Lsn, Superseded>,
-    /// Strict rewrites wait for the scans of all compaction cycles up to this one, so that one rewrite serves many
-    /// partitions.
+    /// Strict rewrites are held back until all compaction cycles up to this one have been scanned, so that one rewrite
+    /// of a segment serves many partitions.
     gathered_cycle: u64,
     /// Lowest [`Self::purged_cycle`] among the followers, while this replica is the leader.
     purged_by_followers: u64,
@@ -68,8 +68,8 @@ impl Superseded {
 
 impl Compactor {
     pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Thinning>) {
-        // A record superseded by key may be an unfinished job, so scan results must be discarded when the kind of
-        // policy changes.
+        // Discard the scan results when the kind of policy changes. For example, a record that compaction by key found
+        // to be superseded may be an unfinished job under the queue policy.
         let kind = |policy: &Thinning| std::mem::discriminant(policy);
         if let Some(progress) = self.partitions.get(&partition)
             && policy.as_ref().map(kind) != Some(kind(&progress.policy()))
@@ -142,8 +142,8 @@ impl Compactor {
         self.purged_by_followers = cycle.0;
     }
 
-    /// Returns the number up to which this replica has completed all strict compaction cycles, or `None` if no purge is
-    /// waiting for it.
+    /// Returns the cycle number up to which this replica has completed all strict compaction cycles, or `None` if no
+    /// purge is in progress.
     pub fn purged_cycle(&self, image: &HousekeepingImage) -> Option<Lsn> {
         let is_purge = |compaction_offset: &CompactionOffset| {
             matches!(compaction_offset.tombstones, Tombstones::Purging { .. })
@@ -162,9 +162,9 @@ impl Compactor {
         Some(Lsn(unfinished.min().unwrap_or(image.checkpoint_end)))
     }
 
-    /// Collects the results of a finished scan and starts the next one. Not called during a rewrite, which relies on
-    /// the results not changing. `log_first` is the log's first LSN, and `may_scan` means that the compaction offsets
-    /// are committed.
+    /// Collects the results of a finished scan and starts the next scan. Not called during a rewrite, because a rewrite
+    /// relies on the scan results staying the same. `log_first` is the log's first LSN, and `may_scan` means that the
+    /// compaction offsets are committed.
     pub fn on_tick(
         &mut self,
         config: &LogConfig,
@@ -214,7 +214,8 @@ impl Compactor {
         })
     }
 
-    /// Scans work per partition, but the cleaner chooses segments.
+    /// Sums the superseded bytes per segment. Scans produce their results per partition, but the cleaner needs them per
+    /// segment.
     fn sum_by_segment(&mut self, image: &HousekeepingImage) {
         self.by_segment.clear();
         for compaction_offset in &image.compactions {
@@ -235,8 +236,8 @@ impl Compactor {
     /// Holds back strict rewrites while more scans are due, because a segment with 100 partitions would otherwise be
     /// rewritten 100 times. `due_cycle` is the oldest compaction cycle that has not been scanned yet.
     fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_cycle: Option<u64>) {
-        // `gathered_cycle` does not advance while a scan's results are waiting for their rewrite. Otherwise later
-        // cycles could delay that rewrite forever.
+        // Do not advance `gathered_cycle` while scan results are waiting for their rewrite. Otherwise the rewrite would
+        // have to wait for each new cycle's scan as well, and might never start.
         let are_findings_waiting =
             self.compaction_offsets(image).any(|(compaction_offset, progress)| {
                 progress.is_purging(compaction_offset)
@@ -255,7 +256,8 @@ impl Compactor {
         }
     }
 
-    /// A partition without a compaction policy is tracked for the duration of a purge.
+    /// Starts tracking a partition without a compaction policy when its aborted records are being purged, and stops
+    /// when the purge ends.
     fn follow_purges(&mut self, image: &HousekeepingImage) {
         for compaction_offset in &image.compactions {
             let partition = PartitionId(compaction_offset.partition);

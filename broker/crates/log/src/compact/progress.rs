@@ -17,7 +17,8 @@ use crate::store::segment::SealedSegment;
 /// shorter.
 const COOLDOWN_TICKS: u64 = 10;
 
-/// A compacted partition on this replica. After a restart it is scanned again.
+/// This replica's compaction state for one partition. It is not persisted, so the partition is scanned again after a
+/// restart.
 #[derive(Debug)]
 pub struct Progress {
     policy: Thinning,
@@ -75,18 +76,19 @@ impl Progress {
         self.removed_jobs = self.removed_jobs.saturating_add(records);
     }
 
-    /// Whether a strict compaction cycle has not been purged yet.
+    /// Whether a strict compaction cycle still has superseded records to be found or removed on this replica.
     pub fn is_strict(&self, compaction_offset: &CompactionOffset) -> bool {
         self.purged_cycle < compaction_offset.strict_cycle
     }
 
-    /// Whether the current scan results are waiting for strict rewrites.
+    /// Whether a strict cycle has been scanned, but the cleaner has yet to remove the records that the scan found.
     pub fn is_purging(&self, compaction_offset: &CompactionOffset) -> bool {
         self.is_strict(compaction_offset) && self.purged_cycle < self.scanned_cycle
     }
 
     pub fn is_scan_due(&self, compaction_offset: &CompactionOffset, now: Monotonic) -> bool {
-        // New scan results would add to the purge in progress, which might then never finish.
+        // Do not scan while a purge is waiting for its rewrites. Each scan would give it more records to remove, so it
+        // might never finish.
         self.scanned_cycle < compaction_offset.cycle
             && !self.is_purging(compaction_offset)
             && now >= self.retry_at
@@ -110,7 +112,8 @@ impl Progress {
         self.findings = findings;
         self.scanned_cycle = cycle;
 
-        // A large partition cools down for as long as its scan took, so it is being scanned at most half of the time.
+        // Wait at least as long as the scan took, so that even a large partition is being scanned at most half of the
+        // time.
         let duration_ns = now.0.saturating_sub(began_at.0);
         self.cooldown_end = now + Nanos(cooldown.0.max(duration_ns));
     }
@@ -131,8 +134,9 @@ impl Progress {
         }
     }
 
-    /// Whether the newly removed jobs make up at least half of the bytes that the last scan would read now. Their size
-    /// is estimated from that scan's average record size.
+    /// Whether enough jobs have been removed to justify another cycle. They must make up at least half of the bytes
+    /// that the last scan covered and that are still on disk. Their size is estimated from that scan's average record
+    /// size.
     pub fn are_removed_jobs_worth_a_cycle(&self, now: Monotonic) -> bool {
         let Findings { clean_bytes, record_count, record_bytes, .. } = self.findings;
         let removed_bytes =
@@ -144,8 +148,8 @@ impl Progress {
 
     /// Whether enough data is superseded, and a `rewrite_every_ms` period has ended since the last compaction cycle.
     pub fn is_rewrite_due(&self, policy: Compaction, since_cycle_ms: std::ops::Range<i64>) -> bool {
-        /// A rewrite may roll the lane's active segment. Periods are multiples of this step, so that partitions share
-        /// period boundaries and therefore rewrites.
+        /// Periods are rounded to multiples of this step, so that the periods of different partitions end together and
+        /// one rewrite serves them all. This matters because a rewrite may roll the lane's active segment.
         const STEP_MS: u64 = 30_000;
 
         // `rewrite_every_ms` is the topic's `segment.ms`. Periods count from the Unix epoch, and `since_cycle_ms` spans
@@ -162,8 +166,8 @@ impl Progress {
             && 1_000 * superseded >= u64::from(policy.dirty_permille_min) * scanned
     }
 
-    /// A compaction cycle reads the whole partition, so it waits until enough of the data is new, as with Kafka's dirty
-    /// ratio, or until half of `max.compaction.lag.ms` has elapsed.
+    /// Whether a new compaction cycle should start. A cycle reads the whole partition, so it starts only once enough of
+    /// the data is new, as with Kafka's dirty ratio, or once half of `max.compaction.lag.ms` has elapsed.
     pub fn is_cycle_due(
         &self,
         policy: Compaction,

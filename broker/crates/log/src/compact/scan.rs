@@ -38,7 +38,7 @@ use crate::step::{Pace, Priority, Read, ReadId, Thinning};
 
 /// Bytes per read. Each record costs a lookup in the key table, so reads are small to keep steps short.
 const READ_BYTES: u32 = 64 << 10;
-/// The work charged for that lookup.
+/// The units of work charged for each record's lookup in the key table.
 const RECORD_WORK: u64 = 250;
 /// Amount of work after which a step stops opening batches and processing records.
 const STEP_WORK: u64 = 4 * SLICE_WORK;
@@ -106,7 +106,7 @@ pub struct Findings {
     pub end: u64,
     /// Offsets of the records to remove.
     pub superseded: RoaringTreemap,
-    /// Their stored size in bytes, keyed by the first LSN of their segment.
+    /// Stored size of the records to remove, in bytes per segment. The key is the segment's first LSN.
     pub superseded_bytes: BTreeMap<Lsn, u64>,
     /// Stored bytes of the retained records.
     pub clean_bytes: u64,
@@ -185,7 +185,7 @@ impl Scan {
         matches!(self.state, ScanState::Done | ScanState::Failed)
     }
 
-    /// Returns `None` if the scan failed or was invalidated.
+    /// Returns the scan's results, or `None` if it failed or was invalidated.
     pub fn finish(self) -> Option<Scanned> {
         if !self.is_done() || self.is_void {
             return None;
@@ -216,7 +216,8 @@ impl Scan {
         };
         let Some(at) = cx.partitions.find_existing(partition, 0) else {
             return match self.goal {
-                // A topic that has never had a queue has no removed jobs, but may have aborted ones.
+                // A topic that has never had a queue has no state partition, and so no removed jobs. Continue anyway,
+                // because it may have aborted records.
                 Goal::ListOfJobs { .. } => self.end_pass(),
                 _ => self.state = ScanState::Failed,
             };
@@ -226,7 +227,8 @@ impl Scan {
         if let Goal::ListOfJobs { end, .. } = &mut self.goal
             && self.next < bounds.log_start
         {
-            // A snapshot has replaced the unread records, and it ends after the old end offset.
+            // The records that the scan has not read yet were replaced by a snapshot of the queue state. That snapshot
+            // ends after `end`, so take the high watermark again.
             *end = None;
         }
         self.next = self.next.max(cx.partitions.list[at as usize].disk_start());
@@ -267,13 +269,14 @@ impl Scan {
             Read::Ready { .. } | Read::Loading(_) | Read::Busy => {}
             Read::Waiting(read) => self.state = ScanState::Reading(read),
             Read::MarkedLost { to, .. } => self.next = to,
-            // Only a single-replica lane skips corrupt records. A replicated lane repairs them, so its scan must see
-            // them.
+            // Only a single-replica lane skips corrupt records. In a replicated lane a repair brings them back, so the
+            // scan must not miss them, and fails instead.
             Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
             _ => self.state = ScanState::Failed,
         }
 
-        // Batches that this step does not reach are read again by the next read.
+        // If this step runs out of work budget, the remaining batches are dropped, and the next read fetches them
+        // again.
         let mut work = 0;
         for piece in pieces {
             let mut rest = cx.io.memory.piece(piece);
@@ -314,9 +317,8 @@ impl Scan {
             return None;
         }
 
-        // A scan by key ends at the first batch that is younger than `min.compaction.lag.ms`. The exception is
-        // `is_purged`: a running purge covers the batch, so the scan must continue. The batch's time is first corrected
-        // for jumps of the leader's clock.
+        // A scan by key ends at the first batch that is younger than `min.compaction.lag.ms`, unless a running purge
+        // covers that batch (`is_purged`). The batch's time is first corrected for jumps of the leader's clock.
         let time = corrected_time(
             &cx.tail.housekeeping.clock_steps,
             header.lsn,
@@ -416,7 +418,7 @@ impl Scan {
                     removed.contains(Offset(version.offset)).then_some(version)
                 }
                 (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
-                // A record without a key predates compaction of the topic, and is kept.
+                // A record without a key was written before the topic became compacted, and is kept.
                 (_, None) => None,
             };
             if let Some(superseded) = superseded {
@@ -425,27 +427,29 @@ impl Scan {
         }
     }
 
-    /// Removes a transaction marker when a tombstone or a finished job at its offset would be removed. `is_listed`
-    /// means that its aborted range is still in the lane's state.
+    /// Decides whether to remove a transaction marker. In a topic with keys, a marker is removed at the same time as a
+    /// tombstone at its offset would be. In a queue, it is removed once its offset is listed as removed. `is_listed`
+    /// means that the marker's aborted range is still in the lane's state.
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
             Goal::SupersededKeys => header.base_offset.0 < self.compaction_offset.tombstone_end,
             Goal::RemovedJobs(removed) => removed.contains(header.base_offset),
             Goal::ListOfJobs { .. } | Goal::AbortedRecords(_) => false,
         };
-        // A marker that is not due counts as a tombstone. In a topic with keys, the leader then
-        // begins a purge, and later moves `tombstone_end` past the marker.
+        // A marker that cannot be removed yet counts as a tombstone. In a topic with keys, this makes the leader begin
+        // a purge, and later move `tombstone_end` past the marker.
         self.findings.has_tombstones |= !is_due;
-        // The cleaner empties the last batch below a compaction offset instead of dropping it, and not every client can
-        // read an empty marker. A marker whose range is still listed is also kept, because clients end the range at the
-        // marker.
+        // Keep the marker in two cases. If it is the last batch below the compaction offset, the cleaner would empty it
+        // instead of dropping it, and some clients cannot read an empty marker. If its aborted range is still listed,
+        // clients need the marker to find the end of that range.
         let is_last = header.next_offset().0 >= self.compaction_offset.end;
         if !is_last && is_due && !is_listed {
             self.findings.remove_batch(header, segment);
         }
     }
 
-    /// Drains the key table, a part in each step. Then the next pass starts, or the scan is done.
+    /// Finishes a pass by draining the key table, which may take several steps. Then starts the next pass, or marks the
+    /// scan as done.
     fn end_pass(&mut self) {
         if let Goal::ListOfJobs { removed, .. } = &mut self.goal {
             self.goal = Goal::RemovedJobs(std::mem::take(removed));

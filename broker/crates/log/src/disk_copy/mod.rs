@@ -3,8 +3,10 @@
 //! ```text
 //! manifest that lists a missing segment ─ segments, round by round ─ the log stops ─ the rest ─ true manifest
 //! ```
-//! Until the last step the copy looks like a log that has lost its files, so it is never mistaken for a complete one.
-//! Nothing is written to the source, whose disk may be full. A failure of the copy does not fail the log.
+//! The copy starts with a placeholder manifest that lists a missing segment. Most segments are then copied while the
+//! log keeps running, and the rest after it has stopped. The real manifest is written last. Until then, the copy looks
+//! like a log that has lost its files, so it is never mistaken for a complete one. Nothing is written to the source,
+//! whose disk may be full. A failure of the copy does not fail the log.
 //!
 //! The vote is not copied. The replica creates a new one as if it had lost its vote
 //! (`shard/src/lanes/replication/lost_vote.rs`).
@@ -27,20 +29,20 @@ use crate::step::{Common, Io, Lifecycle, Purpose};
 
 /// Bytes per read and write.
 const PIECE_BYTES: u64 = 512 << 10;
-/// The log may stop for the rest of the copy when at most this many bytes are left.
+/// Once at most this many bytes are left to copy, the log can be stopped so that the copy can finish.
 const NEARLY_DONE_BYTES: u64 = 4 << 20;
 
 /// The progress of copying a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyState {
     Copying,
-    /// Little is left: see [`crate::Log::stop_with_copy`].
+    /// Little is left to copy, so the log can be stopped with [`crate::Log::stop_with_copy`].
     NearlyDone,
     /// The copy is durable and contains everything in the stopped log.
     Complete,
     /// The source could not be read, or the target could not be written.
     Failed,
-    /// The copy was canceled, or the log stopped without it.
+    /// The copy was canceled, or the log stopped for another reason.
     Cancelled,
 }
 
@@ -53,7 +55,7 @@ enum Stage {
     Finishing,
     /// All segments are copied, and the manifest that lists them is being written.
     ListingSegments,
-    /// Only the first manifest is written, because the source is lost.
+    /// The source log has failed, so only the placeholder manifest is written.
     Abandoning,
     /// The outcome is final, but the open file still has to be closed.
     Ending(CopyState),
@@ -81,9 +83,10 @@ pub struct DiskCopy {
     /// The manifest to write next.
     manifest: Manifest,
 
-    /// Size of the file that is waiting for the free space check.
+    /// Size of the next file to create, which the free space check must allow for.
     needed_bytes: u64,
-    /// Bytes that may be copied before the next allowance. Goes negative after a piece larger than the remainder.
+    /// Bytes that the rate limit still allows. `allow` adds to it, and it goes negative if a piece is larger than what
+    /// was left.
     allowance: i64,
     copied_bytes: u64,
     left_bytes: u64,
@@ -108,7 +111,8 @@ impl DiskCopy {
             copied_bytes: 0,
             left_bytes: u64::MAX,
         };
-        // The lost entries may be from any epoch up to this one.
+        // The placeholder manifest describes a log that has lost its entries. Those entries may be from any epoch up to
+        // the current one.
         copy.manifest.promised = epoch;
         copy.manifest.accepted = epoch;
         let create = DiskRequest::Create {
@@ -125,13 +129,13 @@ impl DiskCopy {
         copy
     }
 
-    /// Turns this into the copy of a failed log, which finishes after the first manifest.
+    /// Turns this into the copy of a failed log, which consists of only the placeholder manifest.
     pub fn without_entries(self) -> Self {
         Self { stage: Stage::Abandoning, ..self }
     }
 
     pub fn allow(&mut self, bytes: u64) {
-        // Only one unused allowance is kept, so that a pause is not followed by a long burst.
+        // Carry over at most one call's worth of unused allowance, so that a pause is not followed by a long burst.
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.allowance = self.allowance.min(bytes).saturating_add(bytes);
     }
@@ -140,7 +144,8 @@ impl DiskCopy {
         self.end(CopyState::Cancelled);
     }
 
-    /// Called when the log is about to stop for this copy. Any other stop cancels the copy.
+    /// Called when the log is about to stop so that this copy can finish. If the log stops without this call, the copy
+    /// is canceled.
     pub fn await_stop(&mut self) {
         if self.stage == Stage::Running {
             self.stage = Stage::AwaitingStop;
@@ -184,7 +189,7 @@ impl DiskCopy {
             self.plan_next(common, io, original);
         }
         let request = match self.stage {
-            // The rest of the script is obsolete. Only the open file matters.
+            // The copy has ended, so skip the remaining planned requests and just close the open file.
             Stage::Ending(_) => self.open.map(|(file, _)| DiskRequest::Close { file }),
             _ => self.script.pop(),
         };
@@ -200,7 +205,7 @@ impl DiskCopy {
                 self.plan_segments(common, io, &original.sources(false));
             }
             Stage::Finishing => {
-                // The replica is out of service now, so the allowance does not apply.
+                // The replica is out of service now, so ignore the rate limit.
                 if self.plan_segments(common, io, &original.sources(true)) {
                     return;
                 }
@@ -215,8 +220,8 @@ impl DiskCopy {
                     DiskRequest::Open { file, place: name::manifest(self.to, lane) },
                 ]);
             }
-            // The last planned write was a manifest, and it is durable now. A copy without entries
-            // (`Abandoning`) needs no more than that to be complete.
+            // The last planned write was a manifest, and it is durable now, so the copy is complete. For `Abandoning`,
+            // which copies no entries, that was the placeholder manifest.
             Stage::Abandoning | Stage::ListingSegments => self.end(CopyState::Complete),
             Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
         }
@@ -341,7 +346,7 @@ impl DiskCopy {
             (Some((_, open)), _, Some(source)) if open == Some(source.sequence) => {
                 self.plan_piece(io, source)
             }
-            // The active segment stays open for its next write groups.
+            // The copy has caught up. Keep the file open for the active segment's next write groups.
             (Some(_), None, None) if self.stage != Stage::Finishing => return false,
             (Some((file, _)), ..) => {
                 self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }])

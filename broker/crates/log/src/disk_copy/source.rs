@@ -61,8 +61,8 @@ impl Original<'_> {
                 _ if !is_final && self.writer.is_in_flight(sealed.file) => (0, 0..0),
                 // The footer has not been written yet, so only the write groups can be copied now.
                 IndexLocation::Memory if !is_final => (sealed.write_groups_end, 0..0),
-                // Recovery scans such a segment, and needs to see any traces of damaged write groups after the last
-                // one.
+                // The segment has no usable footer, so recovery will scan it. Copy the whole file, because the scan
+                // must see any remains of damaged write groups after the last intact one.
                 _ => (sealed.file_bytes, 0..0),
             };
             let SealedSegment { sequence, nonce, file, file_bytes, .. } = *sealed;
@@ -83,9 +83,9 @@ impl Original<'_> {
     pub fn final_manifest(&self, config: &LogConfig) -> Manifest {
         let mut manifest =
             self.manifest.next_content(config, self.segments, self.tail, self.replica);
-        // This does not revoke the promise. The vote file is not copied, so the replica obeys no leader until it has
-        // promised the lane's current epoch, which is at least as high (see the shard's `lost_vote.rs`). A promise here
-        // would make it report the missing vote as a loss.
+        // The vote file is not copied, so a promised epoch in the manifest would make the replica report its vote as
+        // lost. Clearing the epoch does not revoke the promise: without a vote file, the replica follows no leader
+        // until it has promised the lane's current epoch, which is at least as high (see the shard's `lost_vote.rs`).
         manifest.promised = Epoch(0);
         manifest
     }

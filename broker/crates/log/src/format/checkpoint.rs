@@ -1,5 +1,5 @@
 //! The body of a log checkpoint: the state of the log's partitions, their producers and its epochs. A checkpoint is the
-//! first entry of each segment, so this state survives when the segments that it came from are dropped.
+//! first entry of each segment, so this state survives when older segments are dropped.
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, and then bytecheck validates the rkyv image.
 //! Version 6 adds a u32 length and the lane's transactions before the image. Version 7 adds another length and the
@@ -24,7 +24,7 @@ use super::{EPOCH_END, POSITION_MAX, u32_at};
 const VERSION: u32 = 5;
 /// A lane that has had transactions writes this version.
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
-/// A lane that knows an owner writes this version.
+/// A lane that has recorded the owner of a producer or transaction writes this version.
 const VERSION_WITH_OWNERS: u32 = 7;
 /// A lane that has had tiered storage writes this version.
 const VERSION_WITH_TIER: u32 = 8;
@@ -74,7 +74,7 @@ pub struct CheckpointImage {
 }
 
 impl CheckpointImage {
-    /// Shifts the timestamps that waits are measured from, to follow a clock jump.
+    /// Adjusts the deadlines and the start times of waiting periods after a clock jump.
     pub fn shift_times(&mut self, ClockStep { time: new_time, jump_ms, .. }: ClockStep) {
         let shift = |time: &mut i64| *time = time.saturating_add(jump_ms);
         self.producers.shift_times(jump_ms);
@@ -85,9 +85,11 @@ impl CheckpointImage {
         for compaction_offset in &mut self.housekeeping.compactions {
             shift(&mut compaction_offset.time_max);
             if let Tombstones::InGrace { since, .. } = &mut compaction_offset.tombstones {
-                // `since` is when the grace period of these tombstones began. A backward jump may merely undo a forward
-                // jump that counted as downtime and therefore shifted nothing. Moving `since` back would then end the
-                // period early, so it follows only forward jumps, and is capped at the new time.
+                // `since` is when the grace period of these tombstones began. It follows only forward jumps, and is
+                // capped at the new time.
+                //
+                // A backward jump may merely undo an earlier forward jump that was taken for downtime, and that
+                // therefore did not shift `since`. Moving `since` back would then end the grace period early.
                 *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }

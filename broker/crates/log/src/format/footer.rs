@@ -1,5 +1,6 @@
-//! The footer of a sealed segment: its index serialized with `rkyv`, and a trailer in the last 64 bytes of the file. It
-//! is written once all of the segment's write groups are durable, so it also proves that they were.
+//! The footer of a sealed segment: its index serialized with `rkyv`, and a trailer in the last 64 bytes of the file.
+//! The footer is written only after all of the segment's write groups are durable, so its presence proves that they
+//! reached the disk.
 //!
 //! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the
 //! trailer's CRC, the nonce and the image's CRC have been verified. It is then validated by bytecheck, rkyv's

@@ -1,5 +1,5 @@
-//! Corrects a single flipped bit in a header. Bits often flip one at a time, and losing a header loses more than its
-//! own bytes: the distance to the next entry, or the entry's offsets.
+//! Corrects a single flipped bit in a header. Single-bit errors are common, and a lost header is costly, because it
+//! holds the entry's offsets and the distance to the next entry.
 //!
 //! A client can embed a valid entry header in a record, so these functions must be called only at positions where a
 //! header is known to have been written (I34).
@@ -15,7 +15,8 @@ use super::write_group_header::{MAGIC, WRITE_GROUP_HEADER_BYTES, WriteGroupHeade
 #[cold]
 pub fn entry_header(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHeader> {
     let bytes: [u8; ENTRY_HEADER_BYTES] = *bytes.first_chunk()?;
-    // The known fields reject most bytes before the costly search over every bit.
+    // First compare the fields whose values are known. That rules out most input before the expensive search over every
+    // bit.
     if !resembles_entry_header(&bytes, lane) || wrong_bits(&bytes[20..28], &lsn.0.to_le_bytes()) > 1
     {
         return None;
@@ -30,9 +31,9 @@ pub fn decode_or_correct(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHe
     EntryHeader::decode(bytes).ok().or_else(|| entry_header(bytes, lane, lsn))
 }
 
-/// True if at most one bit differs from the fields that all entry headers of this lane share: magic number, version,
-/// lane, three zero bytes and batch format. Other bytes are never mistaken for such a header, with or without a
-/// correction.
+/// Whether these bytes match the fields that all entry headers of this lane share, with at most one wrong bit. Those
+/// fields are the magic number, version, lane, three zero bytes and batch format. Bytes that fail this test are never
+/// accepted as a header of this lane, even with a correction.
 pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
     let Some(bytes) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else { return false };
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
@@ -64,15 +65,17 @@ pub fn is_damaged_write_group_header(bytes: &[u8], nonce: u64, position: u64) ->
     let stored = bytes.get(8..16).unwrap_or_default();
     let intact_bytes =
         stored.iter().zip(nonce.to_le_bytes()).filter(|(found, own)| **found == *own);
-    // Requiring six bytes gives a client a one in 10^13 chance for each block that it fills with guesses.
+    // A client could fill its records with guesses at the nonce. With six matching bytes required, each such block has
+    // a one in 10^13 chance of passing.
     intact_bytes.count() >= 6
         && (field(0, &MAGIC.to_le_bytes()) || field(24, &position.to_le_bytes()))
 }
 
-/// Whether a write group of this segment starts at these bytes, even though its header is beyond repair. What is left
-/// of the nonce proves that the broker wrote the block, so the first entry follows the header.
+/// Whether a write group of this segment starts at these bytes, even though its header is beyond repair. The intact
+/// part of the nonce proves that the broker wrote this header, so the group's first entry must follow it.
 ///
-/// A well-formed entry after the header would prove nothing, because a reused file is full of old record values.
+/// Finding a well-formed entry there would not be proof, because a reused file is full of old record values, which may
+/// imitate an entry.
 pub fn begins_damaged_write_group(bytes: &[u8], nonce: u64, position: u64) -> bool {
     // An intact header that names another position belongs to a misdirected write.
     is_damaged_write_group_header(bytes, nonce, position)

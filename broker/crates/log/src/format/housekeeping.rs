@@ -35,8 +35,8 @@ pub struct ClockStep {
     pub jump_ms: i64,
 }
 
-/// A compaction offset: how far every replica may compact a partition. A compaction cycle is identified by the
-/// `checkpoint_end` that started it.
+/// A compaction offset: how far every replica may compact a partition. A compaction cycle's number is the
+/// `checkpoint_end` of the lane checkpoint that started it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CompactionOffset {
     pub partition: u32,
@@ -53,15 +53,16 @@ pub struct CompactionOffset {
     pub tombstones: Tombstones,
 }
 
-/// The removal state of the next tombstones to go, which are those below the offset `end`.
+/// How far the removal of the next set of tombstones has progressed. The set consists of the tombstones below the
+/// offset `end`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Tombstones {
     #[default]
     None,
     /// The replicas are removing the values that the tombstones delete, starting with the given compaction cycle.
     Purging { end: u64, cycle: u64 },
-    /// These values have been gone from all replicas since this time. Consumers that read one earlier can still read
-    /// its tombstone.
+    /// The deleted values have been gone from all replicas since the time `since`. The tombstones stay for a grace
+    /// period, so that a consumer that read a value earlier can still read its tombstone.
     InGrace { end: u64, since: i64 },
 }
 

@@ -25,19 +25,20 @@ const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
-    /// Every entry below this LSN was durable. Some may have been truncated since by segments newer than all the listed
-    /// ones.
+    /// Every entry below this LSN was durable when the manifest was written. A segment newer than all the listed ones
+    /// may have truncated some of them since.
     pub durable_end: Lsn,
     /// The replica's vote has promised at least this epoch. 0 in a single-replica lane.
     pub promised: Epoch,
     /// An epoch that the log has reached. In a replicated lane, this is the accepted epoch.
     pub accepted: Epoch,
-    /// Single-replica lanes only: the log has continued despite losing entries below this LSN. 0 if that never
-    /// happened.
+    /// If a single-replica lane has lost entries and continued anyway, the lost entries are below this LSN. 0 if that
+    /// never happened, and in replicated lanes.
     pub lost_end: Lsn,
     /// LSN of the first entry in the listed segments.
     pub first_lsn: Lsn,
-    /// Sum of the listed segments' rewrite counts. Only a stale copy of a segment can make this sum decrease.
+    /// Sum of the listed segments' rewrite counts. If the files add up to less, one of them is a stale copy from before
+    /// a rewrite.
     pub rewrites: u64,
     /// LSN of the next entry that the scrub reads. `None` between two passes.
     pub scrub_position: Option<Lsn>,
@@ -47,15 +48,16 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Substitutes for the manifest of a log whose files are all gone. The log's end is unknown, and is assumed to be
-    /// far ahead.
+    /// A placeholder manifest for a log whose files are all gone. The log's real end is unknown, so the placeholder
+    /// claims a very high LSN.
     pub fn of_vanished_log() -> Self {
         Self { durable_end: Lsn(1 << 32), segments: vec![0..=0], ..Self::default() }
     }
 
-    /// Lists the segments with these ascending sequence numbers. Each startup leaves a hole in the numbers. If there
-    /// are too many holes, segments after the oldest range are omitted, since the loss of one still shows up as a gap
-    /// in the LSNs.
+    /// Stores the segments' sequence numbers, which must be ascending, as ranges.
+    ///
+    /// Each startup skips a number and so begins a new range. If there are too many ranges, those just after the oldest
+    /// one are omitted. The loss of an omitted segment is still detected, as a gap in the LSNs.
     pub fn set_segments(&mut self, sequences: impl Iterator<Item = RangeInclusive<u64>>) {
         self.segments.clear();
         for range in sequences {

@@ -39,7 +39,7 @@ pub const WRITE_GROUPS_START: u64 = 2 * corelog_base::limits::BLOCK_BYTES as u64
 pub const POSITION_MAX: u64 = 1 << 62;
 
 /// Every epoch in a segment is below this one. The limit is higher than [`POSITION_MAX`] because release 0.5.0 could
-/// take an epoch just below that from a record's value, and keep counting from there.
+/// mistake a record's contents for an epoch just below that value, and then keep counting up from there.
 pub const EPOCH_END: u64 = POSITION_MAX + POSITION_MAX / 2;
 
 /// Returns false if an entry header has an intact checksum but out-of-range values.

@@ -1,8 +1,8 @@
 //! The section of a checkpoint that records the owner of each item in the producer and transaction tables.
 //!
 //! An item's owner is an [`Account`]: a user, an application without a login, or the broker itself
-//! (`Account::Reserve`). The log needs it to share a full table fairly, and to distinguish users with the same producer
-//! id.
+//! (`Account::Reserve`). The log needs the owners to divide a full table fairly among accounts, and to distinguish
+//! users with the same producer id.
 //!
 //! Thousands of items share a few owners, so each name is stored once:
 //!
@@ -31,8 +31,8 @@ pub struct OwnerList {
     indexes: Vec<u16>,
 }
 
-/// Identifies the sender of this producer's next batch in this partition. A stored batch has no field for that, so the
-/// leader announces it in an entry before the batch.
+/// Names the account that sent a producer's next batch in a partition. A stored batch has no field for its sender, so
+/// the leader announces the sender in a separate entry before the batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PairOwner {
     pub partition: PartitionId,
@@ -44,10 +44,10 @@ pub struct PairOwner {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerOwners {
     pub pairs: OwnerList,
-    /// The latest announcement, if this checkpoint falls between it and its batch.
+    /// The latest owner announcement, if this checkpoint was written after the announcement but before its batch.
     pub announced: Option<PairOwner>,
-    /// The users whose producer entries were evicted from a full table. Retries from other users are safe to append. An
-    /// empty list does not rule out any user.
+    /// The users whose producer entries were evicted from a full table. A retry from any other user cannot belong to an
+    /// evicted entry, so it is safe to append. If the list is empty, the evicted entries may have belonged to anyone.
     pub evicted: Vec<Account>,
 }
 

@@ -3,7 +3,7 @@
 //! serves lookups by LSN.
 //!
 //! ```text
-//! page = point … point | number of the page u32 | CRC32C u32
+//! page = index entry … index entry | number of the page u32 | CRC32C u32
 //! ```
 
 use std::borrow::Cow;
@@ -118,8 +118,8 @@ fn lane_index_entries(index: &SegmentIndex) -> Vec<IndexEntry> {
     firsts.into_iter().flatten().copied().collect()
 }
 
-/// The checksum covers the nonce, because a reused file may still have a page from its previous use at the same
-/// position.
+/// Returns the page number and checksum that end a page. The checksum covers the nonce, because a reused file may still
+/// have a page from its previous use at the same position.
 fn seal(index_entries: &[u8], nonce: u64, number: usize) -> [u8; SEAL_BYTES] {
     let mut crc = Crc::new();
     crc.update(&nonce.to_le_bytes());

@@ -236,10 +236,11 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*array)
 }
 
-/// Producer id ranges that cover all ids evicted from a full table within about a day.
+/// Records which producer ids were evicted from a full table over a period of about a day. The ids are stored as ranges
+/// that include every evicted id.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct ForgottenImage {
-    /// Append times of the first and of the latest forgotten batch.
+    /// Append times of the oldest and the newest batch of the evicted producers.
     pub first_time: i64,
     pub last_time: i64,
     /// First and last id of each range, ascending.
@@ -251,7 +252,8 @@ pub struct ForgottenImage {
 pub struct ProducersImage {
     /// The table's size limit. 0 means unknown, as in the checkpoint of a rewritten segment.
     pub count_max: u32,
-    /// Upper bound on the time of any batches that corruption may have hidden, or `None` if there are none.
+    /// If batches were lost to corruption, their producers are unknown. This is an upper bound on the append time of
+    /// those batches, or `None` if there are none.
     pub lost_time: Option<i64>,
     /// Sets of evicted ids: at most two, oldest first.
     pub forgotten: Vec<ForgottenImage>,
@@ -276,8 +278,8 @@ impl ProducersImage {
     }
 
     /// Builds a snapshot of these producer entries, given longest idle first. If they take more than
-    /// [`PRODUCERS_IMAGE_BYTES_MAX`], the first ones keep only their latest batch. Retries of their other batches are
-    /// still recognized, but get no offset.
+    /// [`PRODUCERS_IMAGE_BYTES_MAX`], the longest idle ones keep only their latest batch. A retry of an omitted batch
+    /// is still recognized as a duplicate, but its original offset cannot be reported.
     pub fn of<'a>(pairs: impl Iterator<Item = &'a Pair> + Clone) -> Self {
         let mut packed = pack(pairs.clone(), 0);
         if let Some(excess @ 1..) = packed.len().checked_sub(PRODUCERS_IMAGE_BYTES_MAX) {

@@ -1,6 +1,6 @@
-//! The segment header, stored twice in the first two blocks. It is written while the segment is being prepared, so that
-//! a roll does not have to wait for it. It therefore cannot contain the first LSN, which is in the first write group
-//! instead.
+//! The segment header, stored twice in the first two blocks. It is written in advance, while the segment is being
+//! prepared, so that a roll does not have to wait for the write. The segment's first LSN is not known at that time, so
+//! it is stored in the first write group instead.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
@@ -33,8 +33,8 @@ pub struct SegmentHeader {
     pub durable_end: Lsn,
     /// Epoch of the log at that time. In a replicated lane, the accepted epoch.
     pub epoch: Epoch,
-    /// Upper bound on the entries that this replica may have acknowledged but cannot read, and that have not been
-    /// replaced yet.
+    /// Set if this replica may have acknowledged entries that it can no longer read, and that have not been replaced
+    /// yet. The value is an upper bound on the position of those entries.
     pub unreplaced: Option<Position>,
     pub file_bytes: u64,
     /// Set if the cleaner wrote this segment. It replaces the segments from its own sequence number through this one,

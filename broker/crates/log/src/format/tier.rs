@@ -22,9 +22,9 @@ const FORMAT: u8 = 1;
 const FIXED_BYTES: usize = 256;
 const PARTITION_BYTES: usize = 52;
 const SKIP_BYTES: usize = 16;
-/// In the items after the main encoding, this id introduces the skipped numbers. No partition has this id.
+/// A sentinel partition id. In the items that follow the main encoding, it marks the list of skipped object numbers.
 const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
-/// Likewise, this id introduces each gap.
+/// Another sentinel partition id, which marks each element of `TierImage::gaps`.
 const GAP_MARK: PartitionId = PartitionId(u32::MAX - 1);
 const GAP_BYTES: usize = 24;
 const GAPS_MAX: usize = 4_096;
@@ -37,26 +37,27 @@ pub struct TierImage {
     pub founder: ClusterId,
     /// `None` until the first upload.
     pub root: Option<ObjectRef>,
-    /// The root has all live batches below this LSN.
+    /// All live batches below this LSN are uploaded and reachable from the root.
     pub uploaded_end: Lsn,
     pub backup: Backup,
     pub renewal: Option<Renewal>,
     /// Total size of the packs in the root's remote log.
     pub history_bytes: u64,
     pub partitions: BTreeMap<PartitionId, TierPartition>,
-    /// Empty before cluster version 4.
+    /// The object numbers that the lane has skipped. Empty before cluster version 4.
     pub skipped: SkippedNumbers,
-    /// Offset ranges between two packs of the remote log that the cleaner removed before they were uploaded. Maps each
-    /// partition and first offset to the end offset. Without this, a repair would mistake them for a lost pack.
+    /// Offset ranges that are missing from the remote log because the cleaner removed them before they were uploaded.
+    /// Each range falls between two packs, so a repair would otherwise mistake it for a lost pack. Maps the partition
+    /// and first offset to the end offset.
     pub gaps: BTreeMap<(PartitionId, Offset), Offset>,
 }
 
-/// The backup in the root.
+/// The state of the lane's current backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backup {
     /// The generation of the bucket claim under which the backup was started. A backup from another generation may have
-    /// missed tombstones. A repair also lowers this value, because no restore point may use the backup until it is
-    /// renewed.
+    /// missed tombstones, so no restore point uses it until it has been renewed. A repair lowers this value to force
+    /// such a renewal.
     pub generation: u64,
     /// Number of the last erasure completed in both the backup and the remote log, or 0 if there is none.
     pub erased: u64,
@@ -71,7 +72,7 @@ pub struct Backup {
 pub struct Renewal {
     /// The new backup has the live batches below this LSN.
     pub position: Lsn,
-    /// As in [`Backup`], once it is complete.
+    /// The values that the corresponding fields of [`Backup`] get when the renewal is complete.
     pub generation: u64,
     pub erased: u64,
 }
@@ -79,8 +80,8 @@ pub struct Renewal {
 /// A partition's records in the bucket.
 ///
 /// ```text
-/// log start            local start         history end               end
-///     │ only in the bucket │ in the history     │ in the backup        │ only on the disks
+/// log start            local start         remote log end            end
+///     │ only in the bucket │ in the remote log  │ in the backup        │ only on the disks
 /// ```
 /// Usually a partition has either a remote log or a backup. It has both after a policy change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -88,8 +89,8 @@ pub struct TierPartition {
     pub local_start: Offset,
     pub remote_log_end: Offset,
     pub end: Offset,
-    /// Whether the renewal has put one of this partition's batches into the new backup, in which case it cannot add
-    /// later ones to the remote log.
+    /// Whether the running renewal has put one of this partition's batches into the new backup. If so, the partition's
+    /// later batches must go to the backup too, because the remote log must have no holes.
     pub is_in_renewal: bool,
     /// Upper bound on the times of the live batches below the local start offset, so that a lookup of a later time can
     /// skip the bucket. `None` if unknown, such as after a restore or before cluster version 4.
@@ -116,8 +117,8 @@ fields!(TierImage {
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
 
-/// The fields added in cluster version 4 come after the main encoding, which therefore stays byte-compatible with
-/// release 0.4.0.
+/// Together with `write_later`, leaves a field out of the main encoding. The fields added in cluster version 4 are
+/// stored after the main encoding, so that it stays byte-compatible with release 0.4.0.
 fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
     Ok(T::default())
 }
@@ -199,8 +200,8 @@ impl TierImage {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
         let mut image: Self = reader.get()?;
-        // The main encoding is followed by items, each prefixed with a partition id. A real id introduces that
-        // partition's `evicted_times`. The two sentinels are ids that no partition has.
+        // The main encoding is followed by items, each prefixed with a partition id. A real id is followed by that
+        // partition's `evicted_times`. The two sentinel ids mark the other kinds of item.
         while !reader.is_at_end() {
             match reader.get()? {
                 GAP_MARK => _ = image.gaps.insert(reader.get()?, reader.get()?),

@@ -62,8 +62,8 @@ pub enum TransactionEntry {
     /// The outcome is written to all partitions, including the enlisted ones. The lane forgets the
     /// transaction.
     Done { producer: ProducerId },
-    /// Identifies the sender of an idempotent producer's next batch. This is not part of a transaction, and only shares
-    /// the entry kind.
+    /// Identifies the sender of an idempotent producer's next batch. This has nothing to do with transactions, and
+    /// merely reuses their entry kind.
     Owner(PairOwner),
 }
 
@@ -75,8 +75,8 @@ pub struct LaneTransaction {
     pub deadline: Wall,
     /// `None` until the `End`.
     pub outcome: Option<TransactionOutcome>,
-    /// The partitions that have records but no marker yet, in ascending order, each with the range from its first
-    /// record to its last.
+    /// The partitions in which the transaction has records but no marker yet, in ascending order. Each comes with the
+    /// offset range from the transaction's first record to its last.
     pub spans: Vec<(PartitionId, Range<Offset>)>,
     /// The enlisted state partitions of groups and queues.
     pub states: Vec<PartitionId>,
@@ -93,9 +93,11 @@ pub struct AtomicOutcome {
     pub owner: Account,
 }
 
-/// The offsets from the `first` record of an aborted transaction to its marker, `last`. Readers skip the producer's
-/// batches there. With the fields in this order, a producer's ranges in a partition sort next to each other, ordered by
-/// marker.
+/// The offset range of an aborted transaction in one partition, from its `first` record to its marker at `last`.
+/// Readers skip the producer's batches in this range.
+///
+/// The field order determines the sort order: a producer's ranges in a partition are adjacent, and sorted by marker
+/// offset.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StoredRange {
     pub partition: PartitionId,

@@ -25,7 +25,8 @@ pub struct WriteGroupHeader {
     pub first_lsn: Lsn,
     /// Every entry below this LSN was durable on this broker when the write group was written.
     pub durable_end: Lsn,
-    /// CRC32C over the entries' header CRCs, in order. Detects stale entries where the real ones should be.
+    /// CRC32C over the entries' header CRCs, in order. It detects a partial write that left stale entries in place of
+    /// this group's entries.
     pub entries_digest: u32,
 }
 

@@ -49,7 +49,7 @@ impl CheckpointHandler<'_> {
 
     #[cold]
     fn record_jump(&mut self, io: &mut Io<'_>, time: i64) -> i64 {
-        // The lane keeps its old time for as long as the jump is not recorded.
+        // If the jump cannot be recorded, the lane stays on its old clock.
         if !self.appender.common.config.has_topics() || !self.may_have_room(io) {
             return time;
         }
@@ -60,8 +60,8 @@ impl CheckpointHandler<'_> {
         let mut image = tail.checkpoint_image(partitions, producers);
         image.shift_times(step);
 
-        // A clock step matters as long as older records exist, and records in a bucket are older than the first
-        // segment.
+        // A clock step is needed as long as records from before it exist. With tiered storage, keep all steps, because
+        // the bucket has records older than the first segment.
         if image.housekeeping.tier.is_none() {
             image.housekeeping.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
         }
@@ -72,8 +72,8 @@ impl CheckpointHandler<'_> {
         self.appender.tail.read_clock(io.now)
     }
 
-    /// False while the last rejected checkpoint would be rejected again. This avoids building a snapshot of several
-    /// megabytes for nothing.
+    /// Returns false if the previous checkpoint was rejected for lack of space and still would not fit. This avoids
+    /// building several megabytes of state for nothing.
     fn may_have_room(&mut self, io: &mut Io<'_>) -> bool {
         self.schedule.refused_bytes.is_none_or(|bytes| self.make_room(io, bytes))
     }
@@ -95,8 +95,8 @@ impl CheckpointHandler<'_> {
         image.housekeeping.checkpoint_end = self.appender.tail.next_lsn.0 + 1;
         let body = checkpoint::encode(&image);
 
-        // Make space before the clock jumps, because a roll writes a local checkpoint, which must still have the old
-        // time.
+        // Make space before switching to the new time. Making space may roll the segment, which writes a local
+        // checkpoint, and that checkpoint must still have the old time.
         let bytes = entry_bytes(body.len());
         if body.len() > BODY_BYTES_HARD || !self.make_room(io, bytes) {
             return None;
@@ -123,13 +123,15 @@ impl CheckpointHandler<'_> {
         Some(appended.lsn)
     }
 
-    /// Installs the state from a leader's lane checkpoint. A follower that received no gaps already has that state.
-    /// Returns the partitions that the caller has to delete.
+    /// Installs the state from a leader's lane checkpoint. This matters for a follower that received gaps instead of
+    /// some entries. Any other follower already has the same state. Returns the partitions that the caller has to
+    /// delete.
     pub fn install(&mut self, lsn: Lsn, image: CheckpointImage) -> Vec<PartitionId> {
         let Appender { partitions, producers, .. } = &mut self.appender;
         producers.load(&image.producers);
 
-        // The entries that moved the log start offsets may have become gaps.
+        // Take the log start offsets from the checkpoint, because the entries that advanced them may have been replaced
+        // by gaps.
         let mut log_starts = Vec::new();
         let mut deleted = Vec::new();
         for state in image.partitions.iter().filter(|state| state.next_offset > 0) {

@@ -1,8 +1,9 @@
 //! Lane checkpoints: the entries in which a leader tells all replicas what they may clean.
 //!
-//! A lane checkpoint holds the lane's whole state, so it covers all earlier entries, and the cleaner may replace them
-//! with gaps. A follower that receives such gaps takes its state from the checkpoint. The entry also carries the
-//! leader's decisions: compaction offsets, the root in the bucket, local starts, and clock jumps.
+//! A lane checkpoint holds the lane's whole state, so the earlier entries are no longer needed to rebuild that state,
+//! and the cleaner may replace the dead ones with gaps. A follower that receives such gaps takes its state from the
+//! checkpoint. The entry also carries the leader's decisions: compaction offsets, the root in the bucket, local start
+//! offsets, and clock jumps.
 //!
 //! This file decides when the next lane checkpoint is allowed. `proposal` collects the decisions and determines whether
 //! they are worth an entry. `handler` appends the entry, or applies it on a follower.
@@ -31,14 +32,15 @@ pub struct CheckpointSchedule {
     uncovered_state_bytes: u64,
     /// Size of the last lane checkpoint, if the log had no space for it.
     refused_bytes: Option<usize>,
-    /// LSN of a lane checkpoint on a full disk. The cleaner starts as soon as that entry is committed.
+    /// LSN of a lane checkpoint that was appended while the disk was full. The cleaner starts as soon as that entry is
+    /// committed.
     awaited: Option<Lsn>,
 }
 
 impl CheckpointSchedule {
     /// Starts the pause that follows a lane checkpoint of this size.
     pub fn pause(&mut self, config: &LogConfig, now: Monotonic, bytes: usize) {
-        // Large checkpoints are written less often: 64 KiB per tick, but at least one every 60 ticks.
+        // Wait one tick per 64 KiB, so that large checkpoints are written less often, but at most 60 ticks.
         let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
         self.allowed_at = now + config.ticks(ticks);
     }
@@ -47,13 +49,14 @@ impl CheckpointSchedule {
         now < self.allowed_at
     }
 
-    /// Called when a group or queue batch goes into the reserve of a full disk.
+    /// Called when the disk is full and a batch of group or queue state is written into the disk reserve.
     pub fn on_state_in_reserve(&mut self, body_len: usize) {
-        // The batch may have its own write group.
+        // Round up to whole blocks, because the batch may get a write group of its own.
         self.uncovered_state_bytes += blocks(entry_bytes(body_len) as u64);
     }
 
-    /// Whether such batches use so much of the reserve that the cleaner must be able to remove them now.
+    /// Whether group and queue batches have used so much of the disk reserve that a lane checkpoint is due. The cleaner
+    /// cannot remove them until a lane checkpoint follows them.
     pub fn is_due_for_state(&self, sizes: &SegmentSizes<'_>) -> bool {
         self.uncovered_state_bytes >= sizes.state_bytes_per_checkpoint()
     }

@@ -37,8 +37,8 @@ impl Proposal {
             next_tier_image(uploader, common, log, time, now);
         let bucket = BucketNeeds {
             image,
-            // Missing bucket access counts as writable, because a lane that has tiering state is then running on
-            // outdated metadata, and uploads may resume. Access without a generation is read-only.
+            // If the config has no bucket access, assume that uploads may resume: a lane with tiering state is then
+            // merely running on outdated metadata. Access without a generation is read-only.
             may_write: config.bucket.as_ref().is_none_or(|access| access.generation.is_some()),
             is_uploading: uploader.is_uploading(),
         };
@@ -53,7 +53,7 @@ impl Proposal {
         }
     }
 
-    /// Whether the lane checkpoint would decide something, or let a cleaner go further.
+    /// Whether the lane checkpoint would record a new decision, or allow the replicas to clean more segments.
     pub fn is_needed(&self, log: LogView<'_>, uploader: &Uploader) -> bool {
         let last = &log.tail.housekeeping;
         if self.compaction_offsets != last.compactions || self.bucket.image != last.tier {
@@ -63,19 +63,23 @@ impl Proposal {
         let mut uncovered =
             log.segments.sealed().iter().filter(|sealed| sealed.end_lsn > last.cleanable_end());
         if log.segments.preparer.is_full() {
-            // On a full disk the entry uses the disk reserve, so it is only worthwhile if it frees space.
+            // On a full disk the checkpoint itself uses the disk reserve, so append it only if it lets the cleaner free
+            // space.
             return uncovered.any(|sealed| {
                 sealed.expired_bytes > 0 || 2 * sealed.batch_bytes <= sealed.file_bytes
             });
         }
 
-        // An erasure rewrites all segments that may contain deleted data. Each replica seals its last such segment at a
-        // different time, and then needs a checkpoint to cover it, so the leader keeps appending checkpoints. That
-        // stops once the erasure is only waiting for old restore points to expire (`has_erased`). This takes days,
-        // during which the checkpoints for new restore points are enough.
+        // Keep appending checkpoints during an erasure. Each replica must rewrite all segments that may contain deleted
+        // data, and can rewrite a segment only after a later lane checkpoint. The replicas seal their last such segment
+        // at different times, so one checkpoint is not enough.
+        //
+        // Stop once the erasure is only waiting for old restore points to expire (`has_erased`). That takes days, and
+        // the checkpoints for new restore points are enough during that time.
         let is_erasing =
             log.cleaner.erasure_number().is_some_and(|number| !uploader.has_erased(log, number));
-        // After a restart, a very old last entry would look like a clock jump.
+        // An idle lane needs an occasional entry, because after a restart a very old last entry would be mistaken for a
+        // clock jump.
         let is_long_idle = self.time.saturating_sub(log.tail.append_time) >= IDLE_MS_MAX;
         uncovered.next().is_some() || is_erasing || is_long_idle
     }

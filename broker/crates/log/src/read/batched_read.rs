@@ -25,8 +25,8 @@ use crate::format::pages::IndexEntries;
 use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
-/// Limit on the disk requests that a log's batched reads share, although each read may always have one. The driver runs
-/// 64 at a time, and write groups must not wait.
+/// Maximum number of disk requests in flight across a log's batched reads, although each read may always have one. The
+/// driver runs only 64 requests at a time, and writes must not have to queue behind reads.
 const REQUESTS_MAX: usize = 16;
 /// Bytes that a batched read may always have in flight, however little it requests.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
@@ -40,7 +40,7 @@ pub struct BatchedRead {
     /// Sorted by partition, without duplicates.
     wants: Vec<Want>,
     limits: Limits,
-    /// Bytes of the index pages that it had to load.
+    /// Bytes of the index pages that this read has to load from disk.
     page_bytes: u64,
     stage: Stage,
     /// The blocks that this stage has yet to request, and the requests it has issued. Both are in file order.
@@ -70,8 +70,8 @@ pub struct BatchedReadResult {
 #[derive(Debug)]
 enum Stage {
     Loading {
-        /// The index page for each requested range. Each holds a reference to its slot, so the cache is free to evict
-        /// it before the last page is loaded.
+        /// The index page for each requested range. Each holds its own reference to its slot, so the page stays valid
+        /// even if the page cache evicts it while other pages are still loading.
         pages: Vec<Option<Piece>>,
         /// One per disk request.
         reads: VecDeque<PageRead>,
@@ -95,7 +95,8 @@ struct PageRead {
 struct Request {
     part: FilePart,
     state: RequestState,
-    /// False once the data is no longer needed and the batched read only waits to get the slot back.
+    /// False once the data is no longer needed. The batched read must still wait for the request to complete, to
+    /// release its slot.
     is_needed: bool,
 }
 
@@ -192,8 +193,8 @@ impl BatchedRead {
             let Some(number) = sealed.page_of(want.partition) else { continue };
             let Some(blocks) = blocks_of(sealed, number..number + 1) else { continue };
 
-            // Extend the previous read if this page touches its blocks, and the read either does
-            // not grow or stays within `READ_BYTES_MAX`.
+            // Merge this page into the previous read if their blocks touch, unless that would grow the read beyond
+            // `READ_BYTES_MAX`.
             if let Some((previous, read)) = self.unordered.back_mut().zip(reads.back_mut())
                 && blocks.start <= previous.end
                 && blocks.end <= previous.end.max(previous.start + READ_BYTES_MAX)
@@ -228,7 +229,8 @@ impl BatchedRead {
         }
         self.unordered = plan.blocks();
 
-        // The plan is only an estimate. A load keeps any surplus, because those blocks would otherwise be read again.
+        // The plan's sizes are only estimates, so the blocks may hold more batches than planned. Let a load keep the
+        // surplus, because it would otherwise have to read those blocks again.
         let mut bytes_max = self.limits.bytes_max;
         if self.is_of_load() {
             bytes_max += bytes_max / 2;
@@ -386,8 +388,8 @@ impl Reads {
         if !is_wanted {
             batched_read.stop_reading();
         }
-        // Nothing is left to read in this stage. If it has loaded index pages, the plan now lists
-        // the blocks with the batches. In the other stages `plan` does nothing.
+        // This stage has nothing left to read. If it was loading index pages, `plan` now lists the blocks that hold the
+        // batches. In the other stages `plan` does nothing.
         if batched_read.requests.is_empty() && batched_read.unordered.is_empty() {
             batched_read.plan(cx);
         }
@@ -438,8 +440,8 @@ impl Reads {
         output.release(cx.io.memory);
     }
 
-    /// Delivers the batches to their reader. If there are none, the cursor takes over the read, and finds either the
-    /// batches or the damage.
+    /// Delivers the batches to their reader. If none were found, falls back to a scan with the cursor, which either
+    /// finds the batches or identifies the damage.
     fn answer_reader(
         &mut self,
         cx: &mut ReadContext<'_, '_>,

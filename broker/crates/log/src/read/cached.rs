@@ -1,4 +1,4 @@
-//! Reads from the tail cache, without disk I/O and without copying any written write group.
+//! Reads from the tail cache, without disk I/O. Only entries from the open write group are copied.
 //!
 //! The returned pieces hold references to the cache's buffers, which the caller must release.
 
@@ -98,8 +98,8 @@ pub fn read_lane<'a>(
     LaneRead::Ready { end, bytes }
 }
 
-/// Outputs a copy of the open write group's entries starting at LSN `from`. Its own slot is still being modified, so it
-/// cannot be sent.
+/// Outputs a copy of the open write group's entries starting at LSN `from`. The copy is needed because the group's
+/// buffer is still being modified, and so cannot be sent.
 pub fn read_open(
     memory: &mut dyn Memory,
     entries: Piece,

@@ -1,15 +1,17 @@
-//! A fetch as a log sees it: the partitions whose next batch must be loaded, from the disk or from the bucket.
+//! Describes a fetch to the log: the partitions whose next batch is not in memory, and must be loaded from the disk or
+//! the bucket.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::state::partitions::Partition;
 
-/// The cold partitions of a fetch that share a lane and a source, as found by one pass of that fetch.
+/// The partitions of a fetch whose next batch must be loaded. They all belong to the same lane and are loaded from the
+/// same source, either the disk or the bucket. One pass of the fetch produces this list.
 #[derive(Debug)]
 pub struct ColdFetch<'a> {
     /// In request order.
     pub partitions: &'a [ColdPartition],
-    /// Their share of the reply.
+    /// The number of bytes in the reply that these partitions may use.
     pub bytes_max: usize,
     /// Bytes that may be loaded for this fetch itself.
     pub room: usize,

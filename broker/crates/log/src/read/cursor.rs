@@ -47,7 +47,7 @@ pub enum Choice<End> {
     Skip,
     /// The read has enough entries.
     Enough,
-    /// The read ends here. The reason matters only if it has found no entry.
+    /// The read ends here. The reason is reported only if the read has not taken any entry yet.
     End(End),
 }
 
@@ -87,8 +87,8 @@ pub struct SegmentCursor {
     /// LSN of the entry at `position`, or of the next write group.
     next_lsn: Lsn,
     expects: Expects,
-    /// Set if the position came from the index. A repair may have moved the entry, in which case the cursor scans the
-    /// segment from its first write group, which starts at this LSN.
+    /// Set while the position comes from an index entry and has not been verified. A repair may have moved the log
+    /// entry. If so, the cursor restarts at the segment's first write group, whose first LSN is stored here.
     is_at_index_entry: Option<Lsn>,
     /// Minimum size of the next read, in bytes.
     read_bytes_min: u64,
@@ -160,7 +160,8 @@ impl SegmentCursor {
         self.expects = Expects::Commit;
     }
 
-    /// Returns `None` past the last write group. If an entry should follow there, its header is damaged.
+    /// Returns the position for a later read to resume at, or `None` if the cursor is past the last write group. If
+    /// more entries were expected there, the header of the next one is damaged.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let Self { position, next_lsn, expects, .. } = *self;
         (position < self.end_position).then_some(Bookmark { position, next_lsn, expects })
@@ -253,8 +254,8 @@ impl SegmentCursor {
             return self.need_more();
         }
 
-        // A wrong index entry must not cause any log entry to be lost, so the scan restarts at the segment's first
-        // write group.
+        // If the index entry turns out to be wrong, restart at the segment's first write group, so that a bad index
+        // never makes a log entry unreadable.
         let found = entry_header(bytes, self.lane, self.next_lsn);
         if let Some(first_lsn) = self.is_at_index_entry.take()
             && found.is_none()
@@ -283,8 +284,8 @@ impl SegmentCursor {
         }
         let body = &bytes[ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize];
         if header.check_body(body).is_err() && !is_planted(Bug::BodyChecksumNotChecked) {
-            // A batch that is lost on all replicas has a marker in place of its body, which fails the checksum too. A
-            // consumer's read ends there, but a follower copies it.
+            // A batch that was lost on all replicas has a marker in place of its body, and the marker also fails the
+            // checksum. A consumer's read ends at the marker, but a follower's read copies it.
             let end = match header.is_lost(body) {
                 true => selection.on_marked_lost(&header),
                 false => Some(selection.on_corrupt(&header)),
@@ -309,7 +310,7 @@ impl SegmentCursor {
         Step::Take(Piece::new(part.slot, at, entry_bytes))
     }
 
-    /// Ends the read. It is complete if it has found any entry.
+    /// Ends the read. The result is `Ready` if any entry was taken, and otherwise carries the reason `end`.
     fn end<End>(&self, end: End) -> Step<End> {
         Step::Done(if self.found_bytes > 0 { Progress::Ready } else { Progress::Ended(end) })
     }
@@ -359,7 +360,8 @@ impl SegmentCursor {
         Step::Moved
     }
 
-    /// The entry extends beyond the part in memory. It is read again from its first block, or in several parts.
+    /// Called when a wanted entry extends beyond the part of the file that is in memory. Arranges to read the entry
+    /// again from its first block, in several parts if it is very large.
     fn want_whole<S: Selection>(
         &mut self,
         selection: &S,
@@ -367,8 +369,9 @@ impl SegmentCursor {
         header: &EntryHeader,
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
-        // If the read has entries already, `end` returns them and ignores the reason, so the next read gets this entry.
-        // The entry is corrupt only if it extends beyond the readable part.
+        // Two cases end the read. If it already has entries, `end` returns them and ignores the `on_corrupt` result,
+        // and the next read gets this entry. Otherwise the entry extends beyond the segment's readable part, and really
+        // is corrupt.
         if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
             return self.end(selection.on_corrupt(header));
         }

@@ -1,5 +1,5 @@
 //! Reads an extent: a few bytes at a known position in a segment, such as one record of a large batch. None of the
-//! log's checksums covers just these bytes, so the reader must bring its own.
+//! log's checksums covers just these bytes, so the caller must verify them with a checksum of its own.
 
 use std::ops::Range;
 

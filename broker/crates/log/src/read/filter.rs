@@ -17,7 +17,8 @@ use super::plan::{Plan, Run, Want};
 use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::format::{blocks, is_possible};
 
-/// How much buffer space is reserved for a partition at a time, based on its estimate.
+/// Buffer space for a partition's batches is reserved in steps of at most this size, until the plan's estimate is
+/// reached.
 const ROOM_STEP_BYTES: usize = 64 << 10;
 
 const HEADER: u64 = ENTRY_HEADER_BYTES as u64;
@@ -29,7 +30,7 @@ pub struct BatchFilter {
     nonce: u64,
     /// File ranges left to scan. The start of the first run, and its LSN, advance as we go.
     runs: VecDeque<Run>,
-    /// Partition of the entry just before that start.
+    /// Partition of the entry that was scanned last, which ends where the first run now starts.
     previous: Option<PartitionId>,
     /// The last bytes of the previous part of the file, since a header may span two parts.
     carry: [u8; ENTRY_HEADER_BYTES],
@@ -46,7 +47,8 @@ pub struct BatchFilter {
 /// The batches found for one requested range.
 #[derive(Debug)]
 pub struct Batches {
-    /// The requested range, narrowed to the offsets that are planned but not yet found.
+    /// The requested range. It is narrowed to the offsets that the plan covers, and its start advances as batches are
+    /// found.
     pub want: Want,
     /// Whole entries, in slots of the [`Output`].
     pub pieces: Vec<Piece>,
@@ -139,8 +141,8 @@ impl BatchFilter {
             self.carry = *last;
         }
         if halt == Halt::Full {
-            // A partition listed without batches counts as an index failure and is handed to the cursor. Here the read
-            // merely filled up before reaching the partition, so remove it from the list.
+            // A partition that is listed without batches is assumed to have a bad index, and is read again with the
+            // cursor. But here the read merely filled up before reaching such partitions, so remove them from the list.
             self.found.retain(|batches| batches.bytes > 0);
         }
         halt
@@ -151,8 +153,9 @@ impl BatchFilter {
         let run = self.runs.front_mut().filter(|_| self.open_count > 0).ok_or(Halt::Ended)?;
         let position = run.bytes.start;
         if position + HEADER > run.bytes.end {
-            // The run must end exactly here, with an entry of the partition that the index names (`last`). Otherwise a
-            // wanted batch may come after the run, and its missing offsets could be mistaken for compacted ones.
+            // The run must end exactly here, and its last entry must belong to the partition that the index predicts
+            // (`last`). Otherwise the index is wrong and a wanted batch may lie beyond the run. Continuing would skip
+            // that batch, and its offsets would look as if they had been compacted.
             if position != run.bytes.end || run.last.is_none() || run.last != self.previous {
                 return Err(Halt::Ended);
             }
@@ -194,7 +197,7 @@ impl BatchFilter {
         Ok(())
     }
 
-    /// Returns the index of the partition that takes this entry, if one does.
+    /// Returns the index in `found` of the partition that wants this entry, or `None` if the entry is not wanted.
     fn choose(&mut self, header: &EntryHeader) -> Result<Option<usize>, Halt> {
         let at =
             self.found.binary_search_by_key(&header.partition, |batches| batches.want.partition);
@@ -209,9 +212,9 @@ impl BatchFilter {
             taken > 0 && taken as usize + header.entry_bytes() > max as usize
         };
         let is_unexplained_jump = header.base_offset > want.offsets.start.max(want.compacted_end);
-        // This partition takes no more batches if offsets are missing that compaction cannot have removed, the batch is
-        // beyond the plan, or the partition is at its limit. Emptying its range closes it, and the other partitions
-        // continue.
+        // Stop collecting batches for this partition if offsets are missing that compaction cannot have removed, if the
+        // batch is beyond the plan, or if the partition has reached its byte limit. An empty range marks the partition
+        // as done. The other partitions continue.
         if is_unexplained_jump
             || header.next_offset() > want.offsets.end
             || overflows(*bytes, want.bytes_max)
@@ -290,7 +293,8 @@ impl Output {
     }
 }
 
-/// The bytes of a header at `position`, which may be shortly before the part.
+/// Returns the header bytes at `position`. The header may start in the previous part of the file, whose last bytes are
+/// in `carry`.
 fn header_at(
     carry: &[u8],
     part: &[u8],
@@ -308,8 +312,9 @@ fn header_at(
     Some(bytes)
 }
 
-/// Returns the position after a write group's padding, or after the next write group's header. A damaged entry is
-/// mistaken for padding at first, but then the next write group does not start with the expected LSN.
+/// Skips the padding at the end of a write group, or the header of the next one, and returns the new position. A
+/// damaged entry is skipped like padding. The damage is then detected at the next write group, which does not start
+/// with the expected LSN.
 fn skip_between_write_groups(
     bytes: &[u8],
     nonce: u64,

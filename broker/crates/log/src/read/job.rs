@@ -285,8 +285,9 @@ impl Reads {
         }
     }
 
-    /// Called when a lane read has not found an entry. Consumers may still reach the entry through its partition's
-    /// index page, so an upload or a repair must try that too before giving up on it.
+    /// Called when a lane read could not find an entry. The lane's index page is sparse, so a damaged header may hide
+    /// an entry that consumers can still reach through a partition's index page. Search those pages too, so that an
+    /// upload or a repair does not give up on a readable entry.
     fn on_unreadable_entry(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -320,15 +321,14 @@ impl Reads {
                 self.finish_lookup(cx, at, answer);
                 None
             }
-            // Only the index page is unreadable. The scan does without it, and starts at the segment's first write
-            // group.
+            // Only the index page is unreadable, so scan from the segment's first write group instead.
             _ if job.needs_index => {
                 job.is_retried = false;
                 self.start_at(cx, at, None);
                 None
             }
             Target::Partition(_) => {
-                // Another replica may still have the data that the device cannot read.
+                // Report the read error as damage, so that the data can be repaired from another replica.
                 let sequence = job.segment.sequence;
                 self.finish_failed(cx, at);
                 Some(ReadOutcome::Damage { sequence })
@@ -352,7 +352,7 @@ impl Reads {
             self.pages.insert(cx, sequence, number..number + 1, job.part.slot)
         });
 
-        // The cache may share the slot now, so the next part needs another one.
+        // The page cache may now hold a reference to the slot, so force the next read to allocate a new one.
         job.slot_bytes = 0;
 
         if let Target::Index(filter) = &mut job.target {
@@ -466,7 +466,8 @@ impl Reads {
             && matches!(selection.question(), Question::Time { .. })
         {
             let answer = match answer {
-                // The damaged entry may be the requested one. The consumer learns of the damage when it reads there.
+                // The damaged entry may be the one that the lookup is searching for, so return its offset. The consumer
+                // learns of the damage when it reads from there.
                 Read::Corrupt { from, .. } => {
                     Lookup::Found(Some(Located { offset: from, append_time: None }))
                 }
@@ -508,7 +509,7 @@ impl Reads {
     /// Removes a finished read. Returns `None` if it was canceled.
     fn remove(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<Job> {
         let mut job = self.jobs.swap_remove(at);
-        // Sent even if this read was canceled, because the rejected reads may get no other event.
+        // Tell the rejected readers to retry even if this read was canceled, because no other event may wake them.
         self.announce_room(cx.common);
         cx.io.memory.release(job.part.slot);
         job.cursor.release(cx.io.memory);

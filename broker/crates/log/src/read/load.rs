@@ -1,10 +1,10 @@
-//! A load brings one consumer's next batches from disk into the read-ahead cache. It issues one batched read after
-//! another, in lane order, and keeps running after its fetch has been responded to. `loads.rs` decides its size and
-//! schedules it.
+//! A load reads one consumer's next batches from disk into the read-ahead cache. It issues one batched read after
+//! another, in log order, and keeps running after the fetch that started it has returned. `loads.rs` decides its size
+//! and schedules it.
 //!
-//! Each batched read covers one segment, with a requested offset range per partition. A partition is full when its
-//! cached batches, counted from the consumer's next offset, reach its limit. A miss is an offset that the fetch has to
-//! read itself.
+//! Each batched read covers one segment, with one requested offset range per partition. A partition is full once the
+//! batches cached ahead of the consumer reach the partition's byte limit. If a load cannot provide a batch, it records
+//! the offset as a miss, and the fetch then reads that batch directly.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -16,8 +16,8 @@ use super::{ReadContext, is_only_on_disk};
 use crate::step::{LoadId, Requester};
 use crate::store::segments::Segments;
 
-/// Reading the batches of a single index entry wastes about one block. From this average size on, that is less than a
-/// tenth.
+/// Reads are block-aligned, so reading the batches of one index entry wastes about one block. If an index entry covers
+/// at least this many bytes on average, the waste is less than a tenth.
 const LARGE_INDEX_ENTRY_BYTES: u64 = 40 << 10;
 /// Number of disk requests after which a load wakes its readers, even if it has not loaded much.
 const REQUESTS_PER_WAKE: usize = 32;
@@ -28,7 +28,7 @@ pub struct Load {
     requester: Requester,
     /// The partitions that need more batches, sorted and without duplicates.
     partitions: Vec<PartitionProgress>,
-    /// Includes the bytes of the batched read in flight.
+    /// Bytes that remain to be loaded, including those of the batched read in flight.
     bytes_left: usize,
     /// The load proceeds from this segment to the newest one, and then wraps around to the older ones.
     first_sequence: u64,
@@ -48,8 +48,8 @@ pub struct PartitionProgress {
     sequence: u64,
 }
 
-/// The position in the lane at which partitions stop to wait for a full partition. It may be past the end of its
-/// segment.
+/// When one partition is full, the load also stops reading other partitions whose next batch is before this position,
+/// so that they stay together. The position may be past the end of its segment.
 #[derive(Clone, Copy, Debug)]
 struct Barrier {
     sequence: u64,
@@ -61,7 +61,7 @@ struct Barrier {
 struct Running {
     sequence: u64,
     bytes_max: usize,
-    /// Whether a later fetch has replaced the partitions that it was planned for.
+    /// Whether a later fetch has replaced the load's partitions since this read was planned.
     is_outdated: bool,
 }
 
@@ -95,7 +95,8 @@ impl PartitionProgress {
             return None;
         };
 
-        // No fetch would look in the read-ahead cache for batches that are in the tail cache.
+        // Stop where the tail cache begins, because a fetch takes those batches from the tail cache and would never use
+        // the loaded copies.
         if let Some(oldest) =
             partition.cached.front().filter(|oldest| oldest.base > want.offsets.start)
         {
@@ -161,8 +162,8 @@ impl Load {
         Some(self.partitions[at.ok()?].stock.end)
     }
 
-    /// Switches to the partitions of the consumer's latest fetch, because two separate loads would read the same
-    /// blocks.
+    /// Switches this load to the partitions of the consumer's latest fetch. Running a second load for that fetch would
+    /// read the same blocks twice.
     pub fn take_over(&mut self, later: Self) {
         self.requester = later.requester;
         self.partitions = later.partitions;
@@ -194,12 +195,12 @@ impl Load {
         let stored_bytes: u64 = wants.iter().map(|want| want.part_bytes).sum();
         let index_entry_count: u64 =
             wants.iter().map(|want| u64::from(want.index_entry_count)).sum();
-        // If index entries cover few bytes, their batches share disk blocks with other partitions. The partitions then
-        // advance together, so that those blocks are not read twice.
+        // If the index entries cover only a few bytes each, the batches of different partitions share disk blocks. In
+        // that case, advance all partitions together, so that no block has to be read twice.
         let keeps_together = stored_bytes < index_entry_count * LARGE_INDEX_ENTRY_BYTES;
 
-        // The first partition that reaches its limit stops the others too. Doubling the limits lets most of them load a
-        // whole fetch before that.
+        // When partitions advance together, the first one to reach its limit stops the others too. Double the limits,
+        // so that most partitions have loaded enough for a whole fetch by then.
         let slack = if keeps_together { 2 } else { 1 };
         let partitions =
             self.partitions.iter().filter(|progress| progress.sequence == segment.sequence);
@@ -208,7 +209,8 @@ impl Load {
             want.bytes_max = u32::try_from(room).unwrap_or(u32::MAX);
         }
 
-        // Blocks on the boundary between two batched reads are read twice. Equal sizes avoid a tiny last read.
+        // Split the remaining bytes into reads of equal size. That avoids a tiny last read, which would be wasteful
+        // because the block on the boundary between two reads is read twice.
         let bytes_max = self.bytes_left.div_ceil(self.bytes_left.div_ceil(bytes_max));
         self.running = Some(Running { sequence: segment.sequence, bytes_max, is_outdated: false });
 
@@ -265,13 +267,14 @@ impl Load {
         let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
         read_ahead.put(cx.io.now.monotonic, sequence, found, output);
 
-        // A full batched read counts as at least its limit, which also bounds a load's work on sparse partitions.
+        // If the batched read stopped at one of its limits, charge at least `bytes_max`, even if it found less. This
+        // bounds the work of a load whose partitions have little data in the segment.
         let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
         self.bytes_left = self.bytes_left.saturating_sub(counted_bytes);
 
-        // `Exhausted` means that the batched read had capacity left. So the partitions remaining in its segment are
-        // full or waiting for a full one, and are removed from the load. This does not hold if a later fetch has
-        // replaced the partitions in the meantime (`is_outdated`).
+        // `Exhausted` means that the batched read stopped before reaching its own limit. So each partition that still
+        // has data in this segment is either full or held up by a full one, and is removed from the load. This
+        // reasoning does not apply if a later fetch has replaced the partitions in the meantime (`is_outdated`).
         let mut is_segment_done = false;
         if let Stop::Exhausted { barrier } = stop
             && !is_outdated
@@ -306,8 +309,9 @@ impl Barrier {
     }
 }
 
-/// The first partition determines the segment, so that none starves. But partitions that are slightly further behind
-/// catch up first, because they would otherwise need the same blocks again shortly afterward.
+/// Chooses the segment at which a load begins. This is basically the segment of the first partition, so that no
+/// partition starves. The load begins up to `TOGETHER_BYTES` earlier, so that partitions that are slightly behind can
+/// catch up. They would otherwise need the same blocks again shortly afterward.
 fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 {
     let Some(chosen) = partitions.first().map(|progress| progress.sequence) else { return 0 };
     let mut first = chosen;

@@ -14,17 +14,19 @@ use crate::step::{ColdSource, LoadId, LogEvent};
 
 /// Size of one batched read. It is planned in one step, which takes about a time slice for 1 KB batches.
 const BATCHED_READ_BYTES_MAX: usize = 2 << 20;
-/// Two consecutive loads may both need the 64 KiB at their boundary, so smaller refills would waste reads.
+/// Minimum size of a read-ahead load. Two consecutive loads may both read the 64 KiB at their boundary, so smaller
+/// loads would waste too much disk bandwidth.
 const REFILL_BYTES_MIN: usize = 512 << 10;
-/// Small fetches are read ahead eight at a time, within these bounds. A single one would not keep the disk busy.
+/// The log reads ahead enough data for eight fetches, within the byte limits below. One small fetch would not keep the
+/// disk busy.
 const AHEAD_FETCHES: usize = 8;
 const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
 const AHEAD_BYTES_MAX: usize = 2 * BATCHED_READ_BYTES_MAX;
 /// Limits on a log's total and running loads. Each new load is compared with every existing one.
 const LOADS_MAX: usize = 128;
 const RUNNING_MAX: usize = 16;
-/// Already fetched batches beyond this size give up their buffers to the next batched read, because new buffers would
-/// cost page faults.
+/// The read-ahead cache keeps at most this many bytes of batches that were already fetched. The excess is dropped
+/// before each batched read, so that the read can reuse those buffers instead of page-faulting new ones.
 const FETCHED_BYTES_MAX: usize = 8 << 20;
 
 /// The partitions of a fetch, each with its cached batches for the next fetch.
@@ -85,12 +87,12 @@ impl Supply {
         if is_due { bytes } else { 0 }
     }
 
-    /// Each partition may cache one fetch's worth of batches, or its share of `target_bytes`, so that a lagging
-    /// partition cannot fill the whole load.
+    /// Sets each partition's limit on cached bytes, so that one lagging partition cannot use up the whole load. The
+    /// limit is the partition's fetch size or its share of `target_bytes`, whichever is larger.
     fn into_progress(mut self, target_bytes: usize) -> Vec<PartitionProgress> {
         let share = target_bytes / self.partitions.len().max(1);
 
-        // The partitions without any batches come first, so that they choose where the load begins.
+        // Put the partitions without any batches first, because the first partition determines where the load begins.
         self.partitions.sort_by_key(|(cold, stock)| (stock.bytes > 0, cold.found_bytes > 0));
         let progress_of = |(cold, stock): (ColdPartition, Stock)| {
             PartitionProgress::new(cold.partition, stock, share.max(cold.bytes_max as usize))
@@ -115,7 +117,8 @@ impl Reads {
         let load =
             Load::new(cx, &mut self.read_ahead, id, supply.into_progress(target_bytes), bytes);
 
-        // A consumer may have merged several fetches into this one. One of their loads then continues on behalf of all.
+        // Several earlier loads may overlap this one, if the consumer has merged several fetches into one. Let one of
+        // them take over the new partitions, and stop the others.
         let mut earlier: Vec<_> =
             self.loads.iter_mut().filter(|known| known.overlaps(&load)).collect();
         if let Some(last) = earlier.pop() {
@@ -150,8 +153,8 @@ impl Reads {
                 return;
             }
 
-            // A load also stops at a segment that is being replaced. Its fetch then waits for the replacement with its
-            // own read.
+            // A load also ends when it reaches a segment that the cleaner is replacing. The fetch then issues its own
+            // read, which waits for the replacement.
             let id = self.loads[at].id();
             let next = self.loads[at].next_batched_read(cx, &mut self.read_ahead, bytes_max);
             let next = next.filter(|next| !cx.is_closing && !self.is_held_back(cx, next.segment));

@@ -71,7 +71,7 @@ use crate::write::writer::Writer;
 
 /// Maximum number of reads per log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;
-/// Bytes that are read and checked in one step, unless a single entry is larger: 25 µs of CRC.
+/// Bytes that are read and verified in one step, unless a single entry is larger. Their CRC takes 25 µs.
 const PIECE_BYTES: u64 = 256 << 10;
 /// Number of read end positions to remember, one for each follower that is far behind.
 const READ_ENDS_MAX: usize = 4;
@@ -110,9 +110,11 @@ struct Job {
 enum IndexSearch {
     /// Only the page for lookups by LSN, which has one index entry per 32 KiB.
     LanePage,
-    /// There is a damaged header between that index entry and the wanted entry, and a partition's page may have an
-    /// index entry past the damage. `best` is the latest index entry at or before the wanted entry in the pages before
-    /// `next_page`.
+    /// The pages of all partitions. They are searched if a damaged header lies between the lane page's index entry and
+    /// the wanted entry, because a partition's page may point past the damage.
+    ///
+    /// The pages before `next_page` have been searched. `best` is their closest index entry at or before the wanted
+    /// entry.
     AllPages {
         next_page: usize,
         best: Option<IndexEntry>,
@@ -175,8 +177,8 @@ impl Reads {
             || self.batched_reads.iter().any(|batched_read| batched_read.sequence() == sequence)
     }
 
-    /// Number of reads in flight. Loads have their own limits, so consumers never keep a follower or the cleaner
-    /// waiting.
+    /// Number of reads in flight, excluding those of loads. Loads have separate limits, so that consumers never keep a
+    /// follower or the cleaner waiting.
     fn count(&self) -> usize {
         self.jobs.len()
             + self.batched_reads.iter().filter(|batched_read| !batched_read.is_of_load()).count()
@@ -202,8 +204,8 @@ impl Reads {
         let page_bytes: usize =
             self.batched_reads.iter().map(BatchedRead::page_bytes).chain(of_scans).sum();
         let is_full = self.count() >= reads_max(config) || page_bytes > config.read_bytes_max;
-        // New reads are held back while a segment is waiting to be replaced, because that requires all its reads to
-        // finish.
+        // Also reject reads of a segment that is waiting to be replaced, because the replacement cannot happen until
+        // all reads of that segment have finished.
         let is_refused = is_full || self.is_held_back(cx, segment);
         self.has_refused |= is_refused;
         !is_refused
@@ -235,7 +237,8 @@ impl Reads {
     #[inline]
     pub fn expire(&mut self, memory: &mut dyn Memory, now: Monotonic) {
         self.read_ahead.expire(memory, now);
-        // A slow consumer needs the pages again when it comes back for its batches.
+        // Keep a segment's pages while it has unread batches in the read-ahead cache, because the slow consumer will
+        // need the pages again when it returns.
         self.pages.expire(memory, now, |sequence| self.read_ahead.has_unread_of(sequence));
     }
 
@@ -424,8 +427,8 @@ impl Reads {
             .map_or(LaneRead::Busy, LaneRead::Waiting)
     }
 
-    /// Reads the checkpoint at the beginning of the log, which serves as the snapshot for followers that are further
-    /// behind.
+    /// Reads the checkpoint at the beginning of the log. It serves as the snapshot for a follower that needs entries
+    /// from before the log's first LSN.
     pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
         let active = cx.segments.active().map(ReadableSegment::from);

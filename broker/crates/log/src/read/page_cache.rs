@@ -50,7 +50,7 @@ impl PageCache {
         self.slot_bytes
     }
 
-    /// Returns a page if it is cached. The caller gets no reference to its slot.
+    /// Returns a page if it is cached. The slot's reference count is not incremented.
     pub fn get(&mut self, now: Monotonic, sealed: &SealedSegment, number: usize) -> Option<Piece> {
         let (&key, extent) =
             self.extents.range_mut(keys_below(sealed.sequence, number + 1)).next_back()?;
@@ -83,8 +83,9 @@ impl PageCache {
         };
         cx.common.counters.index_pages_read += numbers.len() as u64;
 
-        // Drop older copies of these pages, then the least recently used extents until the cache is within budget. The
-        // new extent is counted but not listed yet, so it cannot be dropped here.
+        // Drop older copies of these pages, then evict the least recently used extents until the cache is within
+        // budget. The new extent already counts toward the size, but is inserted only afterward, so it cannot be
+        // evicted here.
         self.remove_pages(cx.io.memory, sequence, numbers.clone());
         self.slot_bytes += cx.io.memory.capacity(piece.slot);
         while self.slot_bytes > cx.common.config.read_bytes_max
@@ -100,7 +101,8 @@ impl PageCache {
         true
     }
 
-    /// `is_needed` decides, given a segment's sequence number, whether its pages are kept for another lifetime.
+    /// Evicts the expired pages. If `is_needed` returns true for a segment's sequence number, that segment's pages are
+    /// kept for another `LIFETIME` instead.
     #[inline]
     pub fn expire(
         &mut self,

@@ -77,7 +77,7 @@ impl PartitionSelection {
             Question::Time { from, .. } => from,
         };
 
-        // The last index entry before the wanted entry is the earliest useful start.
+        // Ignore the index entries before the last one that starts at or before the wanted entry.
         let after = index_entries.partition_point(|index_entry| {
             index_entry.offset <= self.wanted.0 || index_entry.lsn <= from.0
         });

@@ -89,7 +89,8 @@ pub fn index_entries_in_memory<'a>(
         return Some(active.index_entries().index_entries_of(&part));
     }
 
-    // With an incomplete index, only the LSNs seen by a scan can distinguish compaction from data loss.
+    // Do not use an incomplete index. It cannot show whether missing offsets were compacted or lost. Only a scan can,
+    // by checking that the LSNs are contiguous.
     let sealed = cx.segments.find_sealed(sequence)?;
     let index = sealed
         .index
@@ -159,8 +160,8 @@ fn skip_compacted(
     // `Ok` means that a segment has the offset, so there is nothing to skip. `Err` has the next
     // offset that a segment does have.
     let Err(next) = locate(segments, partition, offset) else { return offset };
-    // The skipped offsets are between the partition's previous segment and the segment containing `next`. They count as
-    // compacted only if that range has no missing segment and no incomplete index.
+    // The missing offsets would be between the last earlier segment that has the partition and the segment containing
+    // `next`. Treat them as compacted only if none of those segments is missing or has an incomplete index.
     let (mut is_intact, mut lsn) = (true, segments.first_lsn());
     for sealed in segments.sealed_with_entries() {
         let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);
@@ -168,7 +169,7 @@ fn skip_compacted(
         lsn = sealed.end_lsn;
         match sealed.find(partition.id) {
             Some(part) if part.first >= next.0 => break,
-            // The range starts at this earlier segment, so damage in older segments does not count.
+            // This segment has earlier batches of the partition, so damage in older segments is irrelevant.
             Some(_) => is_intact = is_whole,
             None => {}
         }
@@ -243,7 +244,8 @@ pub fn index_entry_in_active(
             let reached = index_entries
                 .last_reached(|index_entry| is_read && index_entry.offset <= selection.wanted().0);
             reached.and_then(|at| index_entries.get(at)).or_else(|| {
-                // A lookup by time may be for a batch that is not on disk yet.
+                // Ignore the index entries of batches that are not on disk yet, which a lookup by time could otherwise
+                // select.
                 let mut index_entries: Vec<_> = index_entries.iter().collect();
                 index_entries.retain(|index_entry| {
                     u64::from(index_entry.position) < active.durable_position
@@ -261,7 +263,7 @@ pub fn entry_in_index(index: &SegmentIndex, target: &Target) -> Option<IndexEntr
     match target {
         Target::Partition(selection) => selection
             .start_index_entry(index.index_entries_of(index.find(selection.partition().0)?)),
-        // Index entries are sorted by partition first.
+        // The index entries are grouped by partition rather than sorted by LSN, so search all of them.
         Target::Lane(selection) => {
             let index_entries = index
                 .index_entries

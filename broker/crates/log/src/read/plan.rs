@@ -7,10 +7,11 @@
 //! blocks    ─────────       ─────────────────       ─────────
 //! ```
 //! Index entries are taken in file order, so that a reader's partitions advance together and its next read does not
-//! need the same blocks again. For the same reason, if the batches are small, a full partition raises a barrier that
-//! makes the nearby partitions wait too.
+//! need the same blocks again.
 //!
-//! A partition is full when its next index entry would exceed the `bytes_max` of its requested range.
+//! A partition is full when its next index entry would exceed the `bytes_max` of its requested range. If the batches
+//! are small, a full partition also stops the partitions whose next batches are nearby in the file, again to keep them
+//! together. The file position up to which partitions are stopped is called the barrier.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -24,15 +25,16 @@ use crate::format::pages::IndexEntries;
 
 /// A plan takes no more index entries once it covers this many bytes of the file. This bounds the duration of one read.
 const FILE_BYTES_MAX: u64 = 16 << 20;
-/// A full partition stops only the partitions within this distance, so that a lagging partition does not stall a whole
-/// fetch.
+/// Distance from a full partition's next batch to the barrier. Partitions that are further ahead keep reading, so that
+/// one lagging partition does not stall a whole fetch.
 pub const TOGETHER_BYTES: u64 = 32 << 20;
 
 /// A requested range: the batches that a read wants from one partition in one segment.
 #[derive(Clone, Debug)]
 pub struct Want {
     pub partition: PartitionId,
-    /// The offset that the reader asked for. Compaction has removed the offsets from here up to `offsets`.
+    /// The offset that the reader asked for. If it is below `offsets.start`, compaction has removed the offsets in
+    /// between.
     pub asked: Offset,
     pub offsets: Range<Offset>,
     /// Offsets below this one may have been removed.
@@ -50,7 +52,7 @@ pub struct Want {
 pub struct Limits {
     /// Limit on the wanted bytes, as estimated by the plan.
     pub bytes_max: u32,
-    /// Whether a full partition raises a barrier.
+    /// Whether a full partition sets a barrier, which stops the nearby partitions too.
     pub keeps_together: bool,
     /// Position of a barrier from an earlier segment, or 0.
     pub barrier: u64,
@@ -80,8 +82,8 @@ pub struct Run {
 pub struct Plan {
     /// In file order, without overlaps.
     pub runs: VecDeque<Run>,
-    /// For each requested range, the offset below which the runs contain all its batches. `None` if the plan did not
-    /// reach that range.
+    /// For each requested range, the end of the offsets that the runs cover. `None` if the plan stopped before it got
+    /// to that range.
     pub ends: Vec<Option<Offset>>,
     /// Estimated wanted bytes in the runs, per requested range and in total.
     pub bytes_by_want: Vec<u64>,
@@ -133,15 +135,16 @@ impl Plan {
                     index_entry,
                 })
             });
-            // A requested range without an index entry counts as reached, and gets nothing.
+            // If a requested range has no index entry, mark it as planned with no offsets. It then shows up in the
+            // result without batches, whereas a range that is left at `None` is omitted.
             plan.ends.push(next.is_none().then_some(want.offsets.start));
             queue.extend(next.map(Reverse));
         }
 
         let mut file_bytes = 0;
         while let Some(Reverse(next)) = queue.pop() {
-            // The partition waits at the barrier. Its next index entry is not queued, so it gets nothing more in this
-            // plan.
+            // The partition's next batch is before the barrier. Do not queue its following index entry, so that it gets
+            // nothing more in this plan.
             if u64::from(next.position) < barrier {
                 continue;
             }
@@ -156,8 +159,8 @@ impl Plan {
 
             let start = u64::from(index_entry.position);
             let end = index_entry.end();
-            // The batch filter checks that a run ends with an entry of this partition. That is unknown if the index
-            // entry extends beyond the readable part of the file.
+            // The batch filter checks that the run ends with an entry of this partition. If the index entry extends
+            // beyond the readable part of the file, the run is cut short, and its last partition is unknown.
             let last = (end <= file_end).then_some(want.partition);
 
             let offsets = want.offsets.start.max(Offset(index_entry.offset))..end_offset;
@@ -165,7 +168,8 @@ impl Plan {
             // Otherwise use the partition's average size per offset.
             let bytes =
                 if index_entry.offset < offsets.start.0 && offsets.start < want.compacted_end {
-                    // Compaction may have removed the rest of this index entry's batches, so the next one is needed too.
+                    // The read starts in the middle of this index entry, and compaction may have removed its remaining
+                    // batches. Count it as empty, so that the next index entry is planned too.
                     0
                 } else if end_offset.0.saturating_sub(index_entry.offset) == 1 {
                     index_entry.length.into()

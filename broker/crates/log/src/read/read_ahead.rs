@@ -1,8 +1,9 @@
 //! The read-ahead cache holds the batches that loads have read from disk until their consumers fetch them. It contains
 //! only committed entries with verified checksums.
 //!
-//! The batches from one batched read form a lot and share their memory. A lot has one item per partition, and counts as
-//! unread until all its items have been fetched. The shard decides when to drop an unread lot.
+//! The batches from one batched read share their buffers, so they are cached and evicted together as a `Lot`. A lot has
+//! one `Item` per partition, and counts as unread until all its items have been fetched. The shard decides when to drop
+//! an unread lot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -15,26 +16,30 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use super::filter::{Batches, Output};
 use super::{ColdPartition, hand_out};
 
-/// A fetched lot is kept for this long, since other consumers may be close behind.
+/// A `Lot` is kept for this long after it has been fetched, since other consumers may be close behind.
 const FETCHED_LIFETIME: Nanos = Nanos::from_secs(1);
 /// Heap bytes of an item, including its keys and a few pieces.
 const ITEM_BYTES: usize = 256;
 /// Number of consecutive fetches of the same offset after which the consumer counts as stuck in that partition.
 const STUCK_AFTER_FETCHES: u32 = 16;
-/// A forgotten miss only costs its fetch another load.
+/// Maximum size of `ReadAheadCache::misses`. Dropping an element is harmless: the fetch just starts another load for
+/// that offset.
 const MISSES_MAX: usize = 4_096;
-/// A forgotten end only delays a read-ahead by one fetch.
+/// Maximum size of `ReadAheadCache::fetched_ends`. Dropping an element is harmless: read-ahead for that consumer just
+/// starts one fetch later.
 const FETCHED_ENDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct ReadAheadCache {
-    /// No item contains all the offsets of another, so a partition's items are also sorted by start offset.
+    /// Sorted by end offset within each partition. No item's range contains another's, so this is also start offset
+    /// order.
     items: BTreeMap<Key, Item>,
     lots: Lots,
-    /// The offsets that a fetch must read itself, because a load did not find their batch or it was dropped unread.
+    /// Offsets that a fetch must read directly instead of starting a load, because an earlier load did not find the
+    /// batch, or the batch was evicted unread.
     misses: BTreeSet<(PartitionId, Offset)>,
-    /// One key from each fetched lot that has been evicted. The cache uses these to recognize a slow consumer that
-    /// comes back.
+    /// One end offset from each `Lot` that was evicted after being fetched. If a slow consumer later fetches from such
+    /// an offset, it is still recognized as reading sequentially.
     fetched_ends: BTreeSet<Key>,
 }
 
@@ -90,11 +95,11 @@ struct Lots {
 #[derive(Debug)]
 struct Lot {
     sequence: u64,
-    /// The lot's items. A later lot may have replaced some of them.
+    /// Keys of the items that this lot added. A later lot may have replaced some of those items.
     keys: Vec<Key>,
     output: Output,
     unread_count: usize,
-    /// When it became unread or fetched.
+    /// When the lot last changed between unread and fetched, or was created.
     since: Monotonic,
 }
 
@@ -124,7 +129,7 @@ impl ReadAheadCache {
         self.lots.unread_bytes
     }
 
-    /// The time since which the oldest unread lot has been waiting.
+    /// When the oldest unread `Lot` became unread.
     pub fn unread_since(&self) -> Option<Monotonic> {
         self.lots.unread.first_key_value().map(|(_, lot)| lot.since)
     }
@@ -171,8 +176,9 @@ impl ReadAheadCache {
     }
 
     /// Outputs entries starting with the one that contains this offset: up to `bytes_max`, but at least one entry.
-    /// Returns their size. They count as fetched only after [`Self::on_fetched`], because the fetch may not have space
-    /// for them.
+    /// Returns their total size.
+    ///
+    /// The entries count as fetched only after [`Self::on_fetched`], because the reply may not have space for them.
     pub fn serve(
         &mut self,
         memory: &mut dyn Memory,
@@ -207,8 +213,8 @@ impl ReadAheadCache {
     /// Returns `None` if the partition needs no load, because the fetch read it directly or keeps asking for the same
     /// batches.
     pub fn on_fetched(&mut self, now: Monotonic, cold: &ColdPartition) -> Option<Stock> {
-        // Find the offset of the consumer's next fetch. If this fetch got batches, `serve` has recorded their end in
-        // the first item. If it has not, they did not come from this cache.
+        // Find the offset of the consumer's next fetch. If this fetch got its batches from this cache, `serve` has
+        // recorded their end in the first item. If there is no such record, the fetch read the batches directly.
         let mut next = cold.offset;
         if cold.found_bytes > 0 {
             let (_, first) = self.items.range(ending_after(cold.partition, next)).next()?;
@@ -292,9 +298,9 @@ impl ReadAheadCache {
         let Some((&number, lot)) = self.lots.unread.first_key_value() else { return 0 };
         let bytes = lot.memory_bytes();
 
-        // A fetch that has live records does not wait for loads. If every load were dropped before the next fetch
-        // arrived, a slow consumer would never get a cold batch. Recording a miss makes the next fetch read one
-        // partition directly.
+        // A fetch that has found recent records in another partition does not wait for loads. If the loaded batches
+        // were always evicted before the next fetch, a slow consumer would never receive them. So record a miss, which
+        // makes the next fetch read one of the partitions directly.
         let mut items = lot.keys.iter().filter_map(|key| self.items.get_key_value(key));
         if let Some((key, unread)) = items.find(|(_, item)| !item.is_fetched) {
             self.add_miss(key.partition, unread.bookmark.offset);
@@ -324,8 +330,8 @@ impl ReadAheadCache {
         if self.fetched_ends.len() >= FETCHED_ENDS_MAX {
             self.fetched_ends.clear();
         }
-        // Remember one end offset of a fully fetched lot, so that `leads_to` still recognizes its consumer as
-        // sequential.
+        // If all of the lot's items were fetched, remember one end offset, so that `leads_to` still recognizes the
+        // consumer as sequential.
         self.fetched_ends.extend(lot.keys.first().filter(|_| lot.unread_count == 0));
     }
 }
@@ -359,7 +365,8 @@ impl Lots {
         match self.unread.get_mut(&item.lot) {
             Some(lot) if !is_fetched => lot.unread_count += 1,
             Some(lot) if lot.unread_count > 1 => lot.unread_count -= 1,
-            // The lot loses its last unread item, or gets its first one.
+            // Either the lot's last unread item was fetched, or an item of a fetched lot became unread. Move the lot to
+            // the other map.
             _ => {
                 let lot = self.remove(item.lot);
                 let unread_count = usize::from(!is_fetched);
@@ -414,7 +421,7 @@ impl Serving<'_> {
 
     /// Takes the wanted entries from a piece. Returns the number of bytes before the first entry that does not fit.
     fn take_entries(&mut self, memory: &mut dyn Memory, piece: Piece) -> u32 {
-        // `run` moves past the earlier entries, and then grows over the wanted ones.
+        // Advance the start of `run` past the entries before the wanted offset, then extend it over the wanted entries.
         let mut run = Piece { len: 0, ..piece };
         let mut rest = memory.piece(piece);
         while let Ok(header) = EntryHeader::decode(rest) {

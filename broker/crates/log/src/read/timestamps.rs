@@ -1,8 +1,8 @@
 //! Uses only the index to skip the records that cannot match a lookup by timestamp.
 //!
-//! Producers can set timestamps in any order, so the index keeps the highest timestamp for each stretch of a partition:
-//! its batches in one segment, and those between two index entries. The log does not decode any batch here. It returns
-//! the first stretch that may contain the answer, and the caller reads it. The caller asks again if the matching
+//! Producers can set timestamps in any order, so the index stores the highest timestamp for ranges of a partition's
+//! batches: one per segment, and one per index entry. The log does not decode any batch here. It returns the start of
+//! the first range that may contain the answer, and the caller reads from there. The caller asks again if the matching
 //! records turn out to be deleted or uncommitted.
 
 use std::ops::Range;
@@ -25,7 +25,8 @@ pub struct TimestampFilter {
     pub offsets: Range<Offset>,
     /// In ms since the Unix epoch.
     pub timestamp_min: i64,
-    /// Also skips records if the index proves that another one in `offsets` has a higher timestamp.
+    /// Whether the lookup is for the highest timestamp. If so, records are also skipped if the index proves that
+    /// another record in `offsets` has a higher timestamp.
     pub wants_highest: bool,
 }
 
@@ -35,8 +36,9 @@ struct Stretch {
 }
 
 impl TimestampFilter {
-    /// When looking for the highest timestamp, raises the bound to a value that the stretches are known to contain. The
-    /// maximum of a stretch that extends beyond `offsets` may belong to a record outside that range.
+    /// In a lookup of the highest timestamp, raises `timestamp_min` to the highest value that is known to occur within
+    /// `offsets`. A stretch that extends beyond `offsets` is ignored, because its maximum may belong to a record
+    /// outside that range.
     fn raise_bound(&mut self, stretches: impl Iterator<Item = Stretch>) {
         if !self.wants_highest {
             return;

@@ -1,13 +1,14 @@
 //! Decides which entries survive in a single-replica lane. This is pure computation over the write groups found by the
 //! scan.
 //!
-//! `D` is the highest durable end in any intact header or footer. Entries below D were durable, so damage there is
-//! corruption: it remains as a missing range and is never truncated. Damage from D on is the torn tail of a crash: the
-//! log ends before it, and the next segment's header marks the rest as truncated ("supersedes").
+//! Every header and footer records the LSN up to which the log was durable when it was written. `D` is the highest such
+//! LSN in any intact one. Entries below D were durable, so damage there is corruption: it remains as a missing range
+//! and is never truncated. Damage from D on is a write that was torn by a crash. The log then ends before the damage,
+//! and the next segment's header marks the rest as truncated (its `supersedes` field).
 //!
 //! ```text
 //! LSN   0 1 ~ 3 4 │ 5 ~ 7      ~ unreadable
-//!                 D            2 is corrupt. 6 is torn, so the log ends behind 5.
+//!                 D            2 is corrupt. 6 is torn, so the log ends after 5.
 //! ```
 
 use corelog_base::planted::{Bug, is_planted};
@@ -70,8 +71,8 @@ pub struct RecoveryDecision {
     pub missing: Option<MissingEntries>,
 }
 
-/// For each segment, the LSN from which its entries are truncated, either by a later segment or because the log is to
-/// continue at `at`.
+/// Returns, for each segment, the LSN from which its entries are truncated. A truncation comes either from a later
+/// segment's header or from `at`, the LSN at which the caller wants the log to continue.
 pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
     let mut limits = vec![Lsn(u64::MAX); headers.len()];
     if is_planted(Bug::SupersededResurrected) {
@@ -103,7 +104,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     for Found { segment, write_group } in found {
         let limit = limits[*segment];
         let next_lsn = next.unwrap_or(write_group.first_lsn);
-        // A checkpoint at the limit describes only entries below it, so it is still valid.
+        // A write group that starts exactly at the truncation limit is kept if it has an intact checkpoint, because the
+        // checkpoint describes only entries below the limit.
         let is_at_limit = write_group.first_lsn == limit;
         let is_checkpoint_valid = write_group.has_checkpoint && write_group.is_whole();
         let number = if expected_segment == *segment { expected_number } else { 0 };
@@ -119,7 +121,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // LSNs and epochs never decrease, so such a write group is not part of this log.
+        // LSNs and epochs never decrease within a log, so a write group in which either goes backward is not part of
+        // this log.
         let is_stale = write_group.first_lsn < next_lsn;
         let epoch_decreases = write_group.epoch_first != 0 && write_group.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
@@ -173,8 +176,9 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.damaged_segments.push(*segment);
         }
 
-        // A lost write group of local entries leaves no gap in the LSNs, only in the write group numbers. And without a
-        // checkpoint, the start of the log is unknown.
+        // Detect two more kinds of corruption. If a write group with only local entries is lost, no LSN is missing, but
+        // a write group number is. And if the log's first write group has no checkpoint, the state at the start of the
+        // log is unknown.
         let is_local_lost =
             write_group.number > number && write_group.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
@@ -221,17 +225,18 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
     in_headers.chain(in_write_groups).max().unwrap_or_default()
 }
 
-/// Computes D for each segment, using only the headers written before the next startup. Only these prove that a write
-/// group of local entries was fsynced, because recovery keeps the entries after such a write group even if a crash tore
-/// it.
+/// Computes D separately for each segment, using only the headers written before the next startup.
+///
+/// This is used to decide whether a damaged write group of local entries was durable. Headers from a later run cannot
+/// prove that, because recovery keeps the entries after such a write group even if a crash tore it.
 pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
     let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
     for Found { segment, write_group } in found {
         ends[*segment] = ends[*segment].max(write_group.durable_end);
     }
 
-    // A later segment proves that earlier ones were durable, but not across a startup, whose first segment supersedes
-    // them.
+    // A later segment's durable end also applies to earlier segments, but only to those from the same run of the
+    // broker. The first segment after a startup has `supersedes` set.
     let mut later = Lsn(0);
     for (at, header) in headers.iter().enumerate().rev() {
         ends[at] = ends[at].max(later).min(limits[at]);

@@ -1,9 +1,9 @@
 //! Decides which entries survive on a replica: all entries below the first missing range. A torn entry and a corrupt
-//! one look the same, and another replica may have the missing entry. So the entries above the missing range are
-//! neither served nor dropped, and the decision reports how far they reached.
+//! one look the same, and another replica may have the missing entry. So the entries above the missing range are not
+//! served, but are not dropped yet either. The decision reports the highest LSN that they reach.
 //!
 //! ```text
-//! LSN   0 1 ~ 3 4      The log ends behind 1, and the replica may have acknowledged up to 4.
+//! LSN   0 1 ~ 3 4      The log ends after 1, and the replica may have acknowledged up to 4.
 //! ```
 
 use corelog_protocol::ids::Lsn;
@@ -14,7 +14,7 @@ use super::decide::{
 use super::scan::ScannedWriteGroup;
 use crate::format::WRITE_GROUPS_START;
 
-/// The end of the unreadable entries is unknown.
+/// The value of `unreadable_end` if it is unknown how far the unreadable entries reach.
 pub const UNBOUNDED: Lsn = Lsn(u64::MAX);
 
 /// Decides for a replica. `found` is ordered by segment and position, and `limits` gives the LSN at which each segment
@@ -85,8 +85,8 @@ impl<'a> Scan<'a> {
             return;
         }
 
-        // Nothing is accepted after the first missing range. A write group there only shows how far this replica may
-        // have acknowledged.
+        // Nothing is accepted after the first missing range. Later write groups only show up to which LSN this replica
+        // may have acknowledged entries.
         let end_lsn = write_group.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
@@ -146,7 +146,8 @@ impl<'a> Scan<'a> {
             return false;
         }
         if lacks_checkpoint {
-            // The first checkpoint is missing, so the state of all dropped entries is unknown.
+            // The log's first checkpoint is missing, so the state left by the earlier, deleted segments is unknown. The
+            // replica starts over at LSN 0.
             self.next = Lsn(0);
         } else if !epoch_decreases {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
@@ -167,8 +168,7 @@ impl<'a> Scan<'a> {
         end_lsn: Lsn,
     ) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
-        // The write group is torn unless a header proves that it was durable. If it is torn, even its intact entries do
-        // not count.
+        // Unless a header proves that the write group was durable, treat it as torn, and drop even its intact entries.
         let whole_end = if was_durable { write_group.whole_end } else { write_group.first_lsn };
         let kept_end = whole_end.min(self.limits[segment]);
         if kept_end < end_lsn {
@@ -213,7 +213,8 @@ impl<'a> Scan<'a> {
         } = self;
         let durable_end = decision.durable_end;
         if decision.accepted.is_empty() && next > Lsn(0) {
-            // The log began there, with a checkpoint that is lost. So the state of all entries below is unknown.
+            // The log began at `next` with a checkpoint, which is lost. Without it, the state left by the earlier
+            // entries is unknown, so the replica starts over at LSN 0.
             end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(next));
             next = Lsn(0);
         }
@@ -243,7 +244,7 @@ fn has_valid_checkpoint(write_group: &ScannedWriteGroup) -> bool {
     write_group.has_checkpoint && write_group.is_whole()
 }
 
-/// The durable entries that belong in this segment.
+/// Returns the range of durable LSNs that this segment should hold, or `None` if its first write group is lost.
 fn missing_in(
     segment: usize,
     durable_end: Lsn,
@@ -254,8 +255,8 @@ fn missing_in(
     if first.position != WRITE_GROUPS_START {
         return None;
     }
-    // The next segment's first write group says where this segment ends. If that write group is lost, only entries with
-    // a successor in this segment count.
+    // This segment ends where the next segment's first write group begins. If that write group is lost too, the true
+    // end is unknown, so use the end of the last write group found in this segment.
     let end = match found.iter().find(|found| found.segment > segment) {
         Some(after) if after.write_group.position == WRITE_GROUPS_START => {
             after.write_group.first_lsn

@@ -1,10 +1,12 @@
 //! Folds the surviving entries into the log's state: partition offset bounds, producers, epochs, the index of each
 //! scanned segment, and the entries that are replayed to the shard.
 //!
-//! Offsets only grow, and several sources carry them: entries, checkpoints, footers and log start entries. So each
-//! bound is the maximum of all intact sources. An entry that is lost together with its header may have used offsets
-//! that no source knows about. In that case, every partition without a later source skips more offsets than the lost
-//! entries could have used, so that no offset is ever used twice.
+//! Offsets are recorded in several places: batches, checkpoints, footers and log start entries. They only grow, so each
+//! bound is the maximum of all intact values.
+//!
+//! If an entry is lost together with its header, its partition and offsets are unknown. To make sure that no offset is
+//! ever used twice, every partition whose offsets are not recorded again later skips more offsets than the lost entries
+//! could have used.
 //!
 //! ```text
 //! for each segment   begin ─ [on_index, for a footer] ─ [begin_walk ─ on_item … ─ end_walk] ─ [seal]
@@ -40,14 +42,15 @@ pub struct LogReplay {
     /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets it.
     lost: LostEntries,
     segment: SegmentReplay,
-    /// Whether a scan hit unreadable entries, which may have been a producer's batches or the outcome of its atomic
-    /// write. This is never reset, and makes recovery forget all producers.
+    /// Whether a scan hit unreadable entries, which may have been a producer's batches or the outcome of an atomic
+    /// write. The flag is never reset, and makes recovery discard the whole producer table.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
     time_last: i64,
     pub housekeeping: HousekeepingImage,
-    /// Corruption does not reset these, because forgetting an abort would expose its records.
+    /// Unlike the producer table, the transactions are kept after corruption, because forgetting an abort would expose
+    /// the aborted records to consumers.
     pub transactions: Transactions,
     corrupt_ranges: u64,
     offset_floor: u64,
@@ -69,7 +72,7 @@ struct LostEntries {
 }
 
 impl LostEntries {
-    /// Counts the entries that are missing before this LSN.
+    /// Called when the fold reaches this LSN. Counts any entries that were skipped on the way as lost.
     fn reach(&mut self, lsn: Lsn) {
         self.first.get_or_insert(lsn);
         if let Some(next) = self.next
@@ -80,7 +83,8 @@ impl LostEntries {
         }
     }
 
-    /// A checkpoint or footer gives the bounds of all partitions.
+    /// Called for a checkpoint or footer. It has the offsets of all partitions, so entries lost before it no longer
+    /// matter.
     fn on_states(&mut self) {
         self.count = 0;
         self.is_witnessed = true;
@@ -92,8 +96,9 @@ impl LostEntries {
         if !self.is_witnessed
             && let Some(first) = self.first
         {
-            // No readable checkpoint describes the dropped segments before `first`, which may have had all
-            // records of a partition. So all their entries count as lost. LSNs begin at 0.
+            // No checkpoint or footer was readable, so nothing is known about the deleted segments before `first`. They
+            // may have held all records of some partition, so count all their entries, from LSN 0 up to `first`, as
+            // lost.
             self.count = self.count.saturating_add(first.0);
             self.end = self.end.max(first);
         }
@@ -109,7 +114,7 @@ struct SegmentReplay {
     current: Option<Accepted>,
     /// Collects the index of the segment.
     index: Option<ActiveSegment>,
-    /// The segment has a footer, so its entries are only replayed.
+    /// Whether the segment has a footer. If so, a scan only replays its entries, and does not index them.
     has_footer: bool,
     /// The next LSN that the scan should find.
     next: Lsn,
@@ -154,13 +159,15 @@ impl LogReplay {
         std::mem::take(&mut self.epochs)
     }
 
-    /// Forgets all producers, because batches may be lost. The latest of those was appended at `lost_at`.
+    /// Discards the producer table, because some batches may be lost. `lost_at` is an upper bound on their append
+    /// times.
     pub fn forget_producers(&mut self, config: &LogConfig, lost_at: i64) {
         self.producers = Producers::new(config.producers_max, config.producer_idle_ms_max);
         self.producers.on_lost(lost_at);
     }
 
-    /// Starts the next segment. `index` is its position in the list, and `empty` is the segment without any entries.
+    /// Starts the next segment. `index` is its position in the segment list, and `empty` is a blank `ActiveSegment` for
+    /// it, in which its index is rebuilt.
     pub fn begin(&mut self, decision: &RecoveryDecision, index: usize, empty: ActiveSegment) {
         let mut accepted = std::mem::take(&mut self.segment.accepted);
         accepted.clear();
@@ -184,8 +191,9 @@ impl LogReplay {
         self.segment.has_checkpoint = false;
     }
 
-    /// Finishes scanning the segment. `is_base` means that the log relies on this segment's checkpoint. A checkpoint
-    /// takes no LSN, so its loss leaves no gap in the LSNs.
+    /// Finishes scanning the segment. `is_base` means that the recovered state relies on this segment's checkpoint.
+    /// That checkpoint must be checked for explicitly, because it has no LSN, so its loss would leave no gap in the
+    /// LSNs.
     pub fn end_scan(&mut self, is_base: bool) {
         // Entries were missed if the needed checkpoint was unreadable, or if the scan stopped short of the segment's
         // end.
@@ -198,7 +206,7 @@ impl LogReplay {
         self.has_missed
     }
 
-    /// Folds a footer. It replaces all entries of its segment, except for those that are replayed to the shard.
+    /// Folds a footer. The footer stands in for the segment's entries, except for those that are replayed to the shard.
     pub fn on_index(&mut self, partitions: &mut Partitions, index: &SegmentIndex) {
         self.segment.has_footer = true;
         self.lost.reach(Lsn(index.first_lsn));
@@ -239,7 +247,8 @@ impl LogReplay {
                     EntryHeader::gap(header.lane, header.epoch, header.lsn..end)
                 });
 
-                // A local entry has the LSN of the entry after it.
+                // A local entry has the LSN of the entry after it, so it still counts if its LSN equals the write
+                // group's `end_lsn`.
                 let counts = |write_group: Accepted| {
                     let is_within = header.next_lsn() <= write_group.end_lsn;
                     header.lsn >= write_group.first_lsn && is_within
@@ -272,7 +281,8 @@ impl LogReplay {
             self.producers.set_count_max(epoch_start::producers_max(body));
         }
 
-        // A checkpoint covers all entries before it, including those whose segments are gone.
+        // A checkpoint holds the state resulting from all earlier entries, including those whose segments have been
+        // deleted.
         let is_own_checkpoint = header.is_local() && header.kind == EntryKind::Checkpoint;
         let has_image = is_own_checkpoint || header.kind == EntryKind::LaneCheckpoint;
         let image = body.filter(|_| has_image).and_then(checkpoint::decode);
@@ -395,8 +405,8 @@ impl LogReplay {
     pub fn end(&mut self, partitions: &mut Partitions, next_lsn: Lsn, records_max: u64) -> u64 {
         self.lost.finish(next_lsn);
 
-        // Each lost entry may have been the largest possible batch, of any partition that was not
-        // seen since.
+        // Assume the worst: each lost entry was a batch of the maximum size, and may have belonged to any partition
+        // that has not been seen since.
         if self.lost.count > 0 {
             let skip = self.lost.count.saturating_mul(records_max).min(SKIP_MAX);
             self.offset_floor = skip;
@@ -425,7 +435,8 @@ impl LogReplay {
         self.time_last
     }
 
-    /// The first offset for partitions that no source knows about, since the lost entries may have been theirs.
+    /// The offset at which a partition starts if recovery has found no trace of it. The lost entries may have belonged
+    /// to such a partition.
     pub fn offset_floor(&self) -> Offset {
         Offset(self.offset_floor)
     }

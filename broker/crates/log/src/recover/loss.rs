@@ -2,7 +2,7 @@
 //!
 //! | Log | After a loss |
 //! | --- | --- |
-//! | one of several replicas | ends before the lost file, and may have acknowledged any entry above it, so it does not count in any election |
+//! | one of several replicas | ends before the lost file. The replica may have acknowledged any later entry, so it does not count in any election |
 //! | the only replica | refuses to start |
 //! | the only replica, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | continues. The lost entries count as corrupt |
 
@@ -47,8 +47,8 @@ impl Recovery {
         }
     }
 
-    /// Whether a replica must not use this segment. The header of an earlier, lost segment may have truncated the log,
-    /// so this segment's entries could be the continuation of truncated ones.
+    /// Whether this segment comes after a lost one, in which case a replica must not use it. The lost segment's header
+    /// may have recorded a truncation, so it is unknown which of the earlier entries this segment continues.
     pub(super) fn is_behind_lost_file(&self, cx: &RecoveryContext<'_, '_>, at: usize) -> bool {
         cx.common.config.replicated
             && self.lost_file.is_some_and(|lost| lost.sequence < self.segments[at].sequence)
@@ -100,8 +100,8 @@ impl Recovery {
             return;
         }
 
-        // Entries may have been written after the manifest's last write. Counting one more lost LSN makes all
-        // partitions skip offsets.
+        // If the end of the log is lost, it may have had entries beyond what the manifest records. Count one extra lost
+        // LSN, which makes all partitions skip ahead in their offsets.
         let is_end_lost =
             self.attested_segment().is_none() || self.is_short(self.decision.durable_end);
         let next_lsn = self.decision.next_lsn.max(self.manifest.durable_end);
@@ -109,17 +109,19 @@ impl Recovery {
         self.decision.entries_corrupt = self.decision.entries_corrupt.max(1);
     }
 
-    /// Finds the stale copies that leave no gap in the LSNs: the oldest segment as it was before its first write group,
-    /// or any segment as it was before a rewrite. A replica cannot keep any part of such a log.
+    /// Detects segment files that were replaced by an older copy in a way that leaves no gap in the LSNs. There are two
+    /// cases: a copy of the oldest segment from before its first write group, and a copy of any segment from before a
+    /// rewrite. A replica cannot keep any part of such a log.
     fn loss_from_the_start(&self) -> Option<LostFile> {
         let sequence = self.manifest.oldest_sequence()?;
         // The segment is not found if a snapshot or a truncation has invalidated it.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
         let first = self.survey.write_groups.iter().find(|found| found.segment >= oldest);
 
-        // The oldest segment is a stale copy if all three conditions hold: the log starts in a later segment, the
-        // manifest proves that there are durable, untruncated entries from its first LSN on, and no damaged write group
-        // in the oldest segment explains their absence.
+        // The oldest segment is a stale copy if all of these hold:
+        // - The first readable write group is in a later segment.
+        // - The manifest proves that earlier entries were durable and have not been truncated.
+        // - The oldest segment has no damaged write group that could have held those entries.
         let begins_later = |found: &Found| {
             found.segment > oldest && found.write_group.first_lsn > self.manifest.first_lsn
         };
@@ -138,22 +140,24 @@ impl Recovery {
             .then_some(LostFile { sequence, kind: LossKind::Uncleaned })
     }
 
-    /// A replica repairs or truncates a missing range in its log on its own. Only a lost tail would go unnoticed.
+    /// Checks whether a replica's newest listed segment is a stale copy. Only the end of the log needs this check,
+    /// because a missing range in the middle is detected anyway, and then repaired or truncated.
     fn outdated_segment_of_replica(&self) -> Option<usize> {
         let at = self.attested_segment()?;
         self.is_short(self.manifest.durable_end.min(self.survey.void_from[at])).then_some(at)
     }
 
-    /// Finds a segment whose last durable write groups are gone without a trace. Damaged write groups do leave a trace,
-    /// and count as corruption, which loses only their own entries.
+    /// Finds a stale copy of a segment in a single-replica lane: a segment whose last durable write groups are entirely
+    /// absent. Write groups that are present but damaged count as corruption instead, which loses only their own
+    /// entries.
     fn outdated_segment_of_only_copy(&self) -> Option<usize> {
         let durable_end = self.decision.durable_end;
         let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;
         for (segment, position, lsns) in self.valid_write_groups() {
-            // This write group starts a segment, and durable LSNs are missing before it. They are above `lost_end`, up
-            // to which an operator has accepted the loss, and no damaged write group explains them. So the previous
-            // segment is a stale copy.
+            // The previous segment is a stale copy if durable LSNs are missing between it and this segment's first
+            // write group. There are two exceptions: an operator has accepted the loss (up to `lost_end`), or a damaged
+            // write group could have held those LSNs.
             if let Some((before, end)) = last
                 && position == WRITE_GROUPS_START
                 && end.max(lost_end) < lsns.start.min(durable_end)
@@ -164,12 +168,13 @@ impl Recovery {
             last = Some((segment, last.map_or(lsns.end, |(_, end)| end.max(lsns.end))));
         }
 
-        // Or they are missing after the last write group.
+        // Otherwise, check whether durable entries are missing after the last write group.
         let is_outdated = durable_end > lost_end && self.is_short(durable_end);
         is_outdated.then(|| self.attested_segment().or(last.map(|(at, _)| at)))?
     }
 
-    /// Whether no write group reaches `durable_end` and no unreadable one follows the last.
+    /// Whether the write groups end before `durable_end`, with no unreadable write group after them that could hold the
+    /// rest.
     fn is_short(&self, durable_end: Lsn) -> bool {
         let first = self.segments.first().and_then(|first| first.header_bounds().supersedes);
         let ends = self.valid_write_groups().map(|(segment, _, lsns)| (lsns.end, segment));

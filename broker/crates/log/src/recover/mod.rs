@@ -4,8 +4,8 @@
 //! list ─ open and read each header ─ read footers ─ scan segments without one ─ decide ─ fold ─ fsync
 //! ```
 //! Afterwards the log begins a new segment, whose header says which older entries are truncated. Recovery never writes
-//! to an old segment and never continues one, so it may crash at any point and run again. The files may have been read
-//! from the device's cache only, so the scanned ones are fsynced before the log serves anything.
+//! to an old segment and never continues one, so it may crash at any point and run again. Data that recovery reads may
+//! exist only in the device's cache, so the scanned files are fsynced before the log serves anything.
 //!
 //! An entry is known to have been durable if a later header or the manifest records a durable end above it. Incomplete
 //! write groups at the end of the log without such proof are a torn tail, since a crash may have interrupted their
@@ -110,7 +110,7 @@ impl FoundSegment {
         SegmentScanner::new(config.lane, self.nonce(), self.file_bytes, self.expected, collect)
     }
 
-    /// The segment without any entries, used to build the index of the surviving ones.
+    /// A blank `ActiveSegment` for this file, in which the index of the surviving entries is built.
     fn empty(&self) -> ActiveSegment {
         ActiveSegment::new(self.sequence, self.file, self.file_bytes, self.nonce(), Lsn(0))
     }
@@ -129,7 +129,7 @@ pub struct RecoveryContext<'a, 'i> {
     pub partitions: &'a mut Partitions,
 }
 
-/// The result of the scans: all write groups that are still readable, and which of them count.
+/// The result of the scans: all readable write groups, and the LSNs at which their segments are truncated.
 #[derive(Default)]
 struct Survey {
     /// Ordered by segment and position.
@@ -137,7 +137,7 @@ struct Survey {
     /// For each segment, the LSN from which its entries are truncated, by a later segment or by the requested start
     /// position.
     void_from: Vec<Lsn>,
-    /// Same as `void_from`, but only because of later segments.
+    /// Like `void_from`, but ignoring the requested start position.
     superseded_from: Vec<Lsn>,
     /// Whether the last readable write group is followed by a completely unreadable one.
     has_unreadable_tail: bool,
@@ -146,15 +146,15 @@ struct Survey {
 /// A recovery in progress.
 pub struct Recovery {
     step: Step,
-    /// Where the log has to continue, if that is known.
+    /// The position at which the log must continue, if the caller has specified one.
     resume: Option<Resume>,
-    /// Replaces everything on disk.
+    /// A snapshot from another replica, which replaces everything on disk.
     snapshot: Option<Box<LaneSnapshot>>,
     /// Files in preparation or spare files, which are removed.
     leftovers: Vec<Box<str>>,
     /// Ordered by sequence number.
     segments: Vec<FoundSegment>,
-    /// Segments before the one that the log starts with, and those that the cleaner has replaced.
+    /// Obsolete segments: those before the start of the log, and those that the cleaner has replaced.
     voided: Vec<FoundSegment>,
     /// Files with the name of a segment, but without a header of this log.
     unusable: Vec<FoundSegment>,
@@ -239,7 +239,7 @@ impl Recovery {
         self.request_step(cx, Step::MakeFolder);
     }
 
-    /// True if the log was told where to continue, after an earlier recovery in this process.
+    /// Whether the log is being reopened at a given position, after an earlier recovery in this process.
     pub fn is_reopening(&self) -> bool {
         self.resume.is_some()
     }
@@ -304,7 +304,8 @@ impl Recovery {
                 return self.submit_read(cx, at, position, PIECE_BYTES.min(end - position));
             }
             Step::Flush(at) => {
-                // Segments with a footer were durable before it was written.
+                // Only segments without a footer need an fsync, because a footer is written after its segment is
+                // durable.
                 let mut scanned = self.segments.iter().skip(at).zip(at..);
                 match scanned.find(|(segment, _)| segment.index.is_none()) {
                     Some((segment, at)) => {
@@ -315,7 +316,7 @@ impl Recovery {
                 }
             }
             Step::RenameUnusable => match self.unusable.last() {
-                // A log that refuses to start leaves the file name unchanged for the operator.
+                // If the log is going to refuse to start, leave the file under its name for the operator to inspect.
                 Some(FoundSegment { file, sequence, .. })
                     if !cx.common.config.refuses_lost_files() =>
                 {

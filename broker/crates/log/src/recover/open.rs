@@ -33,9 +33,9 @@ impl Recovery {
         }
         self.segments.sort_by_key(|segment| segment.sequence);
 
-        // A log that has run here before, but has neither segments nor a manifest, has lost both. A
-        // replica writes its manifest before its first segment, so its manifest counts only if it
-        // lists a segment.
+        // If the log has existed here before (`must_exist`) but has neither segments nor a manifest, both were lost. A
+        // replica writes its manifest before its first segment, so for a replica, a manifest that lists no segment is
+        // treated as missing.
         let config = &cx.common.config;
         let lists_nothing = if config.replicated {
             self.manifest.newest_sequence().is_none()
@@ -72,7 +72,8 @@ impl Recovery {
                 segment.header = Some(header);
             }
             Err(SegmentHeaderError::Version(_)) => return Err(LogFailure::NewerFormat),
-            // The device may be able to read the header at the next startup.
+            // The device reported a read error, which may be temporary. Fail now instead of declaring the segment lost,
+            // and try again at the next startup.
             Err(SegmentHeaderError::Garbage) if segment.has_bad_header_block => {
                 return Err(LogFailure::Recovery);
             }
@@ -117,13 +118,13 @@ impl Recovery {
             let image = &self.reader.part(cx.io.memory)[..trailer.image_bytes as usize];
             segment.index = footer::decode(&trailer, image, segment.file_bytes);
             match &mut segment.index {
-                // Recovery holds all footers in memory at the same time, and for a terabyte of data their index entries
-                // would take half a gigabyte. Readers reload the index entries of their segment.
+                // Drop the index entries, because recovery holds all footers in memory at the same time, and the
+                // entries for a terabyte of data would take half a gigabyte. Readers reload them when needed.
                 Some(index) => {
                     index.index_entries = Vec::new();
-                    // `states` has the offsets of all partitions when the footer was written. The cleaner may have
-                    // rewritten the segment while the lane had a single replica, and recorded the offsets of later
-                    // entries. A replica may have to truncate those entries, so it ignores `states`.
+                    // `states` has the offsets of all partitions when the footer was written. If the cleaner rewrote
+                    // the segment while the lane still had a single replica, those offsets reflect entries in later
+                    // segments. A replica may have to truncate those entries, so it ignores `states`.
                     let is_rewritten =
                         segment.header.is_some_and(|header| header.replaces_through.is_some());
                     if is_rewritten && cx.common.config.replicated {

@@ -3,10 +3,10 @@
 //! An unreadable block counts as missing, like a corrupt one. After a power failure, it is often the block that was
 //! being written, and it will never be written again, so it must not keep the log from starting.
 //!
-//! Could it have contained acknowledged entries? Write groups are contiguous and are acknowledged in order. If the
-//! block where the next write group would start is readable and has no write group, no later entry was acknowledged.
-//! Otherwise some may have been. A replica then reports that the end of its log is unknown, and the other replicas
-//! decide. A single-replica lane refuses to start.
+//! Recovery must still decide whether such a block could have held acknowledged entries. Write groups are contiguous
+//! and are acknowledged in order. So if the block right after the last write group is readable and holds no write
+//! group, no later entry was acknowledged. Otherwise acknowledged entries may be lost. A replica then reports that the
+//! end of its log is unknown, and the other replicas decide. A single-replica lane refuses to start.
 
 use corelog_protocol::ids::Lsn;
 
@@ -72,9 +72,9 @@ impl Recovery {
             );
         }
 
-        // The replay is the second read of a segment, after deciding which entries survive. That decision assumed that
-        // this block was readable, so recovery fails. The exception is a segment with a footer (`index`) and no entries
-        // that the shard must replay.
+        // The replay is the second read of a segment, after recovery has decided which entries survive. That decision
+        // assumed that this block was readable, so recovery has to fail. The exception is a segment that has a footer
+        // (`index`) and no entries for the shard to replay, since the footer is enough.
         let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
         match self.step {
             Step::Replay(_) if is_needed => return Err(LogFailure::Recovery),
@@ -85,8 +85,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Whether a single-replica lane may have lost acknowledged entries. A later segment that proves where the log
-    /// ended would rule that out.
+    /// Whether an unreadable block in a single-replica lane may have held acknowledged entries. Returns false if a
+    /// later segment proves that the log ended before that block.
     pub(super) fn may_have_lost_acked(&self, config: &LogConfig) -> bool {
         let Some((at, position)) = self.doubtful_block() else { return false };
         let sequence = self.segments[at].sequence;
@@ -117,7 +117,7 @@ impl Recovery {
             let last = before.last().map(|found| found.write_group);
             let here = before.last().filter(|found| found.segment == *at);
             let next = here.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
-            // The next segment continues where this one ends.
+            // If the next segment continues at the LSN where this one ends, no write group is missing in between.
             let is_followed = behind
                 .first()
                 .zip(last)
@@ -125,7 +125,7 @@ impl Recovery {
             let is_among_write_groups = (WRITE_GROUPS_START..next).contains(position);
             is_among_write_groups || *position == next && !is_followed
         };
-        // Only segments that no later startup has truncated count. `u64::MAX` means no truncation.
+        // Ignore a segment if a later startup has already recorded where it ends. `u64::MAX` means that none has.
         let latest = self
             .bad_blocks
             .iter()

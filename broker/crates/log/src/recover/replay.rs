@@ -41,8 +41,9 @@ impl Recovery {
             self.replay.end(cx.partitions, self.decision.next_lsn, records_max);
         cx.partitions.offset_floor = self.replay.offset_floor();
 
-        // Unreadable entries may contain batches of forgotten producers, so that a retry would look new. The producer
-        // of such a retry must learn that the outcome is unknown.
+        // The unreadable entries may have held batches that are now missing from the producer table, so a retry of such
+        // a batch would look new. Reset the table and record the loss, so that the producer is told that the outcome is
+        // unknown.
         let has_lost = !cx.common.config.replicated && self.decision.entries_corrupt > 0;
         if has_lost || self.replay.has_missed() {
             let now = self.replay.time_last().max(cx.io.now.wall.0);
@@ -81,8 +82,9 @@ impl Recovery {
                     } else {
                         IndexLocation::MemoryForGood
                     };
-                    // The cleaner removes an unused segment immediately. After corruption, a single-replica lane keeps
-                    // all its empty segments, and a replica keeps only those whose header records a truncation.
+                    // The cleaner removes unused segments immediately, so after corruption, do not mark a segment as
+                    // unused if it may still matter. A single-replica lane keeps all its empty segments. A replica
+                    // keeps only those whose header records a truncation.
                     sealed.is_unused &=
                         cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
                 }
@@ -95,7 +97,7 @@ impl Recovery {
         self.sealed.push(sealed);
     }
 
-    /// Passes to the shard the entries that only it understands.
+    /// Passes to the shard the entries that the log does not interpret itself.
     pub(super) fn deliver_replays(&mut self, cx: &mut RecoveryContext<'_, '_>) {
         for (header, body) in self.replay.take_replays() {
             let slot = cx.io.memory.allocate(body.len());
@@ -151,8 +153,8 @@ impl Recovery {
             if config.replicated { epochs.last() } else { Epoch(self.epoch_seen + 1) };
         self.report.writable = true;
 
-        // An earlier truncation may have dropped acknowledged entries. That bound holds until the log has grown past
-        // it.
+        // An earlier truncation may have dropped acknowledged entries, and the last segment's header records how far
+        // they reached. That bound stays in force until the log has grown past it.
         let header = self.segments.last().and_then(|last| last.header);
         let unreplaced = header.and_then(|header| header.unreplaced);
         let unreadable = self.decision.unreadable_end.map(|end| Position { epoch: accepted, end });

@@ -3,11 +3,11 @@
 //!
 //! At a block boundary, the scanner looks for a write group header with this segment's nonce and the header's own
 //! position. If there is none, it tries the next block, because intact write groups may follow a torn one after a power
-//! failure. Such a block may contain any bytes that a client has ever produced, so only the nonce, which no client
-//! knows, identifies a write group (I34).
+//! failure. A block may hold arbitrary record contents, including a forged header. So a write group is recognized only
+//! by the nonce, which no client knows (I34).
 //!
-//! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_write_group`), or
-//! inside its body (`in_body`). Each of these functions returns false if it needs the next piece.
+//! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_write_group`),
+//! or inside its body (`in_body`). Each of these functions returns false if it needs the next piece.
 
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
@@ -44,12 +44,13 @@ pub struct ScannedWriteGroup {
     pub end_position: u64,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
-    /// The LSN after its leading intact entries.
+    /// The LSN at which the write group's intact prefix ends.
     pub whole_end: Lsn,
     /// Durable end in its header. 0 without a header.
     pub durable_end: Lsn,
     pub epoch_first: u64,
-    /// Equals `epoch_first` unless the write group is `bound`.
+    /// Epoch of the last entry. If `bound` is false, the later entry headers are not trusted, and this equals
+    /// `epoch_first`.
     pub epoch_last: u64,
     /// Entries without a readable header: all from the first damaged header to the end of the write group.
     pub lost: u64,
@@ -67,8 +68,8 @@ impl ScannedWriteGroup {
         self.bound && self.lost == 0 && self.damaged == 0
     }
 
-    /// Whether all entry headers are well-formed but do not match the write group header. In that case some of them are
-    /// old record values, and there is no way to tell which.
+    /// Whether all entry headers are well-formed, but do not match the write group header's digest. Some of them are
+    /// then leftover record contents from an earlier use of the file, and there is no way to tell which.
     pub fn has_foreign_entries(&self) -> bool {
         self.header.is_some() && self.lost == 0 && !self.bound
     }
@@ -288,7 +289,8 @@ impl SegmentScanner {
 
         let is_over = match current.header {
             Some(header) => current.entries == u64::from(header.entry_count),
-            // The write group may end at this block boundary, and old record values may follow it.
+            // Without a header, the write group's length is unknown. Stop at the next block boundary, because the group
+            // may end there and be followed by old record contents.
             None => self.position.is_multiple_of(BLOCK),
         };
         if is_over {
@@ -325,7 +327,7 @@ impl SegmentScanner {
         let wanted = match header.kind {
             _ if !self.collect => 0,
             EntryKind::Padding => 0,
-            // The batch header is enough, except that a transaction marker's outcome is needed too.
+            // The fold needs only the batch header, plus the outcome if the batch is a transaction marker.
             EntryKind::Batch => MARKER_BYTES,
             _ => usize::MAX,
         };
@@ -423,8 +425,9 @@ impl SegmentScanner {
             }
         }
 
-        // A torn write group can have old record values in place of its later entries, and only the digest detects
-        // them. The first entry header is safe, because it shares a sector with the write group header.
+        // In a torn write group, old record contents may take the place of the later entries, and only the digest
+        // detects that. The first entry header can be trusted, because it is in the same sector as the write group
+        // header.
         if !found.bound {
             found.epoch_last = found.epoch_first;
         }

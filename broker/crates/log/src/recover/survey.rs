@@ -1,5 +1,5 @@
-//! Second phase of recovery: finds all readable write groups and decides where the log ends. This phase changes no lane
-//! state, because only later write groups show whether an earlier one counts.
+//! Second phase of recovery: finds all readable write groups and decides where the log ends. This phase does not change
+//! the lane's state, because whether a write group survives is known only after the later ones have been seen.
 
 use corelog_protocol::ids::Lsn;
 
@@ -39,7 +39,7 @@ impl Recovery {
 
         let resume_at = self.resume.map(|resume| resume.at);
         if cx.common.config.replicated {
-            // A truncation to LSN 0 begins a new log, too.
+            // A truncation to LSN 0 also makes all earlier segments obsolete.
             let void_from = void_from(&self.header_bounds(), resume_at);
             let voided = void_from.partition_point(|lsn| *lsn == Lsn(0));
             self.voided.extend(self.segments.drain(..voided));
@@ -69,7 +69,7 @@ impl Recovery {
             let expected = self.survey.write_groups.last().map(|found| found.write_group.end_lsn);
             let void_from = self.survey.void_from[at];
             let segment = &mut self.segments[at];
-            // The LSN at which a segment truncates the older ones is its own first LSN.
+            // If a segment truncates the older ones, its own entries start at the truncation LSN.
             segment.expected = segment.header_bounds().supersedes.or(expected);
             // A footer is ignored if a later segment truncates some of its entries.
             segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
@@ -98,8 +98,8 @@ impl Recovery {
         let survey = &mut self.survey;
         let has_write_groups = survey.write_groups.last().is_some_and(|found| found.segment == at);
         if has_write_groups || has_unreadable_tail {
-            // A damaged end matters only if no later segment says where this one ends.
-            // `superseded_from` is `u64::MAX` in that case.
+            // An unreadable tail matters only if no later segment records where this one ends, that is, if
+            // `superseded_from` is `u64::MAX`.
             survey.has_unreadable_tail =
                 has_unreadable_tail && survey.superseded_from[at] == Lsn(u64::MAX);
         }
@@ -135,8 +135,9 @@ impl Recovery {
         self.replay_next(cx, 0);
     }
 
-    /// Decides where a replica's log ends. If the log is not readable up to the requested resume position, it will not
-    /// resume there, and must report all unreadable entries.
+    /// Decides where a replica's log ends. If the log is not readable up to the requested resume position, it cannot
+    /// resume there. The requested truncation then does not happen, so the unreadable entries beyond that position must
+    /// be reported too.
     fn decide_replica(&self, bounds: &[HeaderBounds]) -> RecoveryDecision {
         let Survey { write_groups, void_from, superseded_from, has_unreadable_tail } = &self.survey;
         let mut decision = decide_replica(bounds, void_from, write_groups, *has_unreadable_tail);

@@ -157,8 +157,8 @@ impl Damage {
         self.scrub.on_read(common, segments, answer, now);
     }
 
-    /// The segment that holds this entry, once all its entries are durable. For the active segment, only the durable
-    /// part.
+    /// Returns the repair target for the segment that holds this entry. Returns `None` for a sealed segment whose
+    /// entries are not all durable yet. For the active segment, the target covers only the durable part.
     fn segment_with(&self, segments: &Segments, tail: &Tail, lsn: Lsn) -> Option<Target> {
         let mut target = match (segments.sealed_with(lsn), segments.active()) {
             (Some(sealed), _) if sealed.end_lsn > tail.durable_end => return None,
@@ -194,7 +194,8 @@ impl Damage {
     ) {
         self.has_cleaner = !is_dormant;
 
-        // A repair may wait a long time for a replica that is down. Damage in an older segment takes priority.
+        // A repair may wait a long time for a replica that is down. Cancel a waiting repair if an older segment needs
+        // one.
         let first = self.next_repairable().filter(|_| !is_dormant);
         let yields = |repair: &mut Box<Repair>| {
             repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
@@ -277,9 +278,9 @@ impl Damage {
             Outcome::Abandoned => return,
             Outcome::Partial => {}
             Outcome::Intact => self.corrupt.retain(|lsn, _| !corrupt.contains(lsn)),
-            // Below the latest lane checkpoint, each replica may have cleaned the entry
-            // differently, so the same bytes may exist nowhere. The cleaner takes over, and
-            // rewrites the segment with another replica's version.
+            // The in-place repair has failed. Below the latest lane checkpoint, each replica may have cleaned the entry
+            // differently, so the original bytes may no longer exist anywhere. Let the cleaner rewrite the segment with
+            // another replica's version instead.
             Outcome::GivenUp(from)
                 if self.has_cleaner && from < tail.housekeeping.cleanable_end() =>
             {
@@ -307,8 +308,8 @@ impl Damage {
             }
         }
 
-        // Report any progress, even from an abandoned repair. If there was none, the missing range is forgotten so that
-        // its repair is not retried, and the log ends before it.
+        // Report any progress, even if the repair gave up later. If there was none, drop the missing range so that the
+        // repair is not retried. The log then ends before that range.
         if repair.counts().rewritten > 0 || repair.is_missing_range_filled() {
             if is_missing_range {
                 self.missing_range = MissingRangeState::Repaired;

@@ -58,8 +58,9 @@ impl DamageFinder {
         if write_group.first_lsn > self.next
             && (write_group.is_whole() || write_group.header.is_some())
         {
-            // The write group may start with a local entry, such as padding, which takes no LSN. That also reveals the
-            // epoch, because a local entry has the epoch of the entry before it.
+            // The epoch of this write group's first entry bounds the epoch of the missing entries. That works even if
+            // the first entry is a local one, such as padding, because a local entry has the epoch of the entry before
+            // it.
             self.epoch_after = (write_group.epoch_first > 0).then_some(write_group.epoch_first);
             return self.miss(write_group.first_lsn, write_group.position, Some(write_group));
         }
@@ -69,14 +70,15 @@ impl DamageFinder {
             self.next = self.end;
             return;
         }
-        // The write group is stale, or has no header to prove its position. A later one will end the range.
+        // Ignore a write group that is stale, or that has no header to prove its position. If entries are missing, a
+        // later write group will mark the end of the damaged range.
         if !is_next {
             return;
         }
 
         let is_local = write_group.end_lsn == write_group.first_lsn;
-        // Skip an intact write group. Also skip a damaged one without LSNs if its header says where it ends, because it
-        // has only local entries, which no other replica could supply.
+        // Skip an intact write group. Also skip a damaged one that has only local entries, since no other replica could
+        // supply those. This requires its header, which says where the group ends.
         if write_group.is_whole() || is_local && write_group.header.is_some() {
             self.next = write_group.end_lsn;
             self.position = write_group.end_position;

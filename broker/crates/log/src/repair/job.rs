@@ -1,8 +1,8 @@
 //! Drives a repair, advancing on each disk completion or response from another replica.
 //!
 //! ```text
-//! Walking ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing ─ Flushing
-//!    ▲──────────────────────────────────────────────────────────────────────────────────┘
+//! Scanning ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing ─ Flushing
+//!    ▲───────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //! The repair is finished when a scan reaches the end of the segment, or a range cannot be rebuilt.
 
@@ -105,17 +105,18 @@ impl Repair {
             return;
         };
 
-        // Without a known end, the range reaches to the end of the file, and most of it is unused.
+        // If the end of the damaged range is unknown, the range extends to the end of the file. Most of that is unused,
+        // so read only its beginning.
         let bytes = if range.is_closed { range.room } else { range.room.min(TAIL_BYTES) };
         let known = self.finder.epoch().map(|epoch| Epochs::of_one(Epoch(epoch)));
         let epochs = self.target.epochs.clone().or(known);
         let position = range.position;
         let has_header = range.header.is_some();
 
-        // Entries from another replica must provably be those that were here. The digest in an intact write group
-        // header proves that. Without it, LSN and epoch identify an entry, as in Raft. That is not enough for a
-        // segment's first write group, which has this replica's own checkpoint, nor for a segment that the cleaner has
-        // rewritten.
+        // A repair needs proof that the entries from another replica are the same ones that were here. The digest in an
+        // intact write group header is such proof. Without the header, LSN and epoch identify an entry, as in Raft.
+        // That is not enough in a segment's first write group, which holds this replica's own checkpoint, or in a
+        // segment that the cleaner has rewritten.
         let is_provable = has_header
             || epochs.is_some() && position > WRITE_GROUPS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
@@ -128,8 +129,8 @@ impl Repair {
         self.read(cx, position, bytes);
     }
 
-    /// Rewrites an unreadable block that contained no entries, so that it becomes readable and no longer blocks reads
-    /// of adjacent blocks.
+    /// Overwrites an unreadable block that contained no entries with zeros. This makes the block readable again, so
+    /// that larger reads that include it no longer fail.
     fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
         let position = self.bad_blocks.swap_remove(at);
         self.bad_blocks.retain(|block| *block != position);
@@ -150,8 +151,9 @@ impl Repair {
         let source = &source[..self.reader.bytes() as usize];
 
         match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
-            // `is_missing_range` means that recovery found this damage and the log serves no entry after it. Another replica may
-            // need the entries repaired so far, so the repair stops here and continues after the log is reopened.
+            // Recovery found this damage (`is_missing_range`), so the log serves no entry beyond it, not even the ones
+            // repaired so far. Another replica may need those for its own repair. So stop here, and continue after the
+            // log has been reopened.
             Next::EntryMissing { .. }
                 if self.target.is_missing_range && self.counts.rewritten > 0 =>
             {
@@ -206,7 +208,7 @@ impl Repair {
     }
 
     /// Called when another replica has only the header of the missing entry. The repair continues if that header
-    /// locates the entry here.
+    /// confirms where the entry starts in this replica's file.
     pub fn offer_header(&mut self, cx: &mut RepairContext<'_, '_>, header: &EntryHeader) {
         let old = self.reader.part(cx.io.memory);
         if self.rebuild.as_mut().is_some_and(|rebuild| rebuild.locate(old, header)) {

@@ -1,5 +1,5 @@
-//! Repairs corrupt entries in place, with the same bytes from another replica. Afterwards the log is as if nothing had
-//! happened: no change of leader, no truncation, and all intact entries above are kept.
+//! Repairs corrupt entries in place, with the same bytes from another replica. A repair needs no leader change and no
+//! truncation, and keeps all intact entries after the damage.
 //!
 //! ```text
 //! scan the segment ─ read the damaged range ─ request missing entries ─ rewrite the write group ─ fsync ─ scan on

@@ -36,13 +36,14 @@ pub struct DamagedRange {
     pub end: Lsn,
     /// The log was truncated at this LSN. No other replica has the entries from here on, and no reader wants them.
     pub void_from: Lsn,
-    /// Whether the range contains nothing else, so that its unused remainder is zeroed.
+    /// Whether the range is known to end at the next intact write group and to hold only these entries. If so, any
+    /// space left after the rebuilt entries is zeroed.
     pub is_closed: bool,
     /// Header of the only write group in the range, if it is readable.
     pub header: Option<WriteGroupHeader>,
     /// Number of the write group in the segment, for a new header.
     pub number: u64,
-    /// The range is known to have had only one write group, so its entries keep their positions.
+    /// Whether the range is known to have held a single write group. If so, its entries keep their positions.
     pub is_one_write_group: bool,
 }
 
@@ -83,14 +84,14 @@ pub struct Rebuild {
 /// Whether the read position in the damaged bytes is known to be an entry boundary.
 ///
 /// With an intact write group header, each entry's size gives the position of the next one. Without it, the damage may
-/// have hidden the end of a write group and its padding. A computed position is then a guess until an entry from
-/// another replica is found at that position.
+/// have hidden the end of a write group and its padding. A computed position is then only a guess, until the header of
+/// an entry from another replica matches the bytes at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Boundary {
     /// The previous entry ended here.
     Certain,
-    /// Another replica has supplied the previous entry. The position is a boundary if the damaged bytes have the same
-    /// header where that entry should begin.
+    /// Another replica has supplied the previous entry. If the damaged bytes have the same header where that entry
+    /// should begin, the position after it is a confirmed boundary.
     Behind(EntryHeader),
     Unknown,
 }
@@ -158,8 +159,8 @@ impl Rebuild {
                 return Next::EntryMissing { lsn: self.next, header: None };
             };
             if at != self.source && self.count > 0 {
-                // Another write group starts there, and must stay in place. If its entries moved, a power failure might
-                // lose all of them.
+                // The entry belongs to the next write group, so end the range here and leave that group in place. If
+                // its entries were moved, a power failure during the write could lose all of them.
                 self.range.end = self.next;
                 self.range.is_closed = false;
                 break;
@@ -167,14 +168,15 @@ impl Rebuild {
 
             let body_start = at + ENTRY_HEADER_BYTES;
             let body = old.get(body_start..body_start + header.body_len as usize);
-            // All gap entries have the same body, so a damaged one needs no copy.
+            // All gap entries have the same body, so a damaged one can be restored without another replica.
             let body = if header.kind == EntryKind::Gap { Some(&GAP_BODY[..]) } else { body };
             let is_sound = |body: &&[u8]| header.check_body(body).is_ok() || header.is_lost(body);
             self.source = at;
             self.boundary = Boundary::Certain;
             let Some(body) = body.filter(is_sound) else {
                 if header.is_local() || header.lsn >= self.range.void_from {
-                    // No other replica has this entry, and its content is either duplicated elsewhere or truncated.
+                    // No other replica has this entry, but it is not needed either: it is a local entry whose content
+                    // is duplicated elsewhere, or it was truncated. Mark it as lost.
                     if !self.put_lost(&header, new) {
                         return Next::Wrong;
                     }
@@ -203,8 +205,9 @@ impl Rebuild {
         self.boundary = if is_certain { Boundary::Certain } else { Boundary::Unknown };
     }
 
-    /// Called when another replica has only the header of the missing entry. Returns true if that header is found where
-    /// the entry was guessed to start, which confirms the position. This replica may then have the last intact body.
+    /// Called when another replica has only the header of the missing entry. Returns true if the same header is found
+    /// at the guessed position, which confirms the guess. The body can then be read from there, and may be the only
+    /// intact copy left.
     pub fn locate(&mut self, old: &[u8], header: &EntryHeader) -> bool {
         let is_found = self.boundary == Boundary::Unknown
             && self.continues_at(self.source)
@@ -326,8 +329,8 @@ impl Rebuild {
         is_put
     }
 
-    /// Called when the last entry did not come from the old bytes, where it may therefore have started at a different
-    /// position.
+    /// Called after adding an entry that did not come from the old bytes. Without a write group header, the original
+    /// may have been at a different position, so the next entry boundary is no longer certain.
     fn on_supplied(&mut self, header: EntryHeader) {
         if self.range.header.is_none() {
             self.boundary = Boundary::Behind(header);
@@ -397,8 +400,9 @@ impl Rebuild {
 
     /// Completes the write group by writing the header before the entries and zeros after them.
     fn finish(&mut self, new: &mut [u8]) -> Next {
-        // If the entries have moved, the segment's index points into the middle of them. A reader would accept any
-        // valid header there. So if a record resembles one, the whole segment is replaced instead.
+        // If the rebuilt entries have moved, the segment's index may point into the middle of one, and a reader would
+        // accept any valid header that it finds there. So if a record contains something that looks like an entry
+        // header, give up on the in-place repair. The whole segment is then replaced instead.
         let is_in_place = self.range.is_one_write_group
             || self.boundary == Boundary::Certain && self.source == self.target;
         if !is_in_place && self.has_hidden_header(new) {

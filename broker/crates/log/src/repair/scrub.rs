@@ -8,8 +8,8 @@
 //! A pass goes from the newest segment to the oldest. In the other direction, it would never finish in a log that is
 //! written faster than it is scrubbed, and would never return to the old segments of long-lived topics.
 //!
-//! Every log spreads its own bytes evenly over the duration of a pass, which depends only on the disk. So all logs on a
-//! disk together stay within its rate limit without any coordination, whichever shards they belong to.
+//! The duration of a pass is the same for all logs on a disk, and each log spreads its reads evenly over that time.
+//! Together they therefore stay within the disk's rate limit without any coordination, even across shards.
 //!
 //! The same reads are also used to search for a corrupt entry. A consumer's read only finds out that a segment is
 //! damaged, but a repair needs the LSN. The scrub then interrupts its pass and reads that segment at full speed.
@@ -29,8 +29,8 @@ pub const SCRUB_READ_BYTES: u32 = 256 << 10;
 const REST: Nanos = Nanos::from_secs(60);
 /// Backoff when too many other reads are waiting for the disk, or after a failed read.
 const BUSY_PAUSE: Nanos = Nanos::from_millis(100);
-/// A small log pauses for days after one read. It may grow in the meantime, so the pause is recomputed at this
-/// interval.
+/// In a small log, the pause between two reads can last days. The log may grow in the meantime, so the pause is
+/// recomputed at this interval.
 const RECOMPUTE_AFTER: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -206,9 +206,9 @@ impl Scrub {
             LaneRead::Ready { end, .. } => end.max(from.next()),
             LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
-                // Skip the rest of a segment that the cleaner has rewritten. It has gap entries,
-                // which stand for many LSNs, and a corrupt one would be reported for each. A repair
-                // checks the rest of the segment.
+                // If the cleaner has rewritten this segment, skip the rest of it, which the repair checks anyway. Such
+                // a segment has gap entries, and a corrupt gap would be reported once for each of the many LSNs that it
+                // covers.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
                 rewritten.map_or(lsn.max(from).next(), |sealed| sealed.end_lsn)
@@ -217,8 +217,8 @@ impl Scrub {
         };
         self.due = if next == from { now + BUSY_PAUSE } else { now };
 
-        // A search may have started since the read was issued, so the read counts toward whichever scan is waiting at
-        // its LSN.
+        // A search may have started since this read was issued, so use the read's start LSN to decide whether it
+        // advances the search or the regular pass.
         if let Some(search) = self.search.as_mut().filter(|search| search.start == from) {
             search.start = next;
             self.search.take_if(|search| search.is_empty());
@@ -249,14 +249,16 @@ fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
     (u128::from(sealed.write_groups_end) * u128::from(count) / u128::from(total)) as u64
 }
 
-/// The read's share of the scrub interval, or more if the disk's rate limit requires it.
+/// Returns the pause after a read. It is the fraction of the scrub interval that corresponds to the fraction of the log
+/// that was read, or longer if the disk's rate limit requires it.
 fn pause_after(read: CompletedRead, common: &Common, segments: &Segments) -> Nanos {
     let config = &common.config;
     let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.write_groups_end).sum();
     let log_bytes = log_bytes.max(read.disk_bytes).max(read.checked_bytes).max(1);
     let share = |pass: u128, bytes: u64| pass * u128::from(bytes) / u128::from(log_bytes);
 
-    // The used space of the file system covers the logs of all shards, and of all data directories in it.
+    // Use the file system's used space as the amount to scrub, because it includes the logs of all shards and of all
+    // data directories on that file system.
     let used_bytes = config.disk_bytes.zip(common.free_bytes);
     let used_bytes = used_bytes.map_or(0, |(total, free)| total.saturating_sub(free));
     let at_rate_limit = u128::from(used_bytes.max(log_bytes)) * u128::from(Nanos::from_secs(1).0)

@@ -1,6 +1,6 @@
-//! Retention below the local start offsets. The [`Retainer`] sees only segments, so the leader also searches the
-//! catalogs periodically. Both only request new log start offsets, and each counts only its own bytes, so no byte is
-//! counted twice.
+//! Applies retention to the records that exist only in the bucket, below the local start offsets. The [`Retainer`] sees
+//! only local segments, so the leader also searches the bucket's catalogs periodically. Both merely request new log
+//! start offsets. Each counts only the bytes in its own tier, so no byte is counted twice.
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};

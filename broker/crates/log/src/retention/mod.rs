@@ -29,8 +29,8 @@ use crate::step::{Common, Io, Purpose};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
 
-/// Number of footers whose results are batched into one entry, so that space is reclaimed while a long search is still
-/// running.
+/// Maximum number of footers that the search reads before its results are appended as a log start entry. This lets the
+/// cleaner reclaim space while a long search is still running.
 const FOOTERS_PER_ENTRY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub struct Retainer {
     footers_read: usize,
 }
 
-/// The footer in which the oldest records of some partitions are looked up.
+/// The segment footer that the search is currently using to find the expired records in a sealed segment.
 #[derive(Debug, Default)]
 enum Footer {
     #[default]
@@ -66,7 +66,7 @@ pub struct LaneTime<'a> {
     pub steps: &'a [ClockStep],
 }
 
-/// Upper bounds of a partition's batches in one segment.
+/// The offset and LSN at which a partition's batches in one segment end. Both are upper bounds.
 #[derive(Clone, Copy)]
 struct PartEnd {
     offset: u64,
@@ -88,7 +88,8 @@ impl Retainer {
         wanted.max(partition.log_start).max(partition.log_start_announced)
     }
 
-    /// The log starts to append now. One entry is in flight at a time.
+    /// Returns the log start offsets to append now. Returns `None` while the previous log start entry is uncommitted,
+    /// or while the search is using a footer.
     pub fn due(&self, pending: &PendingStarts) -> Option<LogStarts> {
         let is_ready = !pending.has_log_starts() && matches!(self.footer, Footer::None);
         let starts = self.wanted.iter().map(|(partition, start)| (*partition, *start));
@@ -137,7 +138,7 @@ impl Retainer {
             }
         }
 
-        // One footer is read at a time: the oldest that any partition needs.
+        // Only one footer is read at a time, so pick the oldest one that any partition needs.
         if self.footers_read < FOOTERS_PER_ENTRY
             && let Some(sealed) = segments.find_sealed(needed)
             && let IndexLocation::Footer(trailer) = &sealed.index_location
@@ -146,7 +147,8 @@ impl Retainer {
             let len = blocks(trailer.index_bytes()) as u32;
             let file = sealed.file;
             let slot = io.memory.allocate(len as usize);
-            // Only reads that delay a wanted log start count: `due` waits while a footer is in use.
+            // `due` holds back the wanted log starts while a footer is in use. A read counts against the limit only if
+            // it delays such a log start.
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.request(io, Purpose::Retention, DiskRequest::Read { file, position, slot, len });
@@ -172,9 +174,11 @@ impl Retainer {
         memory.release(slot);
     }
 
-    /// A partition's batches in a sealed segment expire together, once the later batches total `kept` bytes. In the
-    /// active segment they expire one index entry at a time, so that a small limit does not have to wait for the lane's
-    /// large segment to fill.
+    /// Expires the oldest batches, while keeping at least `kept` bytes of the partition.
+    ///
+    /// In a sealed segment, all of the partition's batches expire together. In the active segment, they expire one
+    /// index entry at a time, so that a partition with a small limit does not have to wait until the lane's large
+    /// segment is full.
     fn expire_by_size(&mut self, segments: &Segments, partition: &Partition, kept: u64) {
         let mut rest = partition.bytes.saturating_sub(partition.expiry.bytes);
         if rest <= kept {
@@ -196,7 +200,8 @@ impl Retainer {
         }
     }
 
-    /// Returns the sequence of a segment whose footer has to be read before more can expire.
+    /// Expires the batches that are older than `age_ms`. If the search needs a segment's footer to continue, returns
+    /// that segment's sequence.
     fn expire_by_age(
         &mut self,
         segments: &Segments,
@@ -206,9 +211,9 @@ impl Retainer {
         time: LaneTime<'_>,
     ) -> Option<u64> {
         let cutoff = time.now.saturating_sub_unsigned(age_ms);
-        // Records may outlive their retention time by a tenth of it, clamped to between 5 s and a minute. The search is
-        // delayed by a third of the allowance beyond 5 s, so that one log start entry covers more records. An unknown
-        // `oldest_time` (`None`) compares as lower, so it triggers a search.
+        // Records are allowed to outlive their retention time by 10 %, but by at least 5 s and at most a minute. Use
+        // part of that slack (a third of whatever exceeds 5 s) to delay the search, so that each log start entry covers
+        // more records. If `oldest_time` is `None`, the comparison fails and the search runs.
         let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
         if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;

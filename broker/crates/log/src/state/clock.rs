@@ -23,8 +23,8 @@ use crate::format::housekeeping::ClockStep;
 const DRIFT_MS_MAX: u64 = 2_000;
 /// A leader appends at least one entry within this interval, in ms.
 pub const IDLE_MS_MAX: i64 = 24 * 3_600_000;
-/// After a restart, a leader cannot distinguish downtime from a clock that is ahead. Beyond this many ms, it assumes a
-/// clock jump.
+/// Longest pause that counts as downtime, in ms. After a restart, a leader cannot tell whether it was down or its clock
+/// is ahead, so it treats any longer pause as a clock jump.
 const DOWNTIME_MS_MAX: i64 = 7 * IDLE_MS_MAX;
 const STEPS_MAX: usize = 64;
 
@@ -42,8 +42,8 @@ impl LaneClock {
         Self { offset_ms: Some(now.wall.0.saturating_sub(monotonic_ms(now))) }
     }
 
-    /// Returns the lane's time, which differs from the wall time if and only if a jump has to be recorded. `last` is
-    /// the append time of the last entry, or 0 if there is none.
+    /// Returns the lane's time. This is the wall time, unless the wall clock has jumped and the jump still has to be
+    /// recorded. `last` is the append time of the last entry, or 0 if there is none.
     pub fn read(&mut self, now: Now, last: i64, steps: &[ClockStep]) -> i64 {
         let wall = now.wall.0;
         let monotonic = monotonic_ms(now);
@@ -94,7 +94,8 @@ fn jumps_back(steps: &[ClockStep]) -> impl Iterator<Item = (Lsn, i64)> {
     })
 }
 
-/// Upper bound on when an entry with this `append_time` was appended, according to the clock that now reads `now`.
+/// Converts an entry's `append_time` to the current clock, which reads `now`. The result is an upper bound, so the
+/// entry never appears older than it is.
 pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64) -> i64 {
     // If the later jumps add up to a forward jump, the entry's time moves forward by the same amount.
     let later = &steps[steps.partition_point(|step| step.lsn <= lsn.0)..];
@@ -105,10 +106,12 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
     if time <= now { time } else { jumps_back(later).map(|(_, at)| at).fold(time, i64::min) }
 }
 
-/// Upper bound of the [`corrected_time`] of entries in `lsns` whose latest append time is `time_max`.
+/// Returns an upper bound on the [`corrected_time`] of the entries in `lsns`, given that their latest append time is
+/// `time_max`.
 ///
-/// The LSN of that latest entry is unknown, so each position between the steps is tried. A position is ruled out if it
-/// would put the entry into the future.
+/// The correction depends on which clock steps follow the entry with that time, but the entry's LSN is unknown. So this
+/// tries each possible position between the steps and takes the latest result, ignoring positions that would put the
+/// entry in the future.
 pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
     let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
     let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));
@@ -116,7 +119,8 @@ pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, 
     within.map(time_at).filter(is_possible).fold(time_at(lsns.start), i64::max)
 }
 
-/// Entries below the returned LSN were appended before `time`, whatever their append times say.
+/// Returns an LSN below which all entries are known to be older than `time`, because they precede a backward clock jump
+/// that happened before `time`. Their own append times may be later.
 pub fn first_lsn_at(steps: &[ClockStep], time: i64) -> Lsn {
     jumps_back(steps).find(|(_, at)| *at < time).map_or(Lsn(0), |(lsn, _)| lsn)
 }

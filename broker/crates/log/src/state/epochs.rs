@@ -62,7 +62,8 @@ impl Epochs {
         Self { list: self.list.iter().copied().take_while(|(_, first)| *first < end).collect() }
     }
 
-    /// Called when the entries below this LSN were dropped. Only the last of their epochs stays in the list.
+    /// Called when the entries below this LSN were dropped. Forgets their epochs, except for the epoch of the last
+    /// dropped entry.
     pub fn forget_below(&mut self, lsn: Lsn) {
         let began = self.list.partition_point(|(_, first)| *first < lsn);
         self.list.drain(..began.saturating_sub(1));

@@ -64,21 +64,21 @@ impl Owners {
 
     /// The account that loses an item when `writer` adds one to a full table.
     ///
-    /// This is the writer itself, unless another account holds more than twice as many items, in which case that
-    /// account's excess counts as borrowed. Tenants are compared first, so that a client cannot displace more items by
-    /// using more client ids.
+    /// Normally the writer loses one of its own items. But if another account holds more than twice as many items as
+    /// the writer, that account loses one instead. Tenants are compared first, so that a client cannot displace more
+    /// items by using more client ids.
     ///
     /// If Ann holds 700 items and Bob 300, a new item of Bob's displaces one of Ann's. At 600 and 400, it displaces one
     /// of his own.
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
-        // `tenant` is a much larger tenant, if there is one. Comparing against a count of 0 makes its largest account
-        // always lose. Otherwise the writer competes with the other accounts of its own tenant.
+        // If another tenant is much larger, its largest account must lose the item, so compare that account against a
+        // count of 0. Otherwise, compare the writer with the other accounts of its own tenant.
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
-        // A user is a tenant with a single account. For an address, the same rule chooses among the applications at
-        // that address.
+        // A user has only one account, so that account loses the item. An address can have several accounts, one per
+        // application, so apply the same rule again to choose among them.
         let address = match tenant.unwrap_or(&own_tenant) {
             Tenant::Whole(account) => return account.clone(),
             address @ Tenant::Address(_) => address,

@@ -26,7 +26,8 @@ pub struct CachedEntry {
     pub is_lost: bool,
 }
 
-/// The partition's data in the active segment. Invalid if `stamp` does not match the segment's.
+/// The partition's data in the active segment. If `stamp` differs from the active segment's stamp, the other fields are
+/// left over from an earlier segment and are invalid.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ActivePart {
     pub stamp: u64,
@@ -35,7 +36,8 @@ pub struct ActivePart {
     pub bytes: u64,
     pub time_max: i64,
     pub timestamp_max: i64,
-    /// Start and length of the partition's list in the segment's index.
+    /// Start of the partition's list of index entries in the active segment's index. `index_entries` is the list's
+    /// length.
     pub list_start: u32,
     pub index_entries: u32,
     pub bytes_since_index_entry: u64,
@@ -64,7 +66,7 @@ pub struct Part {
 pub struct Expiry {
     /// Expired bytes in sealed segments.
     pub bytes: u64,
-    /// [`Partition::expired_end`] when they were counted.
+    /// The value of [`Partition::expired_end`] when `bytes` was last computed.
     pub counted_end: u64,
     /// No segment below this sequence has live batches of the partition.
     pub first_sequence: u64,
@@ -125,7 +127,7 @@ impl Partition {
         }
     }
 
-    /// True if the partition is deleted and its last byte was dropped.
+    /// Whether the partition is deleted and none of its data remains on disk.
     pub fn is_gone(&self) -> bool {
         self.deleted && self.bytes == 0
     }
@@ -172,7 +174,8 @@ impl Partition {
         if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
     }
 
-    /// Estimates the expired bytes of batches with these offsets and `bytes`. Exact if none or all have expired.
+    /// Estimates how many bytes have expired in a run of batches that covers `offsets` and takes up `bytes`. The result
+    /// is exact if none or all of the batches have expired.
     pub fn expired_share(&self, offsets: Range<u64>, bytes: u64) -> u64 {
         let expired = self.expired_end().min(offsets.end).saturating_sub(offsets.start);
         (u128::from(bytes) * u128::from(expired)
@@ -191,8 +194,8 @@ impl Partition {
 #[derive(Debug, Default)]
 pub struct Partitions {
     pub list: Vec<Partition>,
-    /// First offset for partitions that are new since startup. Above 0 if recovery lost entries whose partition is
-    /// unknown.
+    /// The offset at which a partition starts if recovery did not find it in the log. Normally 0, but higher if
+    /// recovery lost entries and cannot tell which partitions they belonged to.
     pub offset_floor: Offset,
     by_id: BTreeMap<PartitionId, u32>,
     /// Deleted partitions without any data. Checkpoints and footers no longer list them.
@@ -284,8 +287,8 @@ impl Partitions {
         let floor = self.offset_floor;
         let partition = self.ensure(id);
         if is_new {
-            // The partition may only appear to be new because all its entries were lost, and no offset may be used
-            // twice (I4).
+            // The partition may not really be new: all its entries may have been lost. Start at the floor, so that no
+            // offset is used twice (I4).
             partition.next_offset = floor;
             partition.committed_end = floor;
         }
@@ -302,8 +305,8 @@ impl Partitions {
         let image = |partition: &Partition| PartitionImage {
             partition: partition.id.0,
             deleted: u32::from(partition.deleted),
-            // Include the announced log start too. Its entry precedes this snapshot, so a recovery that starts from the
-            // snapshot does not read that entry.
+            // Include the announced log start, even if it is uncommitted. The entry that announced it precedes this
+            // snapshot, so a recovery that starts from the snapshot would otherwise miss it.
             log_start: partition.log_start.max(partition.log_start_announced).0,
             next_offset: partition.next_offset.0,
         };

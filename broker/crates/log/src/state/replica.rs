@@ -17,8 +17,8 @@ use crate::step::LogConfig;
 /// A count of new bytes that is large enough to satisfy every waiting fetch.
 pub const WAKES_ALL: u32 = u32::MAX;
 
-/// An uncommitted batch of `bytes`. When it commits, the high watermark of the partition at index `at` advances to
-/// `next`.
+/// A batch that is not committed yet. When it commits, the high watermark of the partition at index `at` advances to
+/// `next`. `bytes` is the batch's size.
 #[derive(Clone, Copy, Debug)]
 pub struct Uncommitted {
     pub lsn: Lsn,
@@ -29,8 +29,8 @@ pub struct Uncommitted {
 
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// Whether this log itself appended the epoch start of its epoch. In a replicated lane, this means that the replica
-    /// is the leader and accepts appends.
+    /// Whether this log appended the current epoch's start entry itself, rather than copying it from a leader. In a
+    /// replicated lane, this means that the replica is the leader and accepts appends.
     is_leading: bool,
     /// The leader's log must not grow now, for example during a leadership transfer.
     are_own_appends_held: bool,
@@ -38,12 +38,13 @@ pub struct ReplicaState {
     is_follower_full: bool,
     /// Highest epoch in which this log may hold entries. Entries from a later epoch are rejected.
     accepted: Epoch,
-    /// This replica may have acknowledged entries below this position that are unreadable and that the leader has not
-    /// replaced yet. Each new segment header repeats the position.
+    /// Set if this replica has lost entries that it may have acknowledged. Those entries are all below this position.
+    /// Every new segment header records the position until the leader has replaced them.
     unreplaced: Option<Position>,
     /// Every entry below this LSN is durable on a quorum. May be above this log's durable end.
     committed: Lsn,
-    /// End of the log when recovery was done. Entries below it may still be uncommitted, and then be truncated.
+    /// End of the log when recovery finished. Entries below it are not necessarily committed, so they may still be
+    /// truncated.
     recovered_end: Lsn,
     /// LSN of a committed lane checkpoint that this follower had no space to copy.
     adopted_end: Lsn,
@@ -55,7 +56,7 @@ pub struct ReplicaState {
 }
 
 impl ReplicaState {
-    /// Sets the epoch and the bound that the next segment header records.
+    /// Sets the accepted epoch and the upper bound of the lost entries. The next segment header records both.
     pub fn set_accepted(&mut self, accepted: Epoch, unreplaced: Option<Position>) {
         self.accepted = accepted;
         self.unreplaced = unreplaced;
@@ -109,7 +110,7 @@ impl ReplicaState {
         self.are_own_appends_held = are_held;
     }
 
-    /// Whether the log may append log starts and lane checkpoints at a tick.
+    /// Whether the log may append entries on its own initiative, namely log starts and lane checkpoints.
     pub fn may_decide(&self) -> bool {
         self.is_leading && !self.are_own_appends_held
     }
@@ -131,7 +132,8 @@ impl ReplicaState {
         self.uncommitted.len()
     }
 
-    /// Lost entries count as replaced once the log is durable up to their bound.
+    /// Clears `unreplaced` once the log is durable up to that position, because the lost entries have then been
+    /// replaced.
     pub fn on_durable(&mut self, durable_end: Lsn) {
         self.unreplaced.take_if(|bound| bound.end <= durable_end);
     }
@@ -148,8 +150,9 @@ impl ReplicaState {
         self.committed.min(tail.durable_end)
     }
 
-    /// Like [`Self::committed_end`], but returns `None` while a recovered entry is uncommitted. Recovery has applied
-    /// the log starts of all entries, so nothing may be cleaned until they are all committed.
+    /// Like [`Self::committed_end`], but returns `None` until all recovered entries are committed. Recovery applies
+    /// every log start entry that it finds, including uncommitted ones that may yet be truncated, so the cleaner must
+    /// not delete anything before then.
     pub fn certain_end(&self, config: &LogConfig, tail: &Tail) -> Option<Lsn> {
         Some(self.committed_end(config, tail)).filter(|end| *end >= self.recovered_end)
     }
@@ -160,12 +163,13 @@ impl ReplicaState {
             .is_some_and(|end| end >= Lsn(tail.housekeeping.checkpoint_end))
     }
 
-    /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
+    /// The cleaner may replace entries below this LSN with gaps. Returns 0 while the latest lane checkpoint is not
+    /// committed.
     pub fn cleanable_end(&self, config: &LogConfig, tail: &Tail) -> Lsn {
         if !self.is_checkpoint_committed(config, tail) {
             return Lsn(0);
         }
-        // A follower with a full disk may know of a later committed checkpoint than it could copy.
+        // A follower with a full disk may have learned of a later committed checkpoint that it had no space to copy.
         tail.housekeeping.cleanable_end().max(self.adopted_end)
     }
 

@@ -18,7 +18,7 @@ pub type LogStarts = Vec<(PartitionId, Offset)>;
 /// The announced starts that are not committed yet.
 #[derive(Debug, Default)]
 pub struct PendingStarts {
-    /// Each list with the LSN of its entry, oldest first.
+    /// The log starts in each uncommitted entry, with the entry's LSN, oldest first.
     log_starts: VecDeque<(Lsn, LogStarts)>,
     /// LSN of the latest lane checkpoint that has moved a local start.
     local_starts_lsn: Option<Lsn>,
@@ -62,7 +62,7 @@ impl PendingStarts {
                 partition.log_start = partition.log_start.max(start);
                 partition.committed_end = partition.committed_end.max(start);
                 common.counters.log_starts_moved += 1;
-                // A waiting consumer may be out of range now.
+                // Wake the waiting consumers, because their offsets may be out of range now.
                 replica.note_newly_committed(id, WAKES_ALL);
             }
             common.events.push_back(LogEvent::LogStartMoved);
@@ -71,8 +71,9 @@ impl PendingStarts {
         has_moved
     }
 
-    /// Adopts the local starts from the latest lane checkpoint. Reads follow them immediately, since the checkpoint's
-    /// root is already stored. The cleaner waits until the entry at `lsn` is committed.
+    /// Adopts the local starts from the latest lane checkpoint, whose entry is at `lsn`. Reads below the new local
+    /// starts go to the bucket immediately, which is safe because the root that the checkpoint refers to is already
+    /// uploaded. The cleaner does not remove the local data until the checkpoint is committed.
     pub fn announce_local_starts(&mut self, partitions: &mut Partitions, tail: &Tail, lsn: Lsn) {
         let Some(image) = &tail.housekeeping.tier else { return };
 
@@ -81,15 +82,16 @@ impl PendingStarts {
             let partition = &mut partitions.list[at as usize];
             if listed.local_start > partition.local_start_announced {
                 partition.local_start_announced = listed.local_start;
-                // A follower may have received gaps in place of all these batches.
+                // A follower may have received only gaps in place of the evicted batches, so its next offset may still
+                // be below the local start.
                 partition.next_offset = partition.next_offset.max(listed.local_start);
                 self.local_starts_lsn = Some(lsn);
             }
         }
     }
 
-    /// Applies the local starts of a recovered log. Like its log starts, they free nothing until all recovered entries
-    /// are committed.
+    /// Applies the local starts of a recovered log. As with recovered log starts, the cleaner does not act on them
+    /// until all recovered entries are committed.
     pub fn on_recovered(&mut self, partitions: &mut Partitions, tail: &Tail) {
         self.announce_local_starts(partitions, tail, Lsn(0));
         self.commit_local_starts(partitions, Lsn(u64::MAX));
@@ -109,8 +111,8 @@ impl PendingStarts {
     }
 }
 
-/// Encodes a leader's committed starts, for a follower whose disk is too full to copy their
-/// entries.
+/// Encodes the leader's committed log starts and local starts. They are sent to a follower whose disk is too full to
+/// copy the entries that announced them.
 pub fn encode_committed(partitions: &Partitions, has_bucket: bool) -> Vec<u8> {
     let encode = |start_of: fn(&Partition) -> Offset| {
         let starts = partitions.existing().map(|partition| (partition.id, start_of(partition)));

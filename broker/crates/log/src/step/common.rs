@@ -28,7 +28,7 @@ pub enum Purpose {
     Rewrite,
     Removal,
     Space,
-    /// Sequence of the segment file, which is removed next.
+    /// Closes the spare file with this sequence, before the file is removed.
     CloseSpare(u64),
     RemoveSpare,
     /// Makes the removal of a spare file durable, during an erasure.
@@ -36,10 +36,11 @@ pub enum Purpose {
     Recover,
     Manifest,
     Read(ReadId),
-    /// A planned read, and the number of the disk request within it.
+    /// One of the disk requests of a batched read, identified by its number within that read.
     BatchedRead(ReadId, usize),
     Repair,
-    /// A request for copying the log to another disk, and the copy's read from the segment with this sequence.
+    /// A request that is part of copying the log to another disk. `CopyRead` is a read for that copy, from the segment
+    /// with the given sequence.
     Copy,
     CopyRead(u64),
     Close,
@@ -49,7 +50,7 @@ pub enum Purpose {
 struct Ordered {
     op: OpId,
     purpose: Purpose,
-    /// The file that is open if the request succeeds.
+    /// The file that the request opens or creates, if any.
     opens: Option<FileId>,
 }
 
@@ -66,7 +67,8 @@ pub struct Common {
     pub requester: super::Requester,
     /// Disk requests in flight. There are few, so a list is enough.
     requests: Vec<Ordered>,
-    /// Tracked from the disk requests themselves, so that shutdown also closes the files of a task that it interrupted.
+    /// The log's open files. They are tracked here, based on the disk requests, so that shutdown can also close the
+    /// files of a task that it has interrupted.
     open_files: BTreeSet<FileId>,
     random: Random,
 }

@@ -28,15 +28,16 @@ pub struct Retention {
 pub struct Compaction {
     /// A record is not eligible for compaction until it is this old.
     pub lag_ms_min: u64,
-    /// A superseded record is removed from the disk within about this time. If `None`, it is removed when that frees
-    /// enough space.
+    /// A superseded record is removed from the disk within about this time. If `None`, superseded records are removed
+    /// only once that would free enough space.
     pub lag_ms_max: Option<u64>,
     /// How long a tombstone is kept after the values before it have been removed from all replicas.
     pub tombstone_ms: u64,
-    /// Without a maximum lag, a compaction cycle waits until this fraction of the partition is new, in thousandths.
+    /// The minimum dirty ratio, in thousandths. If there is no maximum lag, a compaction cycle starts only once this
+    /// fraction of the partition is new.
     pub dirty_permille_min: u16,
-    /// Interval between forced rewrites, in multiples of 30 s. A rewrite runs if the superseded fraction reaches the
-    /// dirty ratio.
+    /// The topic's `segment.ms`, which is applied in multiples of 30 s. Once per such period, the partition is
+    /// rewritten if its superseded fraction has reached the dirty ratio.
     pub rewrite_every_ms: Option<u64>,
 }
 
@@ -47,8 +48,8 @@ pub enum Thinning {
     ByKey(Compaction),
     /// Records that the state partition lists as [removed jobs](corelog_base::removed_jobs).
     FinishedJobs,
-    /// Only the records of aborted transactions, which the other two policies remove as well. The log selects this
-    /// policy automatically.
+    /// Only the records of aborted transactions. (The other two policies remove those records too.) The log selects
+    /// this policy automatically.
     AbortedRecords,
 }
 
@@ -61,7 +62,8 @@ pub enum Tiering {
     Backup,
     /// On the disks and in the remote log.
     Copied,
-    /// In the remote log, and on the disks up to an age in ms or a size. An age of `None` means the bucket's default.
+    /// In the remote log. Records also stay on the disks until they exceed the age limit (in ms) or the size limit. If
+    /// `age_ms` is `None`, the bucket's default applies.
     Evicted { age_ms: Option<u64>, bytes: Option<u64> },
 }
 
@@ -74,9 +76,10 @@ pub struct BucketAccess {
     /// Identifies the bucket and any copies of it.
     pub founder: ClusterId,
     pub may_evict: bool,
-    /// All brokers can read the times of evicted batches in a lane checkpoint.
+    /// Whether a lane checkpoint may list the times of evicted batches. True once all brokers can read that format.
     pub may_list_times: bool,
-    /// All brokers can read the roots and lane checkpoints that a repair relies on.
+    /// Whether roots may be repaired. True once all brokers can read the root and lane checkpoint formats that a repair
+    /// relies on.
     pub may_repair: bool,
     pub repair: Option<Arc<RepairRequest>>,
     /// Local retention for partitions that do not set their own, in ms.
@@ -92,7 +95,8 @@ pub struct BucketAccess {
 /// The controller's request that some lanes repair their roots.
 #[derive(Debug)]
 pub struct RepairRequest {
-    /// Each leader runs one repair per round. 0 if the next round has not begun.
+    /// Number of the repair round. Each lane's leader runs one repair per round. 0 while the next round has not begun
+    /// yet.
     pub round: u64,
     pub lanes: Vec<LaneId>,
     /// The nonces of the objects that were found missing or damaged.
@@ -106,7 +110,8 @@ impl BucketAccess {
     }
 }
 
-/// A flat struct, since the settings are independent and most code needs only one or two of them.
+/// The settings of one log. The struct is flat because the settings are independent, and most code needs only one or
+/// two of them.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     pub lane: LaneId,
@@ -133,8 +138,8 @@ pub struct LogConfig {
     /// Size of the first segment after startup, in bytes. Each subsequent segment is twice as large, up to
     /// `segment_bytes`.
     pub segment_bytes_first: u64,
-    /// Largest body for which segments are prepared, in bytes. Only a batch may be larger. A body that does not fit the
-    /// next segment gets a larger one.
+    /// Largest entry body that segments are sized for, in bytes. Only a batch may exceed this size. If a body does not
+    /// fit in the next segment, a larger segment is created for it.
     pub body_bytes_max: u32,
     /// Largest `record_count` that `append` accepts.
     pub records_per_entry_max: u32,
@@ -143,11 +148,12 @@ pub struct LogConfig {
     /// While n write groups are in flight, the open write group is written only once it has accumulated n times this
     /// many bytes.
     pub gather_bytes: usize,
-    /// A write group whose entries may linger is written once it has accumulated this many bytes, or after `linger`.
+    /// A write group that no client is waiting for is written once it has accumulated this many bytes, or after
+    /// `linger`.
     pub linger_bytes: usize,
     pub linger: Nanos,
-    /// Number of producer entries (one per producer and partition) that all replicas remember during the epochs that
-    /// this log begins.
+    /// Capacity of the producer table, which has one entry per producer and partition. When this replica becomes the
+    /// leader, it writes the value into its epoch start, and all replicas use it for that epoch.
     pub producers_max: usize,
     /// How long a producer is remembered after its last batch, in ms.
     pub producer_idle_ms_max: i64,
@@ -160,15 +166,18 @@ pub struct LogConfig {
     pub idle_padding_after: Nanos,
     /// Bytes of pool slots that the tail cache may hold.
     pub tail_cache_bytes: usize,
-    /// Write groups beyond `tail_cache_bytes` stay cached until the log's owner evicts them.
+    /// If set, the log does not trim its tail cache to `tail_cache_bytes`. The excess write groups stay cached until
+    /// the log's owner evicts them.
     pub keeps_cache_surplus: bool,
     /// Bytes of pool slots that all concurrent disk reads may fill. A single read is always allowed. Cached index pages
     /// may use the same amount again.
     pub read_bytes_max: usize,
-    /// Free bytes that a segment for batches must leave on the disk. 0 for the metadata lane.
+    /// Size of the disk reserve, in bytes. A segment for producers' batches is created only if this much space stays
+    /// free. 0 for the metadata lane.
     pub reserve_bytes: u64,
-    /// Free bytes that a segment must leave if it is needed to free disk space, for example for the entry that moves
-    /// log starts. At most `reserve_bytes`. Segments for a leader's entries leave a quarter of the difference as well.
+    /// The last part of the disk reserve, in bytes. It must stay free even when a segment is needed in order to free
+    /// disk space, for example for a log start entry. At most `reserve_bytes`. When a follower creates a segment for
+    /// its leader's batches, it also leaves a quarter of the rest of the reserve free.
     pub reserve_least_bytes: u64,
     /// Maximum combined read rate of the scrubs of all logs on this disk. 0 disables the scrub.
     pub scrub_bytes_per_second: u64,
@@ -235,7 +244,7 @@ impl LogConfig {
         }
     }
 
-    /// Copies the limits that are shares of a shard's memory and disk.
+    /// Copies from `other` the limits that a shard divides among its lanes.
     pub(crate) fn take_shares_of(&mut self, other: &Self) {
         self.write_groups_in_flight_max = other.write_groups_in_flight_max;
         self.producers_max = other.producers_max;

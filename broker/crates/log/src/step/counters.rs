@@ -35,10 +35,10 @@ counters! {
     bytes_fill,
     bytes_header,
     bytes_footer,
-    /// Write groups that outgrew their slot and had to be copied again.
+    /// Write groups that outgrew their slot and had to be copied to a larger one.
     commits_regrown,
     rolls,
-    /// Rolls that had to wait for the next segment, or for zeros in flight.
+    /// Segment rolls that had to wait for the next segment to be prepared, or for a zero-fill write to complete.
     rolls_waited,
     segments_created,
     segments_recycled,
@@ -60,7 +60,7 @@ counters! {
     appends_busy,
     reads_cached,
     reads_cold,
-    /// Partition fetches served from batches that were read for them or read ahead.
+    /// Partition fetches served from batches that had been loaded on demand or by read-ahead.
     reads_ahead_served,
     /// Follower reads served from a write group that was still open.
     reads_open_commit,
@@ -96,7 +96,7 @@ counters! {
     gaps_copied,
     /// Wall clock jumps that a leader has recorded.
     clock_steps,
-    /// Roots in the bucket that a leader has recorded in a lane checkpoint, and uploads that it has abandoned.
+    /// Uploads whose root a leader has recorded in a lane checkpoint. `uploads_failed` counts the abandoned ones.
     uploads,
     uploads_failed,
     /// Partition reads served from the bucket.

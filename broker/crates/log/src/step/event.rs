@@ -31,8 +31,8 @@ pub struct NewEntry<'a> {
     /// Number of offsets that the entry uses: the record count for a batch, 0 for all other kinds.
     pub record_count: u32,
     pub body: Body<'a>,
-    /// The caller has verified the body's CRC in this step. Otherwise `append` verifies it on the copy, which is in the
-    /// CPU cache by then.
+    /// Whether the caller has already verified the body's CRC in this step. If not, `append` verifies the CRC after
+    /// copying the body, while the copy is still in the CPU cache.
     pub crc_checked: bool,
     /// Producer id, epoch and sequence of a batch. The caller must already have called
     /// [`crate::Producers::deduplicate`].
@@ -45,7 +45,7 @@ pub struct NewEntry<'a> {
 /// The partition id of entries that belong to no partition.
 pub const NO_PARTITION: PartitionId = PartitionId(0);
 
-/// Where an entry was appended. It exists only in memory until [`LogEvent::Durable`] covers its LSN.
+/// Where an entry was appended. The entry exists only in memory until [`LogEvent::Durable`] covers its LSN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Appended {
     pub lsn: Lsn,
@@ -121,8 +121,8 @@ pub struct LoadId {
 /// The result of reading one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
-    /// The pieces hold whole entries, starting with the one that has the requested offset, or the next one that
-    /// survived compaction. The caller owns a reference to each piece's slot.
+    /// The pieces hold whole entries. The first entry contains the requested offset or, if compaction removed that
+    /// offset, the next remaining one. The caller owns a reference to each piece's slot.
     Ready {
         bytes: u32,
     },
@@ -256,16 +256,16 @@ pub struct RecoveryReport {
     pub commits_truncated: u64,
     /// Unreadable entries below the durable end.
     pub entries_corrupt: u64,
-    /// Whether the log continues without files that it has lost, either at this startup or, in a single-replica lane,
-    /// at an earlier one.
+    /// Whether the log is running without some files that it has lost. Covers a loss found at this startup and, in a
+    /// single-replica lane, also one found at an earlier startup.
     pub has_lost_files: bool,
     /// False if the disk is full: the log serves reads, and appends wait for space.
     pub writable: bool,
     /// Replicated lanes only: highest epoch that this log has accepted.
     pub accepted: Epoch,
     /// Replicated lanes only: whether the log resumed at the position given to [`crate::Log::start_at`]. If false, the
-    /// log is dormant, because no position was given, the log is not readable that far, or it has accepted a later
-    /// epoch.
+    /// log is dormant. That happens if no position was given, if the log is not readable up to the position, or if the
+    /// log has already accepted a later epoch.
     pub resumed: bool,
 }
 
@@ -385,7 +385,8 @@ pub enum LogEvent {
     ReadRoom,
     /// Some log start offsets have moved, so the shard rereads the partition bounds.
     LogStartMoved,
-    /// A new segment is in use. A shard whose entries are replayed writes its checkpoint soon.
+    /// A new segment is in use. If the shard rebuilds its state from replayed entries, it should write a checkpoint
+    /// soon.
     Rolled {
         first_lsn: Lsn,
     },

@@ -86,7 +86,7 @@ impl Lifecycle {
     }
 
     pub fn become_dormant(&mut self, common: &mut Common) {
-        // The announcement sets the phase to `Running`, so `Dormant` is set after it.
+        // `announce_recovered` sets the phase to `Running`, so `Dormant` must be set afterwards.
         self.announce_recovered(common, true);
         self.phase = Phase::Dormant;
     }

@@ -11,7 +11,7 @@ use super::config::LogConfig;
 
 /// Longest pause after one burst, however slow the burst was.
 const PAUSE_MAX: Nanos = Nanos::from_millis(10);
-/// Ticks after which pending work is overdue. Far below the 5 minutes of I16.
+/// Number of ticks after which pending work is overdue. This is far below the 5-minute limit in invariant I16.
 const OVERDUE_TICKS: u64 = 30;
 /// A lane counts as busy for this long after an append.
 const BUSY_FOR: Nanos = Nanos::from_millis(100);
@@ -52,7 +52,7 @@ impl Pace {
 
     /// Ends the burst in progress. Returns true if the next one starts now.
     pub fn admit(&mut self, now: Monotonic, log_end: Lsn, priority: Priority) -> bool {
-        // A log that has grown since the last burst has producers, which compete for the disk.
+        // If the log has grown since the last burst, producers are active and competing for the disk.
         if std::mem::replace(&mut self.log_end, log_end) != log_end {
             self.busy_until = now + BUSY_FOR;
         }

@@ -30,12 +30,13 @@ impl ProducerInfo {
             epoch: header.producer_epoch,
             sequence: header.base_sequence,
             record_count: header.offsets,
-            // The leader has recomputed the checksum of such a batch, so the producer's checksum is lost.
+            // The leader has stamped this batch with the append time and recomputed its checksum, so the producer's
+            // original checksum is no longer known.
             crc: if header.flags.has_append_time() { ANY_CRC } else { crc },
         })
     }
 
-    /// Returns the same batch, to be recognized by its sequence and record count alone.
+    /// Returns a copy without the checksum, so that a retry is recognized by its sequence and record count alone.
     #[must_use]
     pub fn without_crc(self) -> Self {
         Self { crc: ANY_CRC, ..self }

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
-/// The client on whose behalf a read runs. Loads and searches outlive the call that started them, so each keeps its
-/// requester in order to charge its bytes to that client and to stop when the client is gone.
+/// The client on whose behalf a read runs. Loads and searches outlive the call that started them, so they store their
+/// requester. They use it to charge the bytes read to the client, and to stop when the client is gone.
 ///
 /// The default is the broker itself, which is never charged and never goes away.
 #[derive(Clone, Debug, Default)]
@@ -14,8 +14,8 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// The client counts as gone once `presence` is dropped. The log adds to `read_bytes`, which is needed only for
-    /// quotas.
+    /// The client counts as gone once `presence` is dropped. The log adds the bytes that it reads to `read_bytes`,
+    /// which may be `None` if no quota applies.
     pub fn new(presence: &Rc<()>, read_bytes: Option<Rc<Cell<u64>>>) -> Self {
         Self { presence: Some(Rc::downgrade(presence)), read_bytes }
     }

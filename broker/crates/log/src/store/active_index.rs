@@ -16,8 +16,8 @@ pub struct ActiveIndex {
     index_entries: Vec<IndexEntry>,
     /// For each index entry, the bytes that its partition has stored before it in this segment.
     bytes_before: Vec<u32>,
-    /// The lists of all partitions. Including the space that moved lists leave behind, this takes fewer than four
-    /// numbers per index entry.
+    /// The lists of all partitions. Even with the unused space that relocated lists leave behind, the vector has fewer
+    /// than four elements per index entry.
     lists: Vec<u32>,
 }
 
@@ -29,7 +29,8 @@ impl ActiveIndex {
     /// Adds an index entry after the part's existing batches.
     pub fn push(&mut self, part: &mut ActivePart, index_entry: IndexEntry) {
         let count = part.index_entries as usize;
-        // A list's capacity is not stored. It doubles from 1, so a list is full at each power of two.
+        // A list's capacity is not stored. The capacity starts at 1 and doubles, so a list is full whenever its length
+        // is a power of two.
         let is_list_full = count == 0 || count.is_power_of_two();
         if is_list_full {
             let former_start = part.list_start as usize;

@@ -5,7 +5,8 @@
 //! in the file's last bytes that locates them.
 //!
 //! Startup checks the summary but reads no pages, so the trailer is written only after the pages are durable. Otherwise
-//! a power failure could leave a valid footer with torn pages, and their readers would always have to scan the segment.
+//! a power failure could leave a valid footer with torn pages, and every read that needs those pages would have to scan
+//! the segment instead.
 //!
 //! ```text
 //! write all but the trailer ─ fsync ─ write the last block, with the trailer ─ fsync
@@ -81,7 +82,7 @@ impl FooterWriter {
         let mut lacking = segments.iter_mut().filter(lacks_footer).peekable();
         self.may_have_work = lacking.peek().is_some();
 
-        // Recovery trusts a footer, and does not check the write groups before it.
+        // The segment's write groups must be durable first, because recovery trusts a footer without checking them.
         let Some(sealed) = lacking.find(|sealed| is_durable(sealed)) else { return };
         let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
@@ -152,8 +153,8 @@ impl FooterWriter {
     }
 }
 
-/// Lays out the footer of a segment whose index is in memory. Returns its slot and bytes, or `None` if the footer does
-/// not fit.
+/// Lays out the footer of a segment whose index is in memory. Returns the trailer, the slot that holds the footer, and
+/// the footer's size in bytes. Returns `None` if the footer does not fit.
 pub fn footer_blocks(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,

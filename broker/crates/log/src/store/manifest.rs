@@ -37,7 +37,8 @@ use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFil
 
 /// Longest time for which the manifest lags behind the log: 5 s.
 const REFRESH_TICKS: u64 = 5;
-/// The same limit for the scrub's position. A crash loses only this much scrub work, and an idle log rarely writes.
+/// Longest time for which the manifest lags behind the scrub's position. It is long so that an idle log rarely writes,
+/// and a crash only loses this much scrub work.
 const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
@@ -53,7 +54,7 @@ enum Step {
     /// The file is shorter than a block, and will be replaced.
     ClosingShort,
     MakingFolder,
-    /// Frees the file name, in case the load found a short file.
+    /// Removes any existing file before a new one is created, in case the load found a file that was too short.
     RemovingShort,
     Creating,
     /// `is_new` means that the file was just created, so its name is not durable yet.
@@ -64,8 +65,8 @@ enum Step {
         is_new: bool,
     },
     SyncingFolder,
-    /// No request is in flight, because the disk had no space for the file. Nothing waits for a manifest that does not
-    /// exist.
+    /// The disk had no space to create the file, and no request is in flight. Work that normally waits for the manifest
+    /// proceeds, because there is no manifest that could be out of date.
     AwaitingSpace,
 }
 
@@ -79,7 +80,7 @@ pub struct ManifestFile {
     is_stored: bool,
     /// The segments have changed since the last write began.
     are_segments_changed: bool,
-    /// When the next write is due, which is never if nothing has changed.
+    /// When the next write is due. `Monotonic::NEVER` if nothing has changed.
     due_at: Monotonic,
     /// The first lost file that this startup detected.
     lost_file: Option<LostFile>,
@@ -131,9 +132,9 @@ impl ManifestFile {
         self.content.lost_end = next_lsn.max(Lsn(1));
     }
 
-    /// Called when a single-replica lane has recovered all its entries up to this end. After a kill, the manifest may
-    /// not cover the last ones. Activating the next segment would record them, but on a full disk that may not happen
-    /// before shutdown.
+    /// Called when a single-replica lane has recovered all its entries up to `durable_end`. If the process was killed,
+    /// the manifest may not cover the last entries, so this schedules a write. Activating the next segment would also
+    /// write the manifest, but on a full disk there may be no next segment before shutdown.
     pub fn on_recovered_intact(&mut self, config: &LogConfig, now: Monotonic, durable_end: Lsn) {
         if durable_end > self.content.durable_end {
             self.content.durable_end = durable_end;
@@ -286,7 +287,7 @@ impl ManifestFile {
                     self.request(common, io, Step::ClosingShort, DiskRequest::Close { file });
                 }
             }
-            // A block that stays unreadable counts as a missing manifest.
+            // If all read attempts fail, treat the manifest as missing.
             (Step::Reading { slot, attempt }, Some(file), DiskDone::Failed(_)) => {
                 io.memory.release(slot);
                 if attempt == READ_ATTEMPTS {
@@ -304,7 +305,8 @@ impl ManifestFile {
             }
             (Step::ClosingShort, ..) => return true,
 
-            // A write has failed. A log must start even on a full disk, since only a running log frees space.
+            // Creating the file failed for lack of space or resources. Retry later instead of failing: the log must
+            // start even on a full disk, because only a running log can free space.
             (
                 Step::MakingFolder | Step::Creating,
                 _,

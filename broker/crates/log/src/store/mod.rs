@@ -5,7 +5,8 @@
 //! its file           │ header, twice │ write group │ write group │ … │ unused │ footer │
 //! ```
 //! A segment's sequence number is also its file name. The file of a removed segment may be kept as a spare and reused,
-//! so the header and write groups carry a random nonce that exposes stale write groups.
+//! so the header and all write groups carry a random nonce. Write groups left over from the file's previous use have a
+//! different nonce, which identifies them as stale.
 //!
 //! The index is divided into parts, each covering one partition's batches in one segment. An index entry covers a run
 //! of adjacent batches, and records their offset, time and position.

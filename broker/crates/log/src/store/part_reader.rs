@@ -1,6 +1,6 @@
-//! Reads parts of a segment file for recovery and repairs, from a device that may fail. A failed read is retried once
-//! and then done block by block, so that a bad sector costs only its own block. Unreadable blocks are filled with
-//! zeros, and the caller decides how to treat them.
+//! Reads parts of a segment file for recovery and repairs, from a device that may fail. A failed read is retried once.
+//! If it fails again, the part is read block by block, so that a bad sector loses only one block. Unreadable blocks are
+//! filled with zeros, and the caller decides how to treat them.
 
 use corelog_base::io::disk::{DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Slot};
@@ -141,7 +141,7 @@ impl PartReader {
         self.bytes
     }
 
-    /// Bytes of memory for parts.
+    /// Size of the buffer that holds a part, in bytes.
     pub fn held_bytes(&self) -> u64 {
         self.slot_bytes
     }

@@ -1,5 +1,5 @@
 //! Prepares the next segment while the active one fills, so that a roll does not have to wait. Either a new file is
-//! created with its space reserved, or an expired file is reused once its old name is durably gone. The header is
+//! created with its space reserved, or an expired file is reused after it has been durably renamed. The header is
 //! written and fsynced, and then the file gets its final name, which is made durable too. So no acknowledgment depends
 //! on a file whose header or name is not durable.
 //!
@@ -26,22 +26,23 @@ use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose, Segme
 /// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so with only
 /// one spare file, every third roll under steady load had to create a new file.
 const SPARES_MAX: usize = 2;
-/// A new segment takes at most this fraction of the free space above the reserve, unless it has the minimum size.
-/// Otherwise the active and prepared segments of a few lanes would fill a small disk.
+/// Unless it has the minimum size, a new segment takes at most 1/16 of the free space above the reserve. Without this
+/// limit, the active and prepared segments of a few lanes would fill a small disk.
 const FREE_SPACE_SHARES: u64 = 16;
 /// Backoff between attempts while the disk is full.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(2) };
-/// A segment in the disk reserve is removed again if it is not used within this time. Must be longer than the two
-/// seconds between requests for it.
+/// A segment that was allocated from the disk reserve is removed again if it is not used within this time. Requests for
+/// such a segment come two seconds apart, so this must be longer.
 const RESERVED_TIME_MAX: Nanos = Nanos::from_secs(5);
 
-/// An open file without valuable data, under the durable name `<sequence>.new`.
+/// The file of a dropped segment, kept open for reuse. It has been durably renamed to `<sequence>.new`, and its content
+/// is no longer needed.
 #[derive(Clone, Copy, Debug)]
 pub struct Spare {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
-    /// Bytes at the start of the file that write groups have already written.
+    /// Length of the file's prefix that was written during its previous use, in bytes.
     pub written_bytes: u64,
     /// The file is removed if it has not been reused by this time.
     pub kept_until: Monotonic,
@@ -94,7 +95,7 @@ impl ReserveRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Idle,
-    /// Begin at this time, which is in the future if the disk was full.
+    /// The preparation begins at this time. The time is in the future if the last attempt found the disk full.
     Begin(Monotonic),
     RemoveLeftover,
     AskSpace,
@@ -117,7 +118,8 @@ pub struct Prepared {
     pub file: FileId,
     pub file_bytes: u64,
     pub nonce: u64,
-    /// Allocated from the disk reserve. Batches may use it only after a regular segment is available as well.
+    /// Whether the segment was allocated from the disk reserve. If so, producers' batches may use it only after a
+    /// regular segment has become available as well.
     pub is_reserved: bool,
     /// Bytes at the start of the file that need no zero-filling, since they were written before.
     pub written_bytes: u64,
@@ -132,8 +134,8 @@ pub struct Preparer {
     bytes_wanted: u64,
     /// Smallest size that is accepted while the disk is full.
     bytes_least: u64,
-    /// Whether the segment may use the disk reserve, because an entry that frees space, or one that must precede such
-    /// an entry, is waiting for it.
+    /// Whether the segment may use the disk reserve. Set when an entry is waiting for the segment and that entry either
+    /// frees space or must precede one that does.
     reserve_requested: bool,
     reserve: ReserveRequest,
     /// Spare files, ordered by size, largest last. There are at most [`SPARES_MAX`].
@@ -192,9 +194,9 @@ impl Preparer {
     /// Allows the next segment to use the disk reserve. An attempt that is waiting for free space starts immediately if
     /// the request is new, or smaller than the previous one.
     pub fn request_reserve(&mut self, need: ReserveRequest) {
-        // Each rejected state batch repeats its request. That must not replace a pending request with equal or greater
-        // access, such as one from an entry that frees space. Nor may it undo the fallback to a small size in
-        // `on_full`.
+        // Every rejected state batch repeats this request. A repeat must not replace a pending request with equal or
+        // greater access, such as the request of an entry that frees space. It also must not restore the preferred size
+        // after `on_full` has fallen back to the smallest one.
         if need.access == ReserveAccess::State
             && self.reserve_requested
             && self.reserve.access >= need.access
@@ -266,8 +268,8 @@ impl Preparer {
         self.spares.clear();
     }
 
-    /// Starts preparing the next segment. Must be called only when idle. While the disk is full, `bytes_least` is
-    /// enough, or the size given to [`Self::request_reserve`].
+    /// Starts preparing the next segment, ideally with `bytes_wanted`. Must be called only when idle. While the disk is
+    /// full, the preparer settles for `bytes_least`, or for the size given to [`Self::request_reserve`].
     pub fn begin(&mut self, sequence: u64, bytes_wanted: u64, bytes_least: u64) {
         assert_eq!(self.stage, Stage::Idle);
         self.next.sequence = sequence;
@@ -346,10 +348,11 @@ impl Preparer {
             self.reserve_requested = false;
             self.stage = Stage::DiscardClose(Monotonic(0));
         }
-        // A lane needs its first segment to lead, to follow, and to free disk space.
+        // The first segment after startup may always use the reserve, because without a segment the lane can neither
+        // lead, follow, nor free disk space.
         self.reserve_requested |= cx.is_start;
 
-        // Read only here, since `begin_now` may have chosen a spare file.
+        // Read `next.file` only now, because `begin_now` may have just set it to a spare file.
         let file = self.next.file;
         Some(match self.stage {
             Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
@@ -486,8 +489,8 @@ impl Preparer {
             matches!(done, DiskDone::Space { free_bytes } if *free_bytes < wanted)
         };
 
-        // If a regular size fits, create a regular segment. A smaller one counts as using the reserve, even if it alone
-        // would leave enough free space.
+        // Create a regular segment if one fits without touching the reserve. A segment below the minimum regular size
+        // always counts as allocated from the reserve, even if it is small enough to leave the reserve free.
         let share_bytes = match *done {
             DiskDone::Space { free_bytes } => {
                 blocks(free_bytes.saturating_sub(config.reserve_bytes) / FREE_SPACE_SHARES)
@@ -511,8 +514,8 @@ impl Preparer {
         } else {
             reserve.access.kept_free(config)
         };
-        // The file would use the disk reserve. That requires a request, a size no larger than requested, and
-        // `kept_free` bytes left on the disk.
+        // The file would use the disk reserve. That is allowed only if the reserve was requested, the file is no larger
+        // than requested, and `kept_free` bytes remain free on the disk.
         self.reserve_requested && bytes <= reserve.bytes_tried() && !lacks(bytes, kept_free)
     }
 

@@ -1,15 +1,16 @@
-//! The disk reserve: free space that new records must leave, so that a full disk stops only producers.
+//! The disk reserve: space that new records may not use, so that a full disk stops only the producers.
 //!
 //! ```text
 //! free bytes    0 ─── metadata ───┬─── the cleaner ───┬── in flight ──┬─── state ───┬─── new records ───
 //! this access stops here:        All             FollowerBatch      State          None
 //! ```
-//! State batches are those of consumer groups and work queues. A leader stops accepting them when it or its followers
-//! reach the `State` level. Followers still accept whatever is in flight at that point, since entries that free space
-//! may follow it.
+//! State batches hold the state of consumer groups and work queues. A leader stops accepting them when its own or its
+//! followers' free space falls to the `State` level. Followers still accept the batches that are in flight at that
+//! point, because entries that free space may come after those batches in the log.
 //!
-//! State in the reserve is short-lived: most of its bytes are padding, and snapshots replace the rest. So it goes into
-//! small segments, lane checkpoints follow it closely, and the cleaner reclaims those segments within moments.
+//! State batches do not occupy the reserve for long, since most of their bytes are padding and snapshots supersede the
+//! rest. They are written to small segments with frequent lane checkpoints, so that the cleaner can reclaim those
+//! segments almost immediately.
 
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_base::planted::{Bug, is_planted};
@@ -25,11 +26,12 @@ pub enum ReserveAccess {
     /// New records.
     #[default]
     None,
-    /// The entry may fill up an active segment that was allocated from the reserve, but cannot get a new one.
+    /// The entry may use the rest of an active segment that was allocated from the reserve, but no new segment is
+    /// allocated for it.
     ActiveSegmentOnly,
     /// The state of groups and queues, on the leader.
     State,
-    /// A leader's batch on a follower.
+    /// A batch that a follower copies from its leader.
     FollowerBatch,
     /// Entries that free space, or that must precede such entries.
     All,
@@ -57,8 +59,8 @@ impl ReserveAccess {
         config.reserve_least_bytes + kept
     }
 
-    /// Like [`Self::kept_free`], but for a segment that is larger than its first entry needs. The difference is left
-    /// for minimum-size segments of the other lanes on this disk.
+    /// Like [`Self::kept_free`], but for a segment that is larger than its first entry needs. Such a segment must leave
+    /// more space free, so that the other lanes on this disk can still create minimum-size segments.
     pub fn kept_free_by_large_segment(self, config: &LogConfig) -> u64 {
         match self {
             Self::State => self.kept_free(config).midpoint(config.reserve_bytes),
@@ -72,7 +74,7 @@ pub fn is_reserve_spent(common: &Common, segments: &Segments, sizes: &SegmentSiz
     if !segments.preparer.is_full() {
         return false;
     }
-    // Only a log without a reserve never measures the free space.
+    // The free space is unknown only if the log has no reserve, because such a log never measures it.
     let Some(free_bytes) = common.free_bytes else { return true };
 
     // Space that this log has taken from the reserve, and has not filled yet, counts as free.

@@ -24,13 +24,13 @@ use crate::state::partitions::{ActivePart, Part, Partition, Partitions};
 pub const INDEX_ENTRY_EVERY_BYTES: u64 = 64 << 10;
 /// Time between a partition's index entries, in ms. This is the precision of time-based retention.
 const INDEX_ENTRY_EVERY_MS: u64 = 2_000;
-/// Segments are sized for this many index entries. The resulting 4 MB are laid out in one step, and fit in a lane's
-/// index page cache.
+/// Segments are sized to hold about this many index entries. That makes a 4 MB index, which is small enough to be laid
+/// out in one step and to fit in a lane's index page cache.
 pub const INDEX_ENTRIES_TARGET: u64 = 100_000;
 /// The active segment is sealed at this number of index entries, if the next segment is ready.
 const INDEX_ENTRIES_FULL: usize = 125_000;
-/// A segment that cannot be sealed gets coarse index entries from this number on, so that its footer stays below
-/// 16 MiB.
+/// If a segment reaches this number of index entries and still cannot be sealed, further index entries are spaced more
+/// widely, so that the footer stays below 16 MiB.
 const EXACT_INDEX_ENTRIES_MAX: usize = 250_000;
 
 const _: () =
@@ -125,8 +125,8 @@ impl ActiveSegment {
         self.index_entries.index_entry_count() >= INDEX_ENTRIES_FULL
     }
 
-    /// Marks the [`ActivePart`]s that belong to this segment, which invalidates the previous segment's without visiting
-    /// each partition.
+    /// The value that marks an [`ActivePart`] as belonging to this segment. Each segment has a different stamp, so a
+    /// roll invalidates all existing parts without having to visit each partition.
     fn stamp(&self) -> u64 {
         self.sequence + 1
     }
@@ -174,10 +174,11 @@ impl ActiveSegment {
         }
 
         // A batch gets a new index entry in three cases:
-        // - It is a block or more past the index entry's last batch. This way a reader never loads a block that has no
-        //   bytes of its partition (invariant I23).
-        // - It is far from the index entry's start. This bounds the bytes before a requested offset.
-        // - It is much newer. This lets retention advance the log start offset promptly.
+        // - It starts a block or more after the last batch of the partition's latest index entry. A new index entry
+        //   ensures that a reader never loads a block without any bytes of its partition (invariant I23).
+        // - It is far from the start of the latest index entry. This bounds how much a reader has to skip to reach the
+        //   requested offset.
+        // - It is much newer than the latest index entry. This lets retention advance the log start offset promptly.
         let is_coarse = self.index_entries.index_entry_count() >= EXACT_INDEX_ENTRIES_MAX;
         let needs_index_entry = match self.index_entries.latest_mut(state) {
             None => true,
@@ -203,7 +204,7 @@ impl ActiveSegment {
             self.index_entries.push(state, index_entry);
         }
 
-        // The batch extends the partition's part and its latest index entry.
+        // Add the batch to the partition's totals for this segment, and to its latest index entry.
         state.bytes += entry.bytes;
         state.bytes_since_index_entry += entry.bytes;
         state.next_offset = entry.next;
@@ -417,7 +418,7 @@ impl SealedSegment {
         }
     }
 
-    /// Recounts a partition's expired bytes. Returns true if it has no live batches here.
+    /// Recounts a partition's expired bytes in this segment. Returns true if the partition has no live batches here.
     pub fn count_expired(&mut self, partition: &mut Partition) -> bool {
         let Ok(at) = self.parts.binary_search_by_key(&partition.id, |part| part.partition) else {
             return true;
@@ -460,7 +461,8 @@ impl SealedSegment {
         self.parts.len()
     }
 
-    /// Position of a page, relative to the first one. Returns `None` for a number past the lane page.
+    /// Position of an index page, relative to the first page. Returns `None` if `number` is beyond the last page, which
+    /// is `lane_page`.
     pub fn page_start(&self, number: usize) -> Option<usize> {
         let before = self.parts.get(..number)?;
         Some(pages::start_of(number, before.last().map_or(0, |last| last.index_entry_end)))

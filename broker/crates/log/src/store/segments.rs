@@ -31,10 +31,11 @@ pub struct Segments {
     needs_roll: bool,
     /// Whether the log was rebuilt from a snapshot. If so, the first segment since startup invalidates all older ones.
     is_from_snapshot: bool,
-    /// Bytes of the leader's records in the latest segments, counted while those segments use the disk reserve.
+    /// Bytes of records that this follower has copied into segments allocated from the disk reserve. Reset when a
+    /// regular segment becomes active.
     reserved_bytes: u64,
     footers: FooterWriter,
-    /// Expired bytes are counted in the segments below this sequence.
+    /// The sealed segments below this sequence were included in the last count of expired bytes.
     counted_end: u64,
     spare_index_entries: SpareIndexEntries,
 }
@@ -105,7 +106,7 @@ impl Segments {
         self.sealed.iter().find(|sealed| sealed.first_lsn <= lsn && lsn < sealed.end_lsn)
     }
 
-    /// The sealed segments that have entries with an LSN.
+    /// The sealed segments that have at least one entry other than a local entry.
     pub fn sealed_with_entries(&self) -> impl Iterator<Item = &SealedSegment> + Clone {
         self.sealed.iter().filter(|sealed| sealed.end_lsn > sealed.first_lsn)
     }
@@ -168,20 +169,20 @@ impl Segments {
         self.active.as_ref().map(|active| active.first_lsn)
     }
 
-    /// Starts preparing the segment after the active one, at twice its size, up to the configured maximum. Sizes grow
-    /// only while segments fill up, and shrink again if compaction seals them early.
+    /// Starts preparing the next segment. It is twice as large as the active one, up to the configured maximum.
+    /// Segments keep growing only as long as they fill up, and get smaller again if compaction seals them early.
     pub fn begin_preparation(&mut self, sizes: &SegmentSizes<'_>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        // The next size is based on the active segment's size. If the last sealed segment was only partly filled, twice
-        // its written bytes are used instead.
+        // The size to double is normally the active segment's. If the last sealed segment was only partly filled, cap
+        // that size at twice the bytes written to the sealed segment.
         let needed =
             self.sealed.back().map_or(u64::MAX, |sealed| 2 * blocks(sealed.written_bytes()));
         let previous = self.active.as_ref().map(|active| active.file_bytes.min(needed));
         let least = sizes.min();
 
-        // With small batches from many partitions, the index fills up first, so the rest of a larger file would stay
-        // empty.
+        // With small batches from many partitions, a segment's index fills up before its file does. Limit the file to
+        // what the index can cover, because the rest would stay empty.
         let dense = self
             .sealed
             .back()

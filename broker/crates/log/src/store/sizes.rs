@@ -18,8 +18,8 @@ use crate::step::LogConfig;
 /// segment of this size until some data expires.
 const OWN_BYTES: usize = 16 << 10;
 
-/// Sizes of segments. They depend on what the log has to write by itself: a checkpoint of all partitions, producers and
-/// epochs, some log starts, and a footer.
+/// Computes segment sizes. Besides the appended entries, every segment needs space for what the log itself writes: a
+/// checkpoint of all partitions, producers and epochs, some log starts, and a footer.
 pub struct SegmentSizes<'a> {
     pub config: &'a LogConfig,
     partitions: usize,
@@ -71,9 +71,8 @@ impl<'a> SegmentSizes<'a> {
     pub fn with_entry(&self, bytes: usize) -> u64 {
         let epochs = self.epochs + 16;
         let checkpoint = self.checkpoint_bytes();
-        // The checkpoint may share its write group or fill one, and an epoch start follows it. The segment holds its
-        // header, that first write group, the entry's write group, four write groups with a log start for every
-        // partition, and a footer.
+        // The segment must hold its header, a first write group with the checkpoint and an epoch start, the entry's
+        // write group, four write groups that each have a log start for every partition, and a footer.
         let first = WRITE_GROUP_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = WRITE_GROUP_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
         let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);
@@ -84,9 +83,11 @@ impl<'a> SegmentSizes<'a> {
             + blocks(footer)
     }
 
-    /// Bytes of state batches between two lane checkpoints on a full disk. With two such intervals per segment, a
-    /// segment uses about a sixteenth of the part of the reserve that is meant for state. Checkpoints at most double
-    /// the writes.
+    /// How many bytes of state batches the leader appends between two lane checkpoints while the disk is full.
+    ///
+    /// Part of the disk reserve is set aside for state batches, and the interval is normally 1/32 of that space. A
+    /// segment holds two intervals, so it takes about 1/16. The interval is never smaller than a checkpoint, so that
+    /// checkpoints at most double the bytes written.
     pub fn state_bytes_per_checkpoint(&self) -> u64 {
         let config = self.config;
         let share = config.reserve_bytes - ReserveAccess::State.kept_free(config);

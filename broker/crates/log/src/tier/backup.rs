@@ -1,7 +1,8 @@
 //! Reads a lane's backup for a restore, as far as it is intact.
 //!
-//! Offsets that are simply missing would look as if they had been compacted. So each lost range is marked as lost, just
-//! as after corruption on all replicas: readers get an error that names the offsets, and can continue after them.
+//! If the restore simply left out the offsets that the backup has lost, readers would assume that compaction had
+//! removed them. So each such range is marked as lost, just as after corruption on all replicas: readers get an error
+//! that names the offsets, and can continue after them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,13 +28,13 @@ pub type Listed = Result<Catalog, (ObjectId, BucketError)>;
 /// The batches in a contiguous LSN range, which belongs to one pack or one unreadable catalog.
 #[derive(Debug, Default)]
 pub struct Stretch {
-    /// Each with its body.
+    /// The header and body of each batch.
     batches: Vec<(EntryHeader, Bytes)>,
     holes: Vec<Hole>,
     cause: Option<(ObjectId, BucketError)>,
 }
 
-/// Lost offsets of one partition. Their batches had some of these LSNs.
+/// A range of lost offsets in one partition. The lost batches had LSNs somewhere within `lsns`.
 #[derive(Debug)]
 struct Hole {
     partition: PartitionId,
@@ -44,7 +45,7 @@ struct Hole {
 /// Returns the backup's catalogs, oldest first.
 ///
 /// # Errors
-/// If the root is unreadable and the packs cannot make up for it, or the bucket fails.
+/// If the root is unreadable and the catalogs cannot be rebuilt from the packs, or if the bucket fails.
 pub async fn load_catalogs(
     bucket: &Bucket,
     folder: LaneFolder,
@@ -67,9 +68,9 @@ pub async fn load_catalogs(
         return Ok(catalogs.into_iter().map(Ok).collect());
     }
 
-    // Otherwise treat adjacent unreadable catalogs as one loss, and salvage the packs in its range. Such a pack may be
-    // from an earlier backup, so batches below `tombstone_end` count as lost, because the tombstones that deleted their
-    // values may be gone.
+    // Otherwise, treat each run of adjacent unreadable catalogs as one loss, and salvage the packs in its range. A
+    // salvaged pack may be from an earlier backup, and may then contain deleted values whose tombstones are gone by
+    // now. So its batches below `tombstone_end` count as lost.
     let mut listed = listed?;
     listed.dedup_by(|next, one| next.is_err() && one.is_err());
     let tombstone_end = |partition| {
@@ -144,12 +145,12 @@ impl Stretch {
             Err(error) => error,
         };
 
-        // This reads the pack again, so a fault in transit loses nothing.
+        // `salvage` downloads the pack again, so nothing is lost if the first download was only corrupted in transit.
         let salvaged = pack.salvage(bucket, folder, extents).await?;
         let mut stretch = Self { cause: Some((pack.object.id, error)), ..Self::default() };
         let all: Vec<_> = extents.iter().zip(salvaged).collect();
-        // For each partition, the offsets between its intact batches become holes. A hole stays
-        // open in `lost` until the next intact batch, or the end of the pack, bounds its LSNs.
+        // For each partition, the offsets between its intact batches become holes. `lost` is the hole that is currently
+        // being built. Its LSN range ends at the partition's next intact batch, or at the end of the pack.
         for of_one in all.chunk_by(|((one, _), _), ((next, _), _)| one == next) {
             let mut lost: Option<Hole> = None;
             let mut next_lsn = pack.first_lsn;
@@ -191,7 +192,8 @@ impl Stretch {
         self.batches.push((header, body));
     }
 
-    /// Drops the losses that are below their partition's first wanted offset, or below the given LSN.
+    /// Trims the holes to the offsets from each partition's `first_wanted` on and to the LSNs from `first_lsn` on, and
+    /// drops the holes that become empty.
     pub fn trim_holes(&mut self, first_lsn: Lsn, first_wanted: impl Fn(PartitionId) -> Offset) {
         self.holes.retain_mut(|hole| {
             hole.offsets.start = hole.offsets.start.max(first_wanted(hole.partition));
@@ -215,7 +217,8 @@ impl Stretch {
         epochs: &Epochs,
         time: i64,
     ) -> Vec<(EntryHeader, Bytes)> {
-        // Each lost batch has left an LSN free. If holes pick in order of their end, every hole finds one.
+        // Each hole's marker needs an unused LSN within the hole's LSN range. Such LSNs exist, because the lost batches
+        // had them. Ranges can overlap, so assign LSNs in order of range end, which ensures that every hole gets one.
         self.holes.sort_by_key(|hole| hole.lsns.end);
         let mut used: BTreeSet<Lsn> = self.batches.iter().map(|(header, _)| header.lsn).collect();
         for hole in &self.holes {
@@ -254,7 +257,8 @@ impl Hole {
         epochs: &Epochs,
         time: i64,
     ) -> Option<(EntryHeader, Bytes)> {
-        // A range that is too long is marked at its end, so that the marker leads readers to the next batch.
+        // A marker covers at most `u32::MAX` offsets. If the hole is longer, mark its last offsets, so that a reader
+        // who skips the marker arrives at the next batch.
         let offsets = u32::try_from(self.offsets.end.0 - self.offsets.start.0).unwrap_or(u32::MAX);
         let header = EntryHeader {
             kind: EntryKind::Batch,

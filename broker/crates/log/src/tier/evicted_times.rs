@@ -1,7 +1,8 @@
 //! Keeps [`TierPartition::evicted_times`] up to date. These are the latest append time and timestamp among a
 //! partition's evicted records, so a lookup for a later time does not need to query the bucket.
 //!
-//! Producers choose timestamps in any order, so the records on the disks say nothing about the evicted ones.
+//! The times have to be stored because producers may choose timestamps in any order, so the timestamps of evicted
+//! records cannot be inferred from the records that are still on the disks.
 
 use corelog_base::io::time::Wall;
 use corelog_protocol::ids::Offset;
@@ -11,14 +12,14 @@ use crate::format::tier::{TierImage, TierPartition};
 use crate::state::partitions::Partition;
 use crate::store::segments::Segments;
 
-/// A partition's times after its local start has advanced to `end`.
+/// Returns a partition's `evicted_times` for when its local start has advanced to `end`.
 pub fn after_eviction(
     segments: &Segments,
     partition: &Partition,
     listed: &TierPartition,
     end: Offset,
 ) -> Option<Times> {
-    // The previous times do not matter if all their records are deleted.
+    // The previous times no longer matter if all previously evicted records are below the log start offset.
     let has_evicted = listed.local_start > partition.log_start;
     let before = if has_evicted { listed.evicted_times? } else { Times::NONE };
 

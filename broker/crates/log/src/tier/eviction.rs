@@ -39,8 +39,9 @@ pub fn next_tier_image(
         return NextImage::default();
     };
 
-    // An upload in progress holds a copy of the tiering state, which would revert the local starts. The founder
-    // identifies the bucket, and tiering state from another bucket allows no eviction.
+    // Do not evict during an upload. The upload works on its own copy of the tiering state, and publishing that copy
+    // would revert the new local starts. Also do not evict if the tiering state refers to a different bucket, which the
+    // founder identifies.
     let may_evict = |access: &&BucketAccess| {
         access.may_evict && access.founder == image.founder && !uploader.is_uploading()
     };
@@ -80,7 +81,7 @@ pub fn next_tier_image(
     NextImage { image: Some(image), awaits_root_check: false }
 }
 
-/// End of the partition's batches in the sealed segments that no longer need to be kept locally.
+/// Returns the offset below which the partition's batches are due for eviction. Only sealed segments are considered.
 fn due_for_eviction(
     log: LogView<'_>,
     partition: &Partition,
@@ -106,8 +107,8 @@ fn due_for_eviction(
     end
 }
 
-/// If disk space is low, returns the end of the oldest quarter of the segments that have records to evict. Otherwise
-/// returns 0.
+/// If disk space is low, the oldest quarter of the segments with evictable records is evicted regardless of age.
+/// Returns the LSN at which that quarter ends, or 0 if disk space is not low.
 fn forced_eviction_end(common: &Common, log: LogView<'_>) -> Lsn {
     if !log.is_disk_low(common) {
         return Lsn(0);

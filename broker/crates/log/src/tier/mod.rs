@@ -8,8 +8,8 @@
 //! objects behind.
 //!
 //! A lane's tiering state is the [`TierImage`](crate::format::tier::TierImage) in its lane checkpoint, which names the
-//! root and records how far it reaches. Successive roots in one bucket form a chain, whose random number names their
-//! folder.
+//! root and records how much of the log is uploaded. A lane's successive roots in one bucket form a chain. Each chain
+//! has a random id, which is used to name its folder.
 //!
 //! Partitions whose records only ever expire are uploaded to the remote log, and all others, such as compacted ones, to
 //! the backup. To drop the records that the cleaner has removed, a renewal uploads the whole backup from the disk

@@ -34,9 +34,9 @@ pub fn plan(
         if listed.remote_log_end <= partition.log_start {
             continue;
         }
-        // The lane forgets an aborted transaction once its records are evicted or compacted away,
-        // but never before its marker is uploaded. So the list in `aborted` is complete for the
-        // markers from `aborted_from` on.
+        // `aborted` may be incomplete, because the lane forgets an aborted transaction once its records are evicted or
+        // compacted away (though never before its marker is uploaded). `aborted_from` is the offset from which every
+        // abort marker is sure to be listed.
         let compacted_end = Offset(log.tail.housekeeping.compacted_end(partition.id));
         let needed = Needed {
             log_start: partition.log_start,
@@ -94,13 +94,14 @@ pub async fn run(
             .and_modify(|listed| listed.remote_log_end = listed.remote_log_end.min(*end));
     }
     if needs_renewal {
-        // A restore point never uses a backup from an earlier generation, so restore points wait for the renewal.
+        // Mark the backup as belonging to an earlier generation. A restore point never uses such a backup, so restore
+        // points now wait for the renewal.
         image.backup.generation = generation - 1;
         image.begin_renewal(Renewal { position: Lsn(0), generation, erased: image.backup.erased });
     }
-    // `erased` is the number of the last completed erasure. The repaired root lists different packs, which may again
-    // contain data of deleted topics: from an erasure in progress or, if the bucket was rolled back, from earlier ones.
-    // Lowering the number makes the erasure run again.
+    // The repaired root lists different packs, and those may still contain data of deleted topics. The data may be from
+    // an erasure in progress or, if the bucket was rolled back, from an earlier one. `erased` is the number of the last
+    // completed erasure, so lowering it makes the erasure run again.
     if has_other_packs {
         let erased = image.backup.erased.saturating_sub(1);
         root.owes_erasure |= image.backup.erased > 0;

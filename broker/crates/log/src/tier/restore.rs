@@ -3,8 +3,9 @@
 //! ```text
 //! │ gap, batch of the backup, gap, batch of the backup, … │ batches that the restore adds │ lane checkpoint │
 //! ```
-//! The remote log stays in the bucket, and each partition's local start is set to the end of its remote log. So the
-//! ordinary startup of a single-replica lane can read the result, and groups, queues and transactions need no import.
+//! The remote log stays in the bucket, and each partition's local start is set to the end of its remote log. The result
+//! can be opened like the log of any single-replica lane, so groups, queues and transactions need no separate import
+//! step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -69,7 +70,8 @@ pub struct LaneRestore {
     tier: TierImage,
     epochs: Epochs,
     catalogs: Vec<Listed>,
-    /// The end of each partition's last batch so far, and of the last batch overall.
+    /// The end offset of the last batch copied so far for each partition. `copied_end` is the end LSN of the last batch
+    /// overall.
     copied_ends: BTreeMap<PartitionId, Offset>,
     copied_end: Lsn,
     losses: Vec<Defect>,
@@ -110,17 +112,19 @@ impl LaneRestore {
             listed.evicted_times = None;
         }
 
-        // The log begins with the oldest epoch that the state knows, since each gap needs an epoch.
+        // The restored log begins at the first LSN of the oldest epoch in the state. It cannot begin earlier, because
+        // every gap entry needs an epoch.
         let mut epochs = Epochs::default();
         epochs.load(&state.epochs);
         let is_below_cut = |epoch: &checkpoint::EpochImage| epoch.first_lsn < tier.uploaded_end.0;
-        // A state without epochs, or with one that begins at or after the cut, is damaged.
+        // The state is damaged if it has no epochs, or if an epoch begins at or after the cut.
         let first = state.epochs.first().filter(|_| state.epochs.iter().all(is_below_cut));
         let first_lsn = Lsn(first.ok_or_else(damaged)?.first_lsn);
 
-        // Choose the append time for the entries that the restore adds. If the pause since the restore point counts as
-        // ordinary downtime, use the current time, so that an offset jump does not expire before the new records.
-        // Otherwise the lane will record a clock jump, which keeps an entry with the restore point's time from aging.
+        // Choose the append time for the entries that the restore adds, such as offset jumps. If the time since the
+        // restore point counts as ordinary downtime, use the current time, so that an offset jump does not expire
+        // before the new records do. Otherwise use the restore point's time. The lane will then record the pause as a
+        // clock jump, so the pause does not count toward the entries' age.
         let pause_ms = target.now.0.saturating_sub(target.time.0);
         let append_time = if is_downtime(pause_ms, &state.housekeeping.clock_steps) {
             target.now
@@ -192,11 +196,12 @@ impl LaneRestore {
         mut on_batch: impl FnMut(&EntryHeader, &[u8]),
         mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
     ) -> Result<(), E> {
-        // The aborted transactions that the lane still knew about at the cut, keyed by their marker's offset. Batches
-        // of other aborted transactions are left out, or readers would see them.
+        // Collect the aborted transactions that the lane still tracked at the cut, keyed by their marker's offset.
+        // Readers skip those. Batches of any other aborted transaction must be left out, because nothing would hide
+        // them from readers.
         let known = self.state.transactions.aborted.iter();
         let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
-        // A batch from before the first epoch was in a segment that has been dropped, so it is dead.
+        // A batch from before the first epoch is no longer needed, because the lane had already dropped its segment.
         let log_first = self.first_lsn;
 
         let catalogs = std::mem::take(&mut self.catalogs);
@@ -251,7 +256,8 @@ impl LaneRestore {
 
     /// Adds an entry from the backup to the next segment.
     fn keep(&mut self, header: EntryHeader, body: Bytes) -> Result<(), BucketError> {
-        // The object is external input, and the output relies on ascending LSNs in known epochs.
+        // Validate the entry, because it comes from the bucket and the segment builder relies on ascending LSNs in
+        // known epochs.
         let is_in_place = (self.copied_end..self.tier.uploaded_end).contains(&header.lsn)
             && self.epochs.of(header.lsn) == Some(header.epoch);
         if !is_in_place {
@@ -266,7 +272,8 @@ impl LaneRestore {
         Ok(())
     }
 
-    /// The first offset that belongs on the disk, and is not copied yet. A deleted partition has none.
+    /// The partition's first offset that should be restored to the disk and has not been copied yet. Returns the
+    /// maximum offset for a deleted partition.
     fn first_wanted(&self, partition: PartitionId) -> Offset {
         let image = self.position_of(partition).map(|at| self.state.partitions[at]);
         let Ok(PartitionImage { deleted: 0, log_start, .. }) = image else {
@@ -326,7 +333,8 @@ impl LaneRestore {
         state.housekeeping.checkpoint_end = self.next_lsn.0 + 1;
         state.housekeeping.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
 
-        // The backup has brought back values that the lane had purged, so their tombstones must outlive them again.
+        // The backup may have brought back deleted values that the lane had already purged. Reset the tombstone state,
+        // so that the tombstones are kept until those values are purged again.
         for point in &mut state.housekeeping.compactions {
             point.tombstone_end = 0;
             point.tombstones = Tombstones::None;

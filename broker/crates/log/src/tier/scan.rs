@@ -34,11 +34,12 @@ use crate::step::{BucketAccess, LaneRead, Pace, Priority, ReadId, Tiering};
 /// Size of a normal read, and of a read when the scan has to catch up with the producers.
 const READ_BYTES: u32 = 256 << 10;
 const HURRIED_READ_BYTES: u32 = 1 << 20;
-/// A scan ends after this many packs, or after reading twice their size, unless it is for a cut. This bounds the size
-/// of its index and the time that other lanes wait.
+/// A scan ends after storing this many packs, or after reading twice as many bytes as those packs would hold. This
+/// bounds the size of the scan's index and the time that other lanes wait to upload. The limit does not apply to a scan
+/// for a cut.
 const PACKS_MAX: usize = 16;
-/// A scan also ends with the first pack that is stored after this time. A failure or a leader change loses the whole
-/// scan, so a lane that is interrupted often would otherwise never finish one.
+/// Once a scan has run this long, it ends as soon as the next pack is stored. A failure or a leader change discards the
+/// whole scan, so without this limit a lane that is often interrupted would never finish one.
 const DURATION_MAX: Nanos = Nanos::from_secs(5);
 /// Age in ms from which a batch counts as old, so that its upload is rate-limited.
 const OLD_MS: i64 = 15 * 60_000;
@@ -62,9 +63,10 @@ pub struct Scan {
     pace: Pace,
     /// When the rate limit allows the next read.
     allowed_at: Monotonic,
-    /// A single-replica lane skips unreadable entries up to this LSN, since an earlier scan already failed there.
+    /// The highest LSN at which an earlier scan failed to read an entry. A single-replica lane skips unreadable entries
+    /// up to this LSN instead of failing again.
     suspect: Option<Lsn>,
-    /// The bucket has no copy of this entry, which is marked as lost.
+    /// The LSN of an entry that is marked as lost, and for which the bucket has already been searched.
     without_copy: Option<Lsn>,
 }
 
@@ -97,7 +99,7 @@ enum Wait {
     Put(Destination, Job<Result<StoredPack, BucketError>>),
     /// The log cannot read this entry.
     Unreadable(Lsn),
-    /// A renewal recovers corrupt entries from the objects that it replaces.
+    /// A renewal has reached corrupt entries, and is searching the previously uploaded objects for intact copies.
     Copies(Corrupt, Job<Result<Vec<(EntryHeader, Bytes)>, BucketError>>),
 }
 
@@ -185,8 +187,8 @@ impl Scan {
         matches!(self.wait, Wait::Nothing).then(|| self.pace.resume_at().max(self.allowed_at))
     }
 
-    /// Stores a full pack, or continues reading. `keeps_all` means that a cut was taken but is not stored yet. Expired
-    /// batches are then uploaded too, since they may have been live at the cut.
+    /// Stores a full pack, or continues reading. `keeps_all` is set while a cut has been taken but not stored yet.
+    /// Expired batches are then uploaded too, since they may have been live at the cut.
     ///
     /// # Errors
     /// If the bucket fails.
@@ -223,7 +225,8 @@ impl Scan {
             }
         }
 
-        // The next upload takes the rest. Only a cut has to reach its end.
+        // End the scan once it has done enough, and leave the rest to the next upload. Only a scan for a cut must run
+        // to its end.
         let is_enough = is_late
             || self.remote_log.stored.len() + self.backup.stored.len() >= PACKS_MAX
             || self.read_bytes >= 2 * PACKS_MAX * access.pack_bytes;
@@ -289,9 +292,10 @@ impl Scan {
         self.wait = Wait::Nothing;
         match answer {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
-            // Only segments without live records are dropped.
+            // The log drops only segments without live records, so the missing entries can be skipped.
             LaneRead::Gone { first } => self.position = first.min(self.end),
-            // The bytes may be intact, and eviction would destroy them if the scan continued.
+            // The device failed the read, so the entry itself may be intact. Do not skip it: eviction would later
+            // delete the entry although it was never uploaded.
             LaneRead::Unreadable { lsn, is_device_error: true } => {
                 self.wait = Wait::Unreadable(lsn)
             }
@@ -308,9 +312,9 @@ impl Scan {
                     continue;
                 }
                 let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
-                // Stop if a search for copies in the bucket is running, or starts here. A renewal starts one for a
-                // batch that is marked as lost, since the old backup may have it intact. `without_copy` prevents a
-                // second search for the same batch.
+                // Stop if a search for copies in the bucket is already running, or if this entry starts one. A renewal
+                // searches when a batch is marked as lost, because the old backup may still have the batch intact.
+                // `without_copy` prevents a second search for the same batch.
                 if matches!(self.wait, Wait::Copies(..))
                     || header.is_lost(body)
                         && self.without_copy != Some(header.lsn)
@@ -336,9 +340,11 @@ impl Scan {
         self.allowed_at = self.allowed_at.max(cx.io.now.monotonic) + pause;
     }
 
-    /// A replicated lane waits for the entry to be repaired, because eviction would remove the intact copies too. A
-    /// single-replica lane cannot repair it, so it skips the entry when a second scan fails there. Readers of the
-    /// bucket then see its offsets as lost, as they do on the disk.
+    /// Handles an entry that the log cannot read.
+    ///
+    /// A replicated lane waits until the entry is repaired. If the scan skipped it, eviction would later remove the
+    /// intact copies on the other replicas too. A single-replica lane cannot repair the entry, so it skips the entry
+    /// when a second scan fails there. Readers then see the entry's offsets as lost in the bucket, just as on the disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
         // `suspect < Some(lsn)` means that no earlier scan has failed here or further on; `None` is
         // lower than any LSN.
@@ -380,7 +386,8 @@ impl Scan {
         corrupt: Corrupt,
         copies: &[(EntryHeader, Bytes)],
     ) {
-        // A copy from before compaction may have a value whose tombstone is gone by now.
+        // The copy may predate a compaction, and so contain a deleted value whose tombstone is gone by now. Using that
+        // copy would bring the value back.
         let has_tombstones = |header: &EntryHeader| {
             let point = cx.tail.housekeeping.compaction(header.partition);
             let is_only_expired = cx
@@ -425,9 +432,9 @@ impl Scan {
         let remote_log_end = self.image.partition(partition).remote_log_end;
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
-        // Compaction may have removed the offsets before this batch. If they fall between two packs (the open pack has
-        // nothing from this partition yet), the tiering state records the missing offsets. A repair would otherwise
-        // mistake them for a lost pack.
+        // Compaction may have removed the offsets just before this batch. If the open pack has nothing from this
+        // partition yet, those offsets fall between two packs, and a repair would mistake them for a lost pack. To
+        // prevent that, record them in the tiering state.
         let follows_gap = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
@@ -452,7 +459,8 @@ impl Scan {
         let partition =
             partitions.get(header.partition).filter(|_| header.kind == EntryKind::Batch)?;
 
-        // A batch that is dead now may have been live at the cut.
+        // A partition that is deleted now may still have existed at the cut, and an expired batch may still have been
+        // live. So skip neither while a cut is pending (`keeps_all`).
         if partition.deleted && !keeps_all {
             return None;
         }
@@ -467,8 +475,9 @@ impl Scan {
             return None;
         }
 
-        // The remote log has no holes, so it accepts a batch only if it has all earlier live ones. After a policy
-        // change, a renewal moves the earlier batches there from the backup.
+        // The remote log must have no holes, so a batch can go there only if all earlier live batches of its partition
+        // are there too. Otherwise the batch goes to the backup. After a policy change, a renewal moves the earlier
+        // batches from the backup to the remote log.
         let follows_remote_log = if is_renewal {
             !listed.is_in_renewal
         } else {
@@ -503,8 +512,9 @@ impl Scan {
         async move {
             let mut root = self.upload.load_root(self.image.root, generation).await?;
             self.extend_catalogs(&mut root, &aborted, &starts).await?;
-            // `root.open` needs cluster version 4, as `may_repair` does. A broker that is starting up may not know the
-            // version yet, but a root that has the field proves it.
+            // `root.open` may be written only from cluster version 4 on, which is what `may_repair` indicates. A broker
+            // that is starting up may not know the cluster version yet, but if the root already has the field, the
+            // version must be high enough.
             if may_repair || root.open.is_some() {
                 root.open = Some(open);
             }
@@ -533,8 +543,9 @@ impl Scan {
         }
     }
 
-    /// The aborted ranges that this scan's batches may belong to, limited to those whose markers are in the bucket. The
-    /// lane still has all of them, since no purge completes during an upload.
+    /// Returns the aborted ranges that this scan's batches may belong to. A range is included only if its marker has
+    /// been uploaded. The lane cannot have dropped any of these ranges yet, because no purge completes during an
+    /// upload.
     fn aborted_ranges(&self, transactions: &Transactions) -> AbortedRanges {
         let mut aborted = AbortedRanges::new();
         for (&partition, &first) in &self.first_offsets {

@@ -10,7 +10,8 @@ use corelog_remote_log::usage::{self, Usage};
 use crate::format::tier::TierImage;
 use crate::step::LogConfig;
 
-/// A result must stay valid until the other lanes finish counting, since the operator needs all results together.
+/// How long a result is cached. The operator needs the results of all lanes together, so a result must stay valid until
+/// the other lanes have finished counting.
 const RESULT_LIFETIME: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]

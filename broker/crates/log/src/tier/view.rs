@@ -84,7 +84,8 @@ impl<'a> LogView<'a> {
         self.segments.preparer.is_full() || self.replica.is_follower_full()
     }
 
-    /// Whether one of the lane's disks is about to fill up. All lanes on that disk then evict, largest first.
+    /// Whether this disk or a follower's is about to fill up. The threshold grows with the size of the log, so the
+    /// largest lanes on a disk start to evict first.
     pub fn is_disk_low(&self, common: &Common) -> bool {
         let config = &common.config;
         let wanted =
@@ -92,16 +93,17 @@ impl<'a> LogView<'a> {
         common.free_bytes.is_some_and(|free| free < wanted) || self.is_disk_full()
     }
 
-    /// For each partition, the first offset of a transaction whose marker is not uploaded according to `image`,
-    /// ignoring committed transactions.
+    /// For each partition, the first offset in the remote log whose transaction the bucket cannot resolve: the
+    /// transaction is either still open, or was aborted with a marker that is not uploaded according to `image`.
+    /// Committed transactions are ignored.
     pub fn open_transactions(&self, image: &TierImage) -> Vec<(PartitionId, Offset)> {
         let transactions = &self.tail.transactions;
         let mut open = Vec::new();
         for partition in self.partitions.existing() {
             let listed = image.partition(partition.id);
-            // `listed.end` is the end of the uploaded offsets, and `range.last` is the abort
-            // marker. The bucket cannot know of an abort whose marker lies beyond that end, nor the
-            // outcome of a transaction from the last stable offset on. Take the lowest such offset.
+            // The bucket does not know of an abort whose marker (`range.last`) is at or beyond the end of the uploaded
+            // offsets (`listed.end`). Nor does it know any outcome from the last stable offset on. Take the lowest
+            // offset that either case affects.
             let aborted =
                 transactions.aborted_in(partition.id).filter(|range| range.last >= listed.end);
             let first = aborted
@@ -114,7 +116,7 @@ impl<'a> LogView<'a> {
         open
     }
 
-    /// The erasure in progress, unless the bucket has completed it.
+    /// The erasure in progress, unless its work in the bucket is already done.
     pub fn pending_erasure(&self, common: &Common) -> Option<ErasureState> {
         let erasure =
             self.cleaner.erasure_state(common, self.segments, self.partitions, self.tail)?;

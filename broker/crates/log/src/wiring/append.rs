@@ -1,7 +1,8 @@
 //! The shard's appends, and the turn in which their write group is written. `crate::write` does the work.
 //!
-//! The open write group accumulates the entries for the next write. While no client is waiting for it, it lingers for
-//! more entries. It can also be offered to followers, which lets them read its entries before it is written.
+//! The open write group accumulates the entries for the next write. As long as no client is waiting for those entries,
+//! the write is delayed so that more can accumulate (linger). The open write group can also be offered to followers, so
+//! that they can read its entries before the write.
 //!
 //! State batches, which belong to consumer groups and queues, may use the disk reserve.
 
@@ -23,7 +24,8 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         self.check_open()?;
         let records_max = self.common.config.records_per_entry_max;
-        // Only the empty batch that a recovery uses to skip offsets may cover more.
+        // The only entry that may cover more offsets is the empty batch that a recovery appends in order to skip
+        // offsets.
         let is_empty =
             || matches!(entry.body, Body::Bytes(body) if body.len() == BATCH_HEADER_BYTES);
         if entry.record_count > records_max && !is_empty() {
@@ -69,8 +71,8 @@ impl Log {
         self.appender().make_room(io, bytes, bytes, ReserveAccess::None)
     }
 
-    /// Checks whether the log currently has space for a batch of `body_len` bytes. For callers that would otherwise
-    /// repeat costly work after a rejection. They do not have to append the batch.
+    /// Checks whether the log currently has space for a batch of `body_len` bytes. This lets a caller avoid costly work
+    /// that it would have to repeat if the append were rejected. The caller is not obliged to append the batch.
     ///
     /// # Errors
     /// The reason why that append would be rejected.
@@ -130,8 +132,8 @@ impl Log {
         self.refused.is_disk_full()
     }
 
-    /// Which batches the disk has space for. While it is [`DiskState::Full`], a state batch that was rejected with
-    /// [`crate::AppendError::Full`] is only waiting for the next segment.
+    /// Which kinds of batches the disk has space for. In [`DiskState::Full`], state batches are still accepted, so one
+    /// that is rejected with [`crate::AppendError::Full`] only has to wait for the next segment.
     pub fn disk_state(&self) -> DiskState {
         if !self.is_disk_full() {
             DiskState::HasRoom
@@ -143,7 +145,7 @@ impl Log {
     }
 
     /// Called when the leader has appended a state batch while its own disk or its followers' disks are full. Replicas
-    /// can clean only below a lane checkpoint, so lane checkpoints are then written sooner.
+    /// can reclaim that space only up to the latest lane checkpoint, so this brings the next lane checkpoint forward.
     pub fn on_state_in_reserve(&mut self, body_len: usize) {
         self.checkpoint_schedule.on_state_in_reserve(body_len);
         if self.checkpoint_schedule.is_due_for_state(&self.segment_sizes()) {

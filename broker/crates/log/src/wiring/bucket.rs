@@ -43,7 +43,8 @@ impl Log {
         self.uploads().advance(io);
     }
 
-    /// Runs after every log event, so it checks the reads only when their deadline has passed.
+    /// Advances bucket reads and uploads. This runs after every log event, so it checks the reads only when their
+    /// deadline has passed.
     pub(super) fn advance_tier(&mut self, io: &mut Io<'_>) {
         let now = io.now.monotonic;
         if self.bucket_reads.deadline().is_some_and(|deadline| deadline <= now) {
@@ -95,8 +96,8 @@ impl Log {
         self.uploader.report(self.common.config.lane, self.view(), self.bucket_reads.alarm())
     }
 
-    /// Called when a read finds these offsets lost. Returns true if the remote log may have them, in which case it
-    /// serves the next read.
+    /// Called when a disk read finds that these offsets are lost. Returns true if the remote log may have them, in
+    /// which case the next read of these offsets goes to the bucket.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, lost: Range<Offset>) -> bool {
         let (Some(image), Some(at)) =
             (&self.tail.housekeeping.tier, self.partitions.find(partition))
@@ -127,7 +128,7 @@ impl Log {
         let Self { uploader, tail, segments, partitions, producers, .. } = self;
         let is_taken = uploader.point_mut().take_cut(tail, segments, partitions, producers);
         if is_taken {
-            // The upload waits until the entries before the cut are committed.
+            // The upload cannot start until the entries before the cut are committed, so do not let them linger.
             self.writer.flush_now();
         }
         is_taken

@@ -17,7 +17,7 @@ impl Log {
         let common = &mut self.common;
         let purpose = common.on_request_done(op, &done);
 
-        // A copy queries its target disk, which says nothing about this disk.
+        // A disk copy queries the free space of its target disk, not of this log's disk, so ignore its result here.
         if let DiskDone::Space { free_bytes } = done
             && purpose != Purpose::Copy
         {
@@ -108,9 +108,9 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
-        // The cleaner gets work when one of three things is committed: a log start, a local start (older records stay
-        // only in the bucket), or a lane checkpoint that a full disk is waiting for. More log starts may also have been
-        // waiting for this commit.
+        // Run a tick immediately if the commit has given the cleaner work. That is the case for a new log start, for a
+        // new local start, and for a lane checkpoint that a full disk is waiting for. The tick also appends any further
+        // log starts that had to wait for this commit.
         let has_expired = starts.commit_log_starts(common, partitions, replica, end);
         let has_evicted = starts.commit_local_starts(partitions, end);
         let is_covered = self.checkpoint_schedule.on_committed(end);
@@ -182,7 +182,8 @@ impl Log {
             return None;
         }
         if !is_active {
-            // A dormant log writes only its manifest, which repeats the replica's promises.
+            // A dormant log writes nothing but its manifest, which keeps a copy of the epoch that the replica has
+            // promised.
             let is_due = |due_at: &Monotonic| self.is_dormant() && *due_at != Monotonic::NEVER;
             return self.manifest.deadline().filter(is_due);
         }
@@ -253,9 +254,9 @@ impl Log {
         }
         self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
 
-        // A replicated log stops here until it is running, so it writes no footer before then. Recovery does not scan a
-        // segment that has a footer, and would miss its unreadable entries. Once the log is running, its new segment's
-        // header records those entries.
+        // A replicated log must not write footers until it is running. Recovery does not scan a segment that has a
+        // footer, so after a crash it would not notice the segment's unreadable entries. Once the log is running, the
+        // new segment's header records those entries, so footers are safe.
         if self.common.config.replicated {
             self.advance_repair(io);
             if !self.lifecycle.is_running() {

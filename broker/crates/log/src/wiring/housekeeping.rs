@@ -43,24 +43,25 @@ impl Log {
         }
     }
 
-    /// A serving leader's log starts, for [`Self::adopt_log_starts`]. With a bucket, they are followed by its local
-    /// starts.
+    /// Encodes this leader's committed log starts, for a follower's [`Self::adopt_log_starts`]. If the lane has a
+    /// bucket, the local starts are included too. The leader must be serving.
     pub fn committed_log_starts(&self) -> Vec<u8> {
         starts::encode_committed(&self.partitions, self.tail.housekeeping.tier.is_some())
     }
 
-    /// Applies a leader's committed log starts and [`Self::cleanable_end`] ahead of their entries. A restart may forget
-    /// them. That is safe: this replica neither leads nor serves until it has those entries.
+    /// Applies the leader's committed log starts and [`Self::cleanable_end`] before this follower has copied the
+    /// entries that contain them. The values may be lost in a restart. That is safe, because this replica neither leads
+    /// nor serves reads until it has those entries.
     pub fn adopt_log_starts(&mut self, body: &[u8], cleanable_end: Lsn) {
         self.replica.adopt_cleanable_end(cleanable_end);
         starts::adopt_committed(&mut self.partitions, body);
     }
 
-    /// Keeps a follower on its leader's time, so that it notices if its own clock differs when it takes over.
-    /// `appended_at` is when the leader appended the last entry, if known.
+    /// Keeps a follower's lane clock in step with the leader's. If the follower later becomes the leader, it can then
+    /// detect that its own wall clock differs. `appended_at` is when the leader appended the last entry, if known.
     pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
-        // The lane's clock pairs the last entry's append time, which the leader chose, with this
-        // broker's monotonic time of that append.
+        // Anchor the lane's clock: the last entry's append time, which came from the leader's clock, corresponds to
+        // this broker's monotonic time in `appended_at`.
         let wall = Wall(self.tail.append_time);
         self.tail.clock =
             appended_at.map(|now| LaneClock::at(Now { wall, ..now })).unwrap_or_default();
@@ -79,7 +80,7 @@ impl Log {
         }
     }
 
-    /// Keeps a leader from appending log starts and lane checkpoints, or allows it again.
+    /// Sets whether this leader must refrain from appending log starts and lane checkpoints.
     pub fn hold_own_appends(&mut self, are_held: bool) {
         self.replica.hold_own_appends(are_held);
     }

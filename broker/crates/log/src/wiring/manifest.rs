@@ -1,5 +1,5 @@
 //! Writes the manifest, and compares it with the replica's vote file, in which the shard stores the epochs that the
-//! replica has promised and accepted. Each of the two files exposes the loss of the other (I18).
+//! replica has promised and accepted. If one of the two files is lost, the other one reveals the loss (I18).
 
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
@@ -19,8 +19,8 @@ impl Log {
         self.manifest.write(&mut self.common, io, content);
     }
 
-    /// Starts writing a new replica's manifest, and returns true once it is stored. The vote is created only after
-    /// that, so a vote without a manifest and without segments proves a loss.
+    /// Starts writing a new replica's manifest, and returns true once it is stored. The vote file is created only after
+    /// that. So if a vote file exists but there is no manifest and no segment, the log must have been lost.
     pub fn ensure_manifest(&mut self, io: &mut Io<'_>) -> bool {
         if !self.manifest.is_stored() && self.manifest.is_idle() && self.is_dormant() {
             self.write_manifest(io);
@@ -28,8 +28,8 @@ impl Log {
         self.manifest.is_stored()
     }
 
-    /// Called when the replica has found its vote. If the log has neither a manifest nor segments, it has lost them,
-    /// and may have acknowledged any entry up to the promised epoch.
+    /// Called when the replica has found its vote file. If the log has neither a manifest nor segments, those files
+    /// were lost. The replica may then have acknowledged any entry up to the promised epoch.
     pub fn on_vote_found(&mut self, promised: Epoch) {
         // There is no loss to report if any of the log's files exists, if the loss is already known, or if the replica
         // has never promised an epoch and so has acknowledged nothing.
@@ -46,14 +46,14 @@ impl Log {
         self.replica.set_accepted(promised, Some(Position { epoch: promised, end: Lsn(u64::MAX) }));
     }
 
-    /// Called when the replica's vote has durably promised this epoch. The manifest repeats the epoch to expose a stale
-    /// copy of the vote.
+    /// Called when the vote file has durably recorded a promise for this epoch. The manifest stores the epoch too, so
+    /// that startup can detect a stale copy of the vote file.
     pub fn on_promised(&mut self, now: Monotonic, promised: Epoch) {
         self.manifest.on_promised(&self.common.config, now, promised);
     }
 
-    /// The highest epoch that this log's vote has promised, as far as the manifest knows. 0 if the lane has only had a
-    /// single replica so far, or the log was moved from another disk.
+    /// The highest epoch that the replica has promised, according to the manifest. 0 if the lane has only ever had a
+    /// single replica, or if the log was moved from another disk.
     pub fn promised(&self) -> Epoch {
         self.manifest.content().promised
     }
@@ -61,9 +61,10 @@ impl Log {
     /// Whether the replica is known to have voted beyond these epochs, which means that its vote file is a stale copy.
     /// Only valid for a recovered log.
     pub fn is_vote_outdated(&self, promised: Epoch, accepted: Epoch) -> bool {
-        // The arguments come from the vote file. A replica promises an epoch before it accepts it, and accepts it
-        // before it stores its entries. So the vote is stale if the manifest or the log proves a later step. A segment
-        // header may record the accepted epoch instead of the vote.
+        // The arguments come from the vote file. A replica first promises an epoch, then accepts it, and only then
+        // stores entries from it. So the vote file is stale if the manifest or the log shows that the replica got
+        // further than the file says. An acceptance may be recorded only in a segment header, so the log's accepted
+        // epoch counts as part of the vote.
         let known = self.manifest.content();
         let accepted = accepted.max(self.replica.accepted());
         promised < known.promised.max(self.replica.accepted())

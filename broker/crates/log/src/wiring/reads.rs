@@ -1,8 +1,8 @@
 //! Serves the log's entries to consumers and to other replicas, from memory, the disk or the bucket.
 //!
-//! A batch is cold if it is not in the tail cache. A load brings cold batches into memory, and those from the disk wait
-//! in the read-ahead cache until they are fetched. A batched read is planned from the index, and may take several disk
-//! requests.
+//! A batch is cold if it is not in the tail cache. A load brings cold batches into memory. Batches loaded from the disk
+//! stay in the read-ahead cache until they are fetched. A batched read is planned from the index, and may take several
+//! disk requests.
 
 use std::ops::Range;
 
@@ -23,7 +23,8 @@ use crate::read::{
 use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId, Requester};
 
 impl Log {
-    /// The reads, the compactor as one of their users, and the parts of the log that they need.
+    /// Borrows what a read needs: the read state, the compactor (which issues reads too), and a context with the other
+    /// parts of the log.
     pub(crate) fn reading<'a, 'i>(
         &'a mut self,
         io: &'a mut Io<'i>,
@@ -81,8 +82,8 @@ impl Log {
         reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
     }
 
-    /// Where a batch's entry begins in its segment. The batch must have been read in this step. Returns `None` if it
-    /// came from the bucket, or was found without the index.
+    /// The file position at which a batch's entry begins in its segment. The batch must have been read in this step.
+    /// Returns `None` if the batch came from the bucket, or was found without the index.
     pub fn position_of(&self, partition: PartitionId, base: Offset) -> Option<u32> {
         self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
     }
@@ -117,7 +118,8 @@ impl Log {
             return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
         }
 
-        // Only a running log has ticks, which remove fetched batches from the read-ahead cache.
+        // Use loads only while the log is running. Otherwise there are no ticks, and nothing would remove fetched
+        // batches from the read-ahead cache.
         let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         (is_running && is_only_on_disk(partition, offset)).then_some(ColdSource::Disk)
     }
@@ -169,13 +171,14 @@ impl Log {
         }
     }
 
-    /// Returns true, once, if a disk load failed to deliver this batch to its fetch. The fetch then falls back to
-    /// [`Self::read`].
+    /// Whether a disk load failed to deliver this batch, in which case the fetch falls back to [`Self::read`]. The call
+    /// clears the miss, so each miss is reported only once.
     pub fn take_miss(&mut self, partition: PartitionId, offset: Offset) -> bool {
         self.reads.read_ahead_mut().take_miss(partition, offset)
     }
 
-    /// Memory used by batches loaded from the disk and not yet fetched, in bytes. The bucket tracks its own.
+    /// Memory used by batches that were loaded from the disk and not fetched yet, in bytes. Batches loaded from the
+    /// bucket are counted separately.
     pub fn unread_bytes(&self) -> usize {
         self.reads.read_ahead().unread_bytes()
     }
@@ -185,7 +188,7 @@ impl Log {
         self.reads.loading_bytes()
     }
 
-    /// When the oldest loaded batches started waiting for their reader.
+    /// Since when the longest-waiting loaded batches have gone unread.
     pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
         match source {
             ColdSource::Disk => self.reads.read_ahead().unread_since(),
@@ -201,7 +204,7 @@ impl Log {
         }
     }
 
-    /// Drops the batches from the disk that are kept only for a second reader.
+    /// Drops the disk batches that have already been fetched, and that were kept in case a second reader wants them.
     pub fn drop_fetched_batches(&mut self, memory: &mut dyn Memory) {
         self.reads.read_ahead_mut().drop_fetched(memory, 0);
     }
@@ -270,8 +273,9 @@ impl Log {
         reads.read_lane(&mut cx, from, bytes_max, pieces)
     }
 
-    /// Reads the checkpoint at the beginning of the log, as a snapshot for a follower that is further behind than that.
-    /// Responds like [`Self::read_lane`], with one entry. `from` and `end` are the log's first LSN.
+    /// Reads the checkpoint at the beginning of the log. It serves as a snapshot for a follower that needs entries
+    /// which this log has already dropped. The result is like that of [`Self::read_lane`], with a single entry, and
+    /// both `from` and `end` are the log's first LSN.
     pub fn read_snapshot(&mut self, io: &mut Io<'_>) -> LaneRead {
         if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return LaneRead::Failed;
@@ -365,14 +369,15 @@ impl Log {
         in_lane.or_else(|| self.bucket_reads.aborted_range(partition, offset, head))
     }
 
-    /// False if [`Self::aborted_range`] finds nothing in this partition.
+    /// A quick check: if this returns false, [`Self::aborted_range`] finds nothing in this partition.
     pub fn has_aborted(&self, partition: PartitionId) -> bool {
         self.tail.transactions.has_aborted(partition) || self.bucket_reads.has_aborted(partition)
     }
 }
 
-/// Fails a read whose transactional batches were evicted while it waited for the disk. The lane may have dropped their
-/// aborted ranges by now, so its reader must get them from the bucket.
+/// Fails a read if it contains transactional batches that were evicted while the read waited for the disk. The lane may
+/// have dropped the aborted ranges for those batches by now, so the reader has to read the batches again from the
+/// bucket, which still has the ranges.
 fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
     for event in &mut cx.common.events {
         let LogEvent::ReadDone { read, answer, pieces } = event else { continue };

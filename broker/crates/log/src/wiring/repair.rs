@@ -1,7 +1,8 @@
 //! The repair interface for the shard, which asks which entry is missing and supplies another replica's copy.
 //!
-//! Two components may be waiting for such a copy. Normally `crate::repair` writes it in place. If the replicas have
-//! cleaned the entry differently, the cleaner instead rewrites the whole segment with it.
+//! Two components may be waiting for such a copy. Normally `crate::repair` overwrites the damaged entry in place. But
+//! if the two replicas have cleaned the entry differently, the cleaner has to rewrite the whole segment to insert the
+//! copy.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::{Memory, Piece};
@@ -56,8 +57,8 @@ impl Log {
     pub fn is_repairing(&self) -> bool {
         let has_corrupt = self.damage.next_repairable().is_some();
         match self.lifecycle.phase() {
-            // Recovery may have found a range of durable entries missing. A running log has continued without them, so
-            // only a dormant log repairs a missing range.
+            // Recovery may have found that a range of durable entries is missing. Only a dormant log repairs such a
+            // range, because a running log has already continued without those entries.
             Phase::Dormant => self.damage.has_missing_range() || has_corrupt,
             Phase::Running => has_corrupt,
             _ => false,
@@ -107,7 +108,8 @@ impl Log {
         self.damage.on_repair_done(cx, &self.tail, done, is_closing);
     }
 
-    /// Supplies the missing entry from another replica. Returns false if it is not the entry that was here.
+    /// Supplies another replica's copy of the missing entry. Returns false if the copy does not match the entry that
+    /// this log has lost.
     pub fn fill_missing(&mut self, io: &mut Io<'_>, entry: Piece) -> bool {
         if self.lifecycle.is_closing() {
             return false;
@@ -127,8 +129,8 @@ impl Log {
         is_filled
     }
 
-    /// Supplies the missing entry's header, from a replica that has lost the body. This log may have an intact body
-    /// after a destroyed header, and can now locate it.
+    /// Supplies only the header of the missing entry, from a replica that has lost the body. If this log has lost only
+    /// the header, it can use the supplied one to locate its own intact body.
     pub fn offer_missing_header(&mut self, io: &mut Io<'_>, header: &EntryHeader) {
         if self.lifecycle.is_closing() {
             return;
@@ -172,8 +174,8 @@ impl Log {
         } else {
             self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up())
         };
-        // No in-place repair was waiting for an entry, or the log may no longer write. A repair with a disk request in
-        // flight then ends when that request completes.
+        // Either no in-place repair was waiting for an entry, or the log may no longer write, so abandon the repair. If
+        // the repair has a disk request in flight, it ends when that request completes.
         if given_up.is_none() {
             self.damage.abandon_repair(io.memory);
         }

@@ -5,8 +5,8 @@
 //!   [`Log::readable_end`] and [`Log::acked_bound`] report where it ends. Entries after the missing range are neither
 //!   served nor truncated.
 //! - [`Log::resume`] begins a new segment; [`Log::start_at`] does so after a truncation. The segment's header is the
-//!   only durable record of the truncation, the accepted epoch, and the upper bound of acknowledged entries that are
-//!   not replaced yet.
+//!   only durable record of three things: the truncation, the accepted epoch, and an upper bound on the acknowledged
+//!   entries that this replica has lost and not yet copied again.
 //! - A follower copies entries from its leader ([`Log::append_copy`]). A leader appends them, after
 //!   [`Log::begin_epoch`].
 //! - An entry that is durable here is not yet committed. [`Log::set_committed`] sets the commit index.
@@ -60,7 +60,8 @@ impl Log {
     /// The reason why the epoch start was not appended.
     ///
     /// # Panics
-    /// If another epoch was accepted, or this one already has entries, because each epoch has exactly one log.
+    /// If `epoch` is not the accepted epoch, or if the log already has entries from it. Only one log may ever append in
+    /// an epoch.
     pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
@@ -78,8 +79,9 @@ impl Log {
         self.retention.clear_wanted();
         self.compactor.set_purged_by_followers(Lsn(0));
 
-        // The epoch start must carry the new epoch. If it is rejected, the log keeps the epoch that it had as a
-        // follower. This epoch only labels new entries; the accepted epoch never decreases.
+        // The epoch start must carry the new epoch. If the append is rejected, restore the epoch that the log had as a
+        // follower. That is safe because `tail.epoch` only labels new entries; the accepted epoch is separate and never
+        // decreases.
         let follower = std::mem::replace(&mut self.tail.epoch, epoch);
         let appended = self.appender().append_epoch_start(io, before);
         if appended.is_err() {
@@ -103,9 +105,9 @@ impl Log {
     /// Upper bound of the entries that this replica has ever acknowledged. Equal to [`Self::readable_end`] if no entry
     /// is damaged or missing. `end` is `u64::MAX` if the bound is unknown.
     pub fn acked_bound(&self) -> Position {
-        // Acknowledged entries can be beyond the readable end in two ways. Either they were lost before this startup
-        // and have not been copied again yet (`unreplaced`), or they follow a corrupt entry, up to the durable end
-        // (`damaged`).
+        // There are two ways in which acknowledged entries can lie beyond the readable end. They may have been lost
+        // before this startup and not copied again yet (`unreplaced`). Or they may lie between a corrupt entry and the
+        // durable end (`damaged`).
         let unreplaced = self.replica.unreplaced().unwrap_or_default();
         let durable = || self.tail.epochs.position_at(self.tail.durable_end);
         let damaged = self.damage.first_corrupt().map(|_| durable()).unwrap_or_default();
@@ -127,7 +129,7 @@ impl Log {
 
     /// Stops accepting appends, because this replica is about to promise or accept another epoch.
     pub fn step_down(&mut self) {
-        // The response to the fence waits for this fsync.
+        // The replica cannot respond to the fence until its entries are fsynced, so do not let them linger.
         self.writer.flush_now();
         self.replica.step_down();
     }
@@ -145,7 +147,8 @@ impl Log {
         self.writer.sendable_end(&self.tail)
     }
 
-    /// Whether the entry is in a write group whose fsync no client is waiting for.
+    /// Whether the entry is in the open write group, and that group is lingering because no client is waiting for its
+    /// fsync.
     pub fn is_lingering(&self, lsn: Lsn) -> bool {
         self.writer.begun().is_some_and(|open| lsn >= open.first_lsn && open.linger_until.is_some())
     }
@@ -172,7 +175,8 @@ impl Log {
     }
 
     /// Appends as many complete entries from the beginning of `bytes` as fit, and returns the number of bytes consumed.
-    /// If some are left over, the next call returns the reason. The shard must call `on_turn` afterwards.
+    /// If an entry is rejected after others were appended, the error is returned by the next call. The shard must call
+    /// `on_turn` afterwards.
     ///
     /// `may_use_reserve` means that the leader is not accepting new records, so these entries may use the disk reserve.
     /// `may_linger` means that no client is waiting for their fsync.
@@ -188,8 +192,8 @@ impl Log {
     ) -> Result<u32, CopyError> {
         assert!(self.common.config.replicated);
 
-        // A log that accepts appends is the leader's. A follower's log runs without its own epoch start, which
-        // `check_open` reports as `Recovering`.
+        // If `check_open` succeeds, this is the leader's log, which must not copy entries. For a running follower,
+        // `check_open` returns `Recovering`.
         match self.check_open() {
             Ok(()) => return Err(CopyError::Leading),
             Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
@@ -210,8 +214,8 @@ impl Log {
                 self.follow_decision(&header, io.memory.piece(rest));
             }
 
-            // A copied entry lets a new write group linger for more entries before it is written. If a client is
-            // waiting, `flush_now` below cancels that.
+            // A write group that starts with a copied entry lingers for more entries before it is written. If a client
+            // is waiting, `flush_now` below cancels the linger.
             if let Some(open) = self.writer.open_mut()
                 && open.entry_count > entries
             {

@@ -6,8 +6,8 @@
 //! A replicated log stays dormant (readable, but accepting no entries) until its replica says where to continue, unless
 //! that was already specified at startup.
 //!
-//! `unreplaced` is an upper bound on the entries that this replica may have acknowledged, has lost, and has not copied
-//! again.
+//! A replica may have lost entries that it had acknowledged. Until it has copied them again, `unreplaced` is an upper
+//! bound on their position.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::time::Monotonic;
@@ -177,7 +177,7 @@ impl Log {
 
     fn continue_at(&mut self, resume: Resume) {
         self.lifecycle.become_resuming();
-        // A bound at or below the log's end covers no missing entries, so it is dropped.
+        // If the log already reaches the bound, all lost entries have been replaced, so drop the bound.
         let unreplaced = resume.unreplaced.filter(|bound| bound.end > resume.at);
         self.replica.set_accepted(resume.accepted, unreplaced);
         self.appender().begin_preparation();
@@ -189,8 +189,8 @@ impl Log {
             return;
         }
         if self.common.config.replicated {
-            // A replica's first write group holds only its own checkpoint, which has no LSN. So it is the durable file
-            // position, not the durable LSN, that shows that the write group is fsynced.
+            // A replica's first write group holds only its own checkpoint, which has no LSN, so fsyncing that group
+            // does not advance the durable LSN. Check the durable file position instead.
             let active = self.segments.active();
             let is_begun =
                 active.is_some_and(|active| active.durable_position > WRITE_GROUPS_START);

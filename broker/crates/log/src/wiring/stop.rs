@@ -22,7 +22,8 @@ impl Log {
         let first_bytes = self.segment_sizes().min();
         let has_grown =
             self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
-        // A footer would hide known damage from the next recovery.
+        // Skip this if the log is damaged. Recovery does not scan a segment that has a footer, so it would miss the
+        // damage.
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
         if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
         {

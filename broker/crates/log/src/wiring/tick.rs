@@ -47,8 +47,8 @@ impl Log {
     fn tick(&mut self, io: &mut Io<'_>) {
         self.on_bucket(io);
 
-        // Segments that were prepared but never used are removed first. Counting expired bytes needs the segment list
-        // in order, and the unused ones break that order.
+        // First remove the segments that were prepared but never used. They are out of order in the segment list, and
+        // counting expired bytes needs a sorted list.
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
@@ -91,8 +91,8 @@ impl Log {
     /// Appends the log starts that are due, if any. `time` is the lane's time.
     fn append_log_starts(&mut self, io: &mut Io<'_>, time: i64) -> Result<(), AppendError> {
         let Self { retention, common, segments, partitions, tail, .. } = self;
-        // The lane's time stays ahead of the wall clock until a backward jump is recorded. The other brokers confirm
-        // only the wall clock, so retention uses the earlier of the two.
+        // After a backward clock jump, the lane's time stays ahead of the wall clock until the jump is recorded. Only
+        // the wall clock has been checked against the other brokers, so retention uses the earlier of the two times.
         let time = LaneTime { now: time.min(io.now.wall.0), steps: &tail.housekeeping.clock_steps };
         retention.find_expired(common, io, segments, partitions, time);
         let Some(starts) = retention.due(&self.starts) else { return Ok(()) };
@@ -109,9 +109,9 @@ impl Log {
     fn append_lane_checkpoint(&mut self, io: &mut Io<'_>, time: i64) {
         let now = io.now.monotonic;
         self.uploads().yield_to_purges(now);
-        // There is normally a pause between lane checkpoints, but two cases cannot wait: group and queue state is using
-        // up the disk reserve, or a restore point or a nearly full disk is waiting for an upload. An upload takes
-        // effect only once a lane checkpoint names it.
+        // Lane checkpoints are normally spaced out, but two cases cannot wait. The first is that group and queue state
+        // is using up the disk reserve. The second is that a restore point or a nearly full disk is waiting for an
+        // upload, which takes effect only once a lane checkpoint names its root.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
             || self.uploader.is_root_urgent(&self.common, self.view());
         if self.checkpoint_schedule.is_paused(now) && !is_urgent {

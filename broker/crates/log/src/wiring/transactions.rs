@@ -47,8 +47,8 @@ impl Log {
         batch: &ProducerInfo,
         sender: &Account,
     ) -> Result<(), AppendError> {
-        // A stored batch has no field for its sender, so the leader names the sender in an entry before the batch,
-        // unless the producer table needs no such announcement.
+        // A stored batch has no field for its sender. So the leader names the sender in a separate entry before the
+        // batch, unless replicas can find the right producer entry without it.
         let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
         else {
             return Ok(());
@@ -115,7 +115,7 @@ impl Log {
         self.check_open()?;
         self.checkpoints().follow_clock(io);
         let mut appender = self.appender();
-        // The reserve is spent once another entry might take the cleaner's part of it. The entry
+        // If another entry could eat into the cleaner's part of the reserve, the reserve counts as spent. The entry
         // then needs regular disk space, like a new record.
         let access =
             if appender.is_reserve_spent() { ReserveAccess::None } else { ReserveAccess::State };

@@ -34,7 +34,8 @@ pub struct EntrySpec<'a> {
     pub record_count: u32,
     pub body: Body<'a>,
     pub crc_checked: bool,
-    /// Batches that hold group or queue state get more access than is given here.
+    /// How much of the disk reserve the entry may use. `append_entry` raises this for batches that hold group or queue
+    /// state.
     pub access: ReserveAccess,
 }
 
@@ -229,7 +230,8 @@ impl Appender<'_> {
         write_group.partition_ends.push(PartitionEnd { at, next, is_state });
 
         if self.common.config.replicated {
-            // A marker makes a whole transaction readable, so it ends every long poll.
+            // A marker makes a whole transaction readable, so it must wake every waiting fetch, however small the
+            // marker is.
             let bytes = if BatchFlags::of(body).is_control() { WAKES_ALL } else { bytes as u32 };
             let lsn = header.lsn;
             self.replica.on_batch_appended(Uncommitted { lsn, at, next, bytes });
@@ -242,8 +244,8 @@ impl Appender<'_> {
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
         // One attempt is enough. If there is no space, the next write group records the same information.
         self.writer.cancel_padding();
-        // In a segment allocated from the disk reserve, padding is written only after batches, whose durability it must
-        // record. Otherwise the segment's few blocks are saved.
+        // A segment that was allocated from the disk reserve has only a few blocks. Spend one on padding only if the
+        // segment has batches, whose durability must be recorded.
         let has_batches = self.segments.active().is_some_and(|active| active.has_batches());
         let access =
             if has_batches { ReserveAccess::ActiveSegmentOnly } else { ReserveAccess::None };

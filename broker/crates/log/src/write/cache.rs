@@ -3,7 +3,7 @@
 //! limit. The limit counts the capacity of the slots, not the bytes in them.
 //!
 //! The shard may lend idle memory to the cache. Durable write groups beyond the limit then stay as surplus until the
-//! shard evicts them. The surplus begins with a write group that has records for consumers.
+//! shard evicts them. A write group without records for consumers is still evicted as soon as it is the oldest.
 
 use std::collections::VecDeque;
 
@@ -74,7 +74,8 @@ impl TailCache {
         self.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
     }
 
-    /// When the oldest write group was written, if it is surplus under this limit.
+    /// If the cache exceeds `bytes_max` and its oldest write group is durable, returns when that write group was
+    /// written.
     pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
         let oldest = self.write_groups.front()?;
         (oldest.durable && self.bytes > bytes_max).then_some(oldest.written_at)

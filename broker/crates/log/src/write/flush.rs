@@ -13,8 +13,9 @@ use corelog_base::limits::WRITE_GROUPS_IN_FLIGHT_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-/// Maximum number of concurrent fsyncs. Each covers the writes that completed since the previous one was issued. With a
-/// limit of two, large write groups waited for fsyncs that could not cover them.
+/// Maximum number of concurrent fsyncs. Each fsync covers the writes that completed since the previous one was issued.
+/// A limit of two was too low: large write groups had to wait for earlier fsyncs to finish before their own could be
+/// issued.
 const FLUSHES_IN_FLIGHT_MAX: usize = WRITE_GROUPS_IN_FLIGHT_MAX;
 
 /// Progress of a write group.

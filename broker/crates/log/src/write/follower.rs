@@ -15,8 +15,9 @@ use crate::format::{epoch_start, is_possible};
 use crate::step::{AppendError, Body, CopyError, Io, ProducerInfo};
 use crate::store::reserve::ReserveAccess;
 
-/// Bytes of the leader's records that may go into the disk reserve. This covers what a leader had appended before it
-/// learned that the follower's disk is full. A follower that is further behind leaves the reserve to other lanes.
+/// Maximum bytes of the leader's records that a follower copies into the disk reserve. This is enough for the records
+/// that the leader appended before it learned that the follower's disk is full. A follower that is further behind stops
+/// at this limit, to leave the reserve to other lanes.
 const COPIES_RESERVED_BYTES_MAX: u64 = 2 * REPLICATION_WINDOW_BYTES as u64;
 
 impl Appender<'_> {
@@ -30,8 +31,8 @@ impl Appender<'_> {
     ) -> Result<EntryHeader, CopyError> {
         let mut header = EntryHeader::decode(io.memory.piece(piece)).map_err(CopyError::Entry)?;
         if header.lsns().contains(&self.tail.next_lsn) {
-            // A gap entry stands for many LSNs whose entries the leader's cleaner has removed. This
-            // log may have the first of them already, so its copy of the gap begins at its own end.
+            // A gap entry stands for a range of LSNs whose entries the leader's cleaner has removed. This log may
+            // already have the first entries of that range, so shorten the gap to begin at this log's next LSN.
             header.lsn = self.tail.next_lsn;
         }
         let bytes = header.entry_bytes();
@@ -182,9 +183,9 @@ impl Appender<'_> {
         let at = self.partitions.ensure_at(partition);
         let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;
-        // Offsets may jump forward only after a gap entry, which replaces removed batches. So either this log has
-        // copied a gap since startup, or the partition has no cached batch, in which case a gap from before startup
-        // cannot be ruled out.
+        // Offsets may jump forward only after a gap entry, which replaces removed batches. So allow a jump if this log
+        // has copied a gap since startup. Also allow one if the partition has no cached batch, because there may then
+        // have been a gap before startup.
         let may_jump = state.cached.is_empty() || self.common.counters.gaps_copied > 0;
         let is_next = found == expected || found > expected && may_jump;
         if !is_next {

@@ -48,7 +48,7 @@ pub struct Appender<'a> {
     pub producers: &'a mut Producers,
     pub replica: &'a mut ReplicaState,
 
-    // These two are only notified of a roll.
+    // `manifest` and `ticks` are needed only so that a roll can notify them.
     pub manifest: &'a mut ManifestFile,
     pub ticks: &'a mut Ticks,
 }

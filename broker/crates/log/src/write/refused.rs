@@ -3,7 +3,7 @@
 //!
 //! | error | cause | the caller | is notified when |
 //! | --- | --- | --- | --- |
-//! | `Busy` | writes are in flight, or the next segment is being prepared | holds the request back | that is over, even if the disk turns out to be full |
+//! | `Busy` | writes are in flight, or the next segment is being prepared | holds the request back | the cause is gone, even if the disk turns out to be full |
 //! | `Full` | the disk has no space for the next segment | reports the error | a segment can hold the entry |
 //!
 //! New records must leave the disk reserve free, but other entries, such as consumer group state, may use it.
@@ -34,7 +34,7 @@ pub struct RefusedAppends {
     shortage: Shortage,
 }
 
-/// Which appends were rejected for lack of disk space since there was last enough for a regular segment.
+/// Which kinds of appends have been rejected for lack of disk space. Reset once a regular segment is available again.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 enum Shortage {
     #[default]
@@ -69,14 +69,15 @@ impl RefusedAppends {
         access: ReserveAccess,
     ) -> AppendError {
         self.uses_reserve |= access.allows_new_segments();
-        // If the writer is busy, that may be the only cause: the entry may still fit the active
-        // segment.
+        // Report `Full` only if the writer is ready. If it is busy, that may be the only reason for the rejection, and
+        // the entry may still fit in the active segment.
         if segments.preparer.is_full() && is_writer_ready {
             let is_state =
                 matches!(access, ReserveAccess::State | ReserveAccess::ActiveSegmentOnly);
             self.shortage =
                 self.shortage.max(if is_state { Shortage::State } else { Shortage::Records });
-            // If an earlier append was rejected with `Busy`, its caller still has to learn that the disk is full.
+            // If an earlier append was rejected with `Busy`, keep waiting for the writer, so that its caller retries
+            // and learns that the disk is full.
             if self.waiting_for == WaitingFor::Nothing {
                 self.waiting_for = WaitingFor::DiskSpace;
             }

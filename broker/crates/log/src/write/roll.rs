@@ -13,7 +13,7 @@ use crate::store::prepare::{Prepared, ReserveRequest};
 use crate::store::reserve::ReserveAccess;
 use crate::store::sizes::SegmentSizes;
 
-/// Delay after a roll at which retention checks again. By then the new checkpoint is nearly always durable.
+/// How soon after a roll retention checks again. By then the new segment's checkpoint is nearly always durable.
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
 
 impl Appender<'_> {
@@ -58,7 +58,8 @@ impl Appender<'_> {
         // size `preferred`, and then with size `reserved`.
         let size = sizes.with_entry(bytes);
         let preferred = sizes.with_entry(bytes_expected);
-        // Ordinary batches cannot use a segment in the disk reserve, so it only has to fit this entry.
+        // Producers' batches cannot use a segment in the disk reserve, so such a segment only has to be large enough
+        // for this entry.
         let reserved = sizes.reserved(if may_use_reserve { bytes } else { 0 });
         self.segments.preparer.demand(size, reserved);
 
@@ -71,12 +72,13 @@ impl Appender<'_> {
                     access,
                 });
             }
-            // Discard a prepared segment that is too small now, since there may be no later event to do it.
+            // If `demand` found the prepared segment too small, start discarding it right away, because no later event
+            // may come to trigger that.
             self.advance_preparer(io);
             return false;
         };
 
-        // An empty open write group still has its position in the old segment.
+        // Drop the open write group, if any. It is empty, but its file position refers to the old segment.
         self.writer.drop_open(io.memory);
         self.segments.seal_active(self.partitions, self.tail);
         self.common.counters.rolls += 1;

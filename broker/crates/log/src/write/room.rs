@@ -72,8 +72,8 @@ impl Appender<'_> {
         Err(self.refused.refuse(self.common, self.segments, has_room, access))
     }
 
-    /// Bytes kept free at the end of a segment while no other segment is ready. They are for log start entries, because
-    /// a full disk can be freed only by retention, which has to append one.
+    /// Bytes to keep free at the end of the active segment while no next segment is ready. The space is for log start
+    /// entries: only retention can free a full disk, and to do so it has to append such an entry.
     fn log_start_reserve_bytes(&self) -> u64 {
         let parts = self.segments.sealed().front().map_or(0, |oldest| oldest.parts.len());
         let entry = entry_bytes(log_start::body_bytes(parts)) + WRITE_GROUP_HEADER_BYTES;

@@ -16,8 +16,8 @@ use super::cache::PartitionEnd;
 use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::step::Body;
 
-/// Number of new bytes at which the leader writes a write group instead of offering it to followers. An offer costs one
-/// copy per follower.
+/// Once a write group has this many bytes that were not offered yet, the leader writes it instead of offering it to
+/// followers. An offer costs one copy per follower.
 const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A write group that still accepts entries.
@@ -36,7 +36,8 @@ pub struct OpenWriteGroup {
     lsn_count: u32,
     /// Deadline for the write while no client is waiting for any entry. `None` means write as soon as possible.
     pub linger_until: Option<Monotonic>,
-    /// While the disk has a queue, a small write group stays open until this time, even if a client is waiting for it.
+    /// If other requests are queued at the disk, the shard may hold a small write group open until this time, even if a
+    /// client is waiting for it.
     pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
@@ -49,9 +50,11 @@ pub struct OpenWriteGroup {
 #[derive(Debug)]
 struct Offer {
     end: OfferEnd,
-    /// The end before the last extension. A follower that keeps up continues there.
+    /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from
+    /// there.
     previous_end: OfferEnd,
-    /// Whether a client is waiting for the followers to have an entry beyond the offer's end.
+    /// Whether the offer should be extended, because a client is waiting for the followers to receive an entry that is
+    /// not offered yet.
     is_due: bool,
 }
 
@@ -217,7 +220,7 @@ impl OpenWriteGroup {
         self.offer.end.lsn
     }
 
-    /// Returns offered entries that include all those from this LSN on.
+    /// Returns a piece with the offered entries from this LSN on. The piece may begin with some earlier entries.
     pub fn offered_from(&self, from: Lsn) -> Piece {
         let OfferEnd { lsn, position } = self.offer.previous_end;
         let start = if from >= lsn { position } else { WRITE_GROUP_HEADER_BYTES };

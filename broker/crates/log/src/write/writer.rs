@@ -1,7 +1,7 @@
 //! Writes write groups to disk. The open write group accumulates entries until it is written. It then stays in the
 //! pipeline until an fsync has made it durable, and in the tail cache for readers.
 //!
-//! Each write group header attests the current durable end, so that recovery treats damage below it as corruption
+//! Each write group header records the current durable end, so that recovery treats damage below that LSN as corruption
 //! rather than a torn write. An idle lane writes a padding write group just for that purpose.
 //!
 //! While no client is waiting for its fsync, the open write group lingers for more entries. Its entries can also be
@@ -104,7 +104,8 @@ impl Writer {
 
     /// Whether another write group may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
-        // A write group must not overlap zeros in flight, which the disk might write after it.
+        // A write group must not overlap a zero-fill write that is in flight, because the disk might reorder the two
+        // and overwrite the entries with zeros.
         let end = self
             .begun()
             .map_or(0, |write_group| write_group.position + write_group.disk_bytes() as u64);
@@ -117,12 +118,12 @@ impl Writer {
         self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
     }
 
-    /// Whether the open write group should be written now. If no write group is in flight, it is due immediately,
-    /// unless its entries may linger. Otherwise it accumulates entries until it is large enough to join those in
-    /// flight.
+    /// Whether the open write group should be written now. If no write group is in flight, the open one is due
+    /// immediately, unless its entries may linger. While others are in flight, it is due only once it has accumulated
+    /// enough bytes.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
         self.begun().is_some_and(|write_group| {
-            // The shard holds back a small write group while the disk has a queue.
+            // The shard holds back a small write group while other requests are queued at the disk.
             if write_group.held_until.is_some() && write_group.len < config.gather_bytes {
                 return false;
             }
@@ -135,9 +136,9 @@ impl Writer {
         })
     }
 
-    /// Bytes that the open write group must accumulate before it joins those in flight. The threshold grows with their
-    /// number, because each write and fsync costs a hypervisor exit or a round trip to the device. Without this rule,
-    /// each large batch would get its own write group.
+    /// Bytes that the open write group must accumulate before it is written while other write groups are in flight. The
+    /// threshold grows with the number in flight, because each write and fsync costs a hypervisor exit or a round trip
+    /// to the device. Without this rule, each large batch would get its own write group.
     fn gather_bytes(&self, config: &LogConfig) -> usize {
         config.gather_bytes * self.pipeline.len()
     }
@@ -335,9 +336,9 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        // The cache may exceed its limit by using the shard's idle memory, for consumers that are behind. Only a write
-        // group with records stays as surplus. Otherwise a busy queue would keep a block for each lease and each
-        // response of the last few seconds.
+        // The cache may exceed its limit by using the shard's idle memory, which helps consumers that are behind. Only
+        // write groups with records for consumers are kept this way. Otherwise a busy work queue would fill the cache
+        // with a block for every lease and every response of the last few seconds.
         let config = &common.config;
         self.evict(io.memory, partitions, |bytes, oldest| {
             let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();
@@ -356,7 +357,7 @@ impl Writer {
             for end in &write_group.partition_ends {
                 let cached = &mut partitions.list[end.at as usize].cached;
                 cached.pop_front();
-                // Otherwise each partition would keep the memory of its largest burst.
+                // Shrink the list, or each partition would permanently keep the capacity that its largest burst needed.
                 if cached.capacity() > 256 + 4 * cached.len() {
                     cached.shrink_to(2 * cached.len());
                 }

@@ -1,9 +1,9 @@
 //! An inspection checks that all objects referenced by the lanes' current roots and by restore points exist. It then
 //! sweeps the bucket, deleting the objects that no restore point needs.
 //!
-//! The sweep is based on the oldest retained restore point. An object is deleted if it is unreachable from that restore
-//! point and its number is not above the number of the restore point's root. No later root can reach such an object,
-//! see [`Root`].
+//! The sweep is based on the oldest retained restore point. An object is deleted if that restore point does not
+//! reference it, and if it was written no later than the restore point's root, going by the objects' numbers. No later
+//! root can reference such an object either; see [`Root`].
 //!
 //! The bucket holds the only copy of old records, so nothing is deleted while a current root or the newest restore
 //! point has a defect. Nothing is deleted in a lane with an unreadable root or catalog either.
@@ -40,7 +40,7 @@ pub struct Defect {
     pub error: BucketError,
     /// For a pack: the unreadable offsets, listed only for its first few partitions.
     pub offsets: Vec<(PartitionId, Range<Offset>)>,
-    /// For a pack: the total number of its partitions.
+    /// For a pack: the total number of partitions with unreadable offsets.
     pub partition_count: usize,
     /// Whether a repair has searched for another copy of the records and found none.
     pub is_lost: bool,
@@ -73,8 +73,8 @@ pub struct Progress {
     pub lane_count: u32,
 }
 
-/// State shared between a running inspection and its caller. A thorough inspection that is given the state of a failed
-/// one resumes where that one stopped.
+/// State shared between a running inspection and its caller. If a thorough inspection fails, passing the same state to
+/// the next one lets it resume where the first one stopped.
 #[derive(Debug, Default)]
 pub struct Controls {
     pub progress: Cell<Progress>,
@@ -91,37 +91,39 @@ pub struct Controls {
 
 #[derive(Debug)]
 pub struct Inspection {
-    /// Knows the packs whose loss the operator has accepted.
+    /// The bucket handle, which also lists the packs whose loss the operator has accepted.
     pub bucket: Bucket,
     pub claim: Claim,
-    /// The newest restore point recorded in the metadata, and the lanes' current roots.
+    /// The newest restore point recorded in the metadata. `roots` holds the lanes' current roots.
     pub newest: PointId,
     pub roots: BTreeMap<LaneFolder, ObjectRef>,
     /// The broker's wall-clock time when the inspection started.
     pub now: Wall,
-    /// A restore point expires when it is older than this and has at least `successors_min` successors, so that neither
-    /// a clock jump nor a burst of restore points can expire it early.
+    /// A restore point expires once it is older than this and has at least `successors_min` successors. Requiring both
+    /// means that neither a clock jump nor a burst of new restore points can expire it early.
     pub points_kept_ms: u64,
     pub successors_min: usize,
-    /// Whether to check all retained restore points and read all their objects. Otherwise the inspection only looks up
-    /// the objects of the oldest and newest restore points, or of all of them if there are
-    /// [suspects](Controls::suspects).
+    /// Whether to check all retained restore points and read all their objects. An ordinary inspection only looks up
+    /// the objects of the oldest and the newest restore point. If there are [suspects](Controls::suspects), it looks up
+    /// the objects of all restore points.
     pub is_thorough: bool,
     pub controls: Rc<Controls>,
 }
 
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Defects of the current roots and the newest restore point, and the offsets stored in the affected packs.
+    /// Defects in the current roots and in the newest restore point. `offsets` holds the unreadable offsets in the
+    /// affected packs.
     pub defects: Vec<Defect>,
     pub offsets: LostOffsets,
     /// Whether the newest restore point's own object is missing or damaged.
     pub lacks_newest_point: bool,
-    /// Nonces of any other objects that earlier restore points are missing, and the latest incomplete restore point.
-    /// Restore points are immutable, so a repair cannot fix these.
+    /// Nonces of the defective objects that only earlier restore points need. `incomplete_point` is the latest restore
+    /// point that is affected. Restore points are immutable, so a repair cannot fix these defects.
     pub earlier_defects: Vec<u64>,
     pub incomplete_point: Option<PointId>,
-    /// The lanes that were swept completely, each with the latest erasure whose objects are all gone.
+    /// The lanes that were swept completely. Each comes with the number of its latest erasure for which no erased data
+    /// remains in the bucket.
     pub erased: Vec<(LaneId, u64)>,
 }
 
@@ -178,7 +180,8 @@ impl Inspection {
     pub async fn run(self) -> Result<Report, BucketError> {
         self.read_claim().await?;
         let mut points = point::list(&self.bucket).await?;
-        // An unchecked restore point must not cause its predecessors to expire.
+        // Ignore restore points that are newer than `newest`. This inspection does not check them, so they must not
+        // count as successors that let older ones expire.
         points.retain(|point| point.id <= self.newest);
         let mut expired_count = self.expired_count(&points);
         while self.is_first_void(&points[expired_count..]).await? {
@@ -194,12 +197,14 @@ impl Inspection {
         for (folder, lanes) in by_folder {
             let survey = self.survey(folder, &lanes, &mut report).await?;
 
-            // After a restore from an older restore point, the previous owner's later restore points do not reference
-            // all the objects that this cluster needs. They are not read, so the sweep is never based on one of them.
+            // Sweep only if the oldest retained restore point is one that this inspection has read. Restore points of a
+            // previous owner are never read: if this cluster was restored from an older one, the previous owner's later
+            // restore points do not reference all the objects that this cluster needs.
             if let Some(&(oldest, guide)) = lanes.last()
                 && kept.first().is_some_and(|first| first.id == oldest)
             {
-                // A repair may have restarted an erasure.
+                // Use the lowest erasure number among the restore points, because a repair may have lowered it to
+                // restart an erasure.
                 let erased = lanes.iter().map(|(_, lane)| lane.erased).fold(guide.erased, u64::min);
                 let room =
                     SWEPT_MAX - unused.iter().map(|found| found.objects.len()).sum::<usize>();
@@ -237,7 +242,7 @@ impl Inspection {
             self.roots.keys().map(|folder| (*folder, Vec::new())).collect();
         for id in visited.into_iter().rev() {
             let Some(point) = point::find(&self.bucket, id).await? else {
-                // A restore point's number serves as its nonce.
+                // Suspects are identified by nonce. A restore point has none, so its number is used instead.
                 self.controls.suspects.borrow_mut().insert(id.number);
                 report.add_earlier(id, id.number);
                 report.lacks_newest_point |= id == self.newest;
@@ -250,7 +255,8 @@ impl Inspection {
         Ok(by_folder)
     }
 
-    /// Visits the newest objects first, so that a shared defect is attributed to them.
+    /// Checks one lane's objects, from the current root back to the oldest restore point. In this order, a defective
+    /// object that several of them share is reported for the newest.
     async fn survey(
         &self,
         folder: LaneFolder,
@@ -287,13 +293,15 @@ impl Inspection {
     fn expired_count(&self, points: &[ListedPoint]) -> usize {
         let successors_min = self.successors_min.max(1);
 
-        // Restore points are timestamped by the bucket's clock. A broker with a slow clock must not retain them for
-        // longer, because erasures wait for them to expire.
+        // Restore points are timestamped by the bucket's clock, so use the newest one's time if it is ahead of this
+        // broker's clock. Otherwise a slow broker clock would keep restore points for longer, and delay the erasures
+        // that wait for them to expire.
         let now = points.last().map_or(self.now, |newest| newest.written_at.max(self.now));
         let expired_before = Wall(now.0.saturating_sub_unsigned(self.points_kept_ms));
 
         let candidates = &points[..points.len().saturating_sub(successors_min)];
-        // A restore point that arrived after its successor may also have arrived after its objects were swept.
+        // A restore point also counts as expired if it was written after its successor. Such a delayed write may have
+        // arrived after the restore point's objects were already swept.
         let with_successors = candidates.iter().zip(points.iter().skip(1));
         with_successors
             .take_while(|(point, next)| {
@@ -302,9 +310,10 @@ impl Inspection {
             .count()
     }
 
-    /// Whether the first restore point arrived after a successor and after its objects were swept. Its writer had
-    /// abandoned it, so it is deleted even if it has too few successors. Timestamps alone prove nothing, because
-    /// copying the bucket changes them.
+    /// Whether the first restore point is the result of a delayed write, which reached the bucket after a later restore
+    /// point and after its own objects had been swept. The writer had already abandoned such a restore point, so it is
+    /// deleted even if it has too few successors. Timestamps alone do not prove this case, because copying the bucket
+    /// changes them.
     async fn is_first_void(&self, points: &[ListedPoint]) -> Result<bool, BucketError> {
         let Some((first, later)) = points.split_first() else { return Ok(false) };
         let is_late = later.iter().any(|next| next.written_at < first.written_at);
@@ -331,11 +340,13 @@ impl Inspection {
         self.controls.progress.set(progress);
     }
 
-    /// Returns the lanes whose unused objects are all deleted, each with its latest erasure.
+    /// Deletes the expired restore points and the unused objects. Returns the lanes whose unused objects are all
+    /// deleted, each with its latest erasure.
     ///
-    /// A restore claims the bucket first and then chooses a restore point, whereas the sweep deletes restore points
-    /// first and then checks for a claim. So either the restore cannot choose an expired restore point, or no object is
-    /// deleted.
+    /// The sweep must not delete objects that a concurrent restore needs. A restore first claims the bucket and then
+    /// chooses a restore point. The sweep first deletes the expired restore points and then checks for a new claim. So
+    /// either the sweep sees the claim and deletes no objects, or the expired restore points are gone before the
+    /// restore chooses one.
     async fn sweep(
         &self,
         expired: &[ListedPoint],

@@ -18,8 +18,8 @@ use crate::{
 /// Maximum number of partitions listed in a defect.
 const DEFECT_PARTITIONS_MAX: usize = 16;
 
-/// Which objects a visit reads in addition to roots, tables and suspects. The rest only have to appear in the folder
-/// listing.
+/// How much a visit reads. Roots, catalog tables and suspects are always read. For objects that are not read, the visit
+/// only checks that they appear in the folder listing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Depth {
     Index,
@@ -36,7 +36,7 @@ pub struct Survey<'a> {
     reached: BTreeSet<ObjectId>,
     /// The packs read so far, each with the position of its first listed extent and the number of extents.
     read: BTreeSet<(ObjectId, u32, usize)>,
-    /// False once a root or a catalog was unreadable.
+    /// Whether `reached` is complete. Becomes false if a root or a catalog is unreadable.
     is_reach_known: bool,
     pub defects: Vec<Defect>,
     pub lost: LostOffsets,
@@ -126,7 +126,8 @@ impl<'a> Survey<'a> {
         let Some(table) = self.read_index(id, load).await? else { return Ok(()) };
         self.reached.extend(table.packs.iter().map(|pack| pack.object.id));
 
-        // An accepted loss takes effect only after a repair, which uploads the records that are still on disk.
+        // Even if the operator has accepted a pack's loss, keep reporting the pack until a repair has examined it. The
+        // repair first uploads any of its records that are still on disk.
         let is_lost = |pack: &PackRef| root.unreadable.contains(&pack.object.id.nonce);
         let is_given_up = |pack: &PackRef| {
             bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())

@@ -19,8 +19,9 @@ use crate::{
 
 /// Rebuilds a backup's catalogs in memory from its packs, whose total size is `bytes`.
 ///
-/// Returns `None` unless the newest packs add up to exactly that size and every transaction's outcome is known. Mixing
-/// in packs from an older backup could bring back a value without its tombstone.
+/// Returns `None` unless the newest packs add up to exactly that size and every transaction's outcome is known. The
+/// size must match because packs from an older backup could otherwise be mixed in, and bring back a deleted value
+/// without its tombstone.
 ///
 /// # Errors
 /// A bucket request fails.
@@ -107,7 +108,8 @@ pub async fn find_packs(
             }
         }
 
-        // The packs of a failed upload overlap those of its retry, which reach at least as far.
+        // A failed upload and its retry leave packs with overlapping LSNs. The retry's packs reach at least as far, so
+        // take the packs with the highest end first and skip any that overlap them.
         found.sort_by_key(|pack| Reverse(pack.end_lsn));
         for pack in found {
             let end = packs.last().map_or(lsns.end, |later| later.first_lsn);
@@ -120,7 +122,8 @@ pub async fn find_packs(
     Ok(packs)
 }
 
-/// The packs in the remote log of the newest readable root. These do not have to be read.
+/// The packs that the newest readable root lists in its remote log. They are not part of the backup, so the search does
+/// not have to download them.
 async fn packs_of_remote_log(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -139,8 +142,8 @@ async fn packs_of_remote_log(
     Ok(packs)
 }
 
-/// Searches the objects that a renewal replaces for batches that it cannot read from disk. Returns the batches with the
-/// lowest of these LSNs, all from one pack. Aborted batches are omitted.
+/// Called when a renewal cannot read some batches from disk. Searches the old backup for copies with LSNs in `lsns`.
+/// Returns only the copies from one pack, namely those with the lowest LSNs. Aborted batches are omitted.
 ///
 /// # Errors
 /// A bucket request fails, or the root is unreadable.

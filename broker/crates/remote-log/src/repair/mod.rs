@@ -1,5 +1,6 @@
-//! A repair builds a new root for a lane that references no missing or damaged object, provided that the records still
-//! exist in other objects or on disk. It deletes nothing and can be rerun at any time.
+//! A repair builds a new root for a lane after objects were lost. The new root references no missing or damaged object,
+//! provided that the records still exist in other objects or on disk. A repair deletes nothing and can be rerun at any
+//! time.
 //!
 //! | lost | recovered from |
 //! | --- | --- |
@@ -41,8 +42,9 @@ use crate::{
     Times, Upload, claim,
 };
 
-/// The metadata forgets the oldest accepted pack losses. Above this count, the acceptance is recorded in the catalogs
-/// instead, and the pack names are dropped.
+/// The metadata keeps a limited list of accepted pack losses, and forgets the oldest ones. So once the list is longer
+/// than this, a repair records the acceptance in the catalogs instead: it moves the lost offsets to a placeholder that
+/// is marked as accepted, which drops the packs' names.
 const NAMED_LOSSES_MAX: usize = 1_024;
 const REPLACED_ROOTS_MAX: usize = 8;
 const EXPIRED_LOSSES_MAX: usize = 65_536;
@@ -56,13 +58,14 @@ pub struct Repair {
     /// The root contains no batch at or above this LSN.
     pub uploaded_end: Lsn,
     pub starts: LogStarts,
-    /// The partitions with live records in the remote log. No other records are ever listed again.
+    /// The partitions with live records in the remote log. The repair never adds records of any other partition to a
+    /// catalog.
     pub partitions: BTreeMap<PartitionId, Needed>,
-    /// Nonces of the packs that must be read even though their size is correct.
+    /// Nonces of the packs that may be damaged. They are read and verified even if the listing shows the correct size.
     pub suspects: BTreeSet<u64>,
 }
 
-/// A partition whose offsets from the log start offset up to `remote_log_end` belong in the remote log.
+/// The records of one partition that the remote log must have: those from `log_start` up to `remote_log_end`.
 #[derive(Debug)]
 pub struct Needed {
     pub log_start: Offset,
@@ -70,7 +73,8 @@ pub struct Needed {
     pub remote_log_end: Offset,
     /// The cleaner has not removed any batch at or above this offset.
     pub compacted_end: Offset,
-    /// Offset ranges between two packs that the cleaner has removed, in ascending order.
+    /// Offset ranges that fall between two packs because the cleaner removed their batches before the upload, in
+    /// ascending order.
     pub gaps: Vec<Range<Offset>>,
     /// The lane's aborted ranges. Includes every range whose marker is at or above `aborted_from`.
     pub aborted: Vec<AbortedRange>,
@@ -114,8 +118,8 @@ struct Run<'a> {
     withheld: Vec<PackOffsets>,
     expired_losses: Vec<PackOffsets>,
     has_lost_catalog: bool,
-    /// The finished part of the new remote log. It is built from the newest catalog to the oldest, because a
-    /// transaction's outcome comes after its batches.
+    /// The catalogs of the new remote log that are finished so far. The repair works from the newest catalog to the
+    /// oldest, because deciding a transactional batch requires the marker that comes after it.
     remote_log: Vec<CatalogRef>,
     rewound: BTreeMap<PartitionId, Offset>,
     unreadable: BTreeSet<u64>,
@@ -127,7 +131,8 @@ impl Repair {
     /// # Errors
     /// A bucket request fails, or the cluster's claim is missing from the bucket.
     pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
-        // A missing claim may mean the wrong folder or an error page, which would make all objects look lost.
+        // Check the claim first. If it is missing, the broker may be seeing the wrong folder or an error page, which
+        // would make all objects look lost.
         let bucket = upload.bucket.clone();
         claim::read(&bucket, self.generation).await?;
 
@@ -191,7 +196,8 @@ impl Repair {
         }))
     }
 
-    /// Returns the newest readable root if it lists its open transactions, and otherwise an empty root.
+    /// Returns the newest readable root, as a starting point when the current root is lost. Returns an empty root if
+    /// there is none, or if that root does not list its open transactions.
     async fn earlier_root(&self, upload: &Upload, listing: &Listing) -> Result<Root, BucketError> {
         for id in listing.newest_first(ObjectKind::Root).filter(|id| self.lineage.contains(*id)) {
             if let Some(root) = Root::find(&upload.bucket, upload.folder, id).await? {
@@ -201,8 +207,8 @@ impl Repair {
         Ok(Root::default())
     }
 
-    /// For each partition, the offset up to which an earlier root can be trusted. That root's catalogs lack the
-    /// outcomes of the transactions that were open at the time.
+    /// For each partition, the offset up to which an earlier root can be trusted. Trust ends at the first transaction
+    /// that was still open when that root was written, because its catalogs lack the transaction's outcome.
     fn trusted_ends(&self, earlier: &Root) -> BTreeMap<PartitionId, Offset> {
         let open: BTreeMap<_, _> = earlier.open.iter().flatten().copied().collect();
         let mut ends = BTreeMap::new();
@@ -256,7 +262,8 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// `is_earlier` means that the root is not the current one, so it lacks the end of the remote log.
+    /// Repairs the remote log's catalogs. `is_earlier` means that `root` is a predecessor of the lost current root, so
+    /// it lacks the most recent uploads.
     async fn mend_remote_log(&mut self, root: &Root, is_earlier: bool) -> Result<(), BucketError> {
         let trusted_ends =
             if is_earlier { self.repair.trusted_ends(root) } else { BTreeMap::new() };
@@ -397,7 +404,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Consumers never received these records, so their loss keeps being reported until it is accepted.
+    /// Records the lost offsets that have expired since the previous repair. Consumers never received those records, so
+    /// the loss keeps being reported until an operator accepts it.
     fn note_expired(&mut self, window: &Window) {
         for (partition, Piece { pack, extent, .. }) in window.all() {
             let Some(log_start) = self.repair.starts.0.get(&partition) else { continue };
@@ -415,8 +423,8 @@ impl Run<'_> {
         }
     }
 
-    /// Truncates each partition at its first unreadable record that is still on disk. Returns the catalogs that were
-    /// replaced.
+    /// Truncates each partition's remote log at the first unreadable record that is still on disk, so that the lane
+    /// uploads it again. Returns the catalogs that were replaced.
     async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
         let mut replaced = Vec::new();
         while self

@@ -27,7 +27,8 @@ const PARTITIONS_AT_ONCE: usize = 32;
 pub struct Outcomes {
     /// For each producer, the batches waiting for its next marker, and their packs.
     open: BTreeMap<ProducerId, Vec<(Offset, ObjectId)>>,
-    /// The end offset of the last batch, and the end offset of the last range that the cleaner removed.
+    /// The end offset of the last batch seen. `gap_end` is the end of the most recent range of offsets that the cleaner
+    /// removed.
     next: Offset,
     gap_end: Offset,
     aborted: Vec<AbortedRange>,
@@ -105,7 +106,8 @@ impl Scan<'_> {
                     ..Extent::of(&entry)
                 };
                 if withheld.contains(&extent.first) {
-                    // List the batch under its lost pack again, because an operator accepts a loss by the pack's name.
+                    // The batch is withheld, so list it as unreadable under the lost pack that originally held it. An
+                    // operator accepts a loss by that pack's name.
                     let at = before.partition_point(|lost| lost.extent.next < extent.next);
                     pieces.extend(before[at].unreadable_part(extent.first..extent.next));
                 } else {
@@ -116,7 +118,8 @@ impl Scan<'_> {
         Ok(self)
     }
 
-    /// Whether the outcome of a batch seen so far can only be learned from a marker.
+    /// Whether a batch seen so far is still waiting for its transaction's marker, and the lane's own aborted ranges
+    /// cannot decide it.
     fn awaits_marker(&self) -> bool {
         !self.outcomes.open.is_empty() && self.outcomes.next < self.needed.aborted_from
     }
@@ -128,7 +131,8 @@ impl Scan<'_> {
             return Ok(());
         }
 
-        // The batches before a known gap were in the remote log, so the cleaner has kept their abort markers.
+        // A gap that the lane has recorded hides no abort marker of an open batch. The batches before the gap were
+        // already in the remote log, so the cleaner kept their abort markers.
         if self.needed.gaps.contains(&(self.outcomes.next..piece.extent.first)) {
             self.outcomes.pass_gap(piece.extent.first);
         }
@@ -182,8 +186,9 @@ impl Outcomes {
     pub fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
         let offset = entry.header.base_offset;
         if offset > self.next {
-            // Compaction removes an abort marker after removing its batches, but an older pack may still contain those
-            // batches.
+            // Some offsets are missing here, and compaction may have removed an abort marker among them. Compaction
+            // removes the aborted batches first, so the marker's batches cannot be in this pack, but an older pack may
+            // still have them. So the outcome of the open batches from other packs is unknown.
             self.give_up(|other| other != pack);
             self.gap_end = offset;
         }
@@ -209,7 +214,8 @@ impl Outcomes {
             if first >= self.gap_end {
                 return self.aborted.push(AbortedRange { producer, first, last });
             }
-            // Compaction may have removed the commit marker of an earlier transaction.
+            // This batch precedes a gap. It may belong to an earlier transaction whose commit marker compaction has
+            // removed, so this abort does not necessarily apply to it.
             self.undecided.push((producer, first));
         }
     }
@@ -232,7 +238,8 @@ impl Outcomes {
         unknown.map(|(_, offset)| *offset).collect()
     }
 
-    /// Advances to this offset, across a gap that contained no abort marker for an open batch.
+    /// Advances to this offset across a gap. The caller knows that the gap contained no abort marker for any open
+    /// batch.
     fn pass_gap(&mut self, end: Offset) {
         if end > self.next {
             self.gap_end = end;

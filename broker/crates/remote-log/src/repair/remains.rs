@@ -1,7 +1,7 @@
 //! Salvages a backup that has lost both catalogs and packs, for a restore.
 //!
-//! In that case, compacted offsets between two packs cannot be distinguished from lost ones. All of them get an
-//! unreadable extent, and the restore reports them as it would for any damaged pack.
+//! In that case, compacted offsets between two packs cannot be distinguished from lost ones. So all offsets between two
+//! packs are listed as unreadable extents, and the restore reports them as it would for any damaged pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,7 +19,8 @@ use crate::{Bucket, Catalog, Extent, Lineage, PackRef, StoredPack, Times, intact
 pub struct LostCatalogs {
     pub lsns: Range<Lsn>,
     pub offsets: BTreeMap<PartitionId, Range<Offset>>,
-    /// Whether no catalog follows, in which case the lane's state lists the transactions that are open at the end.
+    /// Whether this is the end of the backup. If so, the lane's state lists the transactions that are still open at the
+    /// end, so their outcome does not count as lost.
     pub is_last: bool,
 }
 
@@ -108,7 +109,8 @@ impl LostCatalogs {
             rest.start = extent.next;
         }
 
-        // The entries that mark the lost batches need the LSNs before the pack.
+        // Extend the pack's LSN range back to the end of the previous pack. The restore needs those unused LSNs for the
+        // entries that mark the lost batches.
         let first_lsn = std::mem::replace(&mut self.lsns.start, pack.end_lsn);
         StoredPack { pack: PackRef { first_lsn, ..pack }, extents }
     }

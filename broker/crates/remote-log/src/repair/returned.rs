@@ -1,5 +1,6 @@
-//! Fills placeholders from a root or catalogs that have become readable again. Their packs do not have to be
-//! downloaded, and the catalogs already record the transaction outcomes and compaction gaps.
+//! Replaces placeholders with the real extents when a lost root or catalog has become readable again. This is cheaper
+//! than a search: no packs have to be downloaded, and the catalogs already record the transaction outcomes and
+//! compaction gaps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

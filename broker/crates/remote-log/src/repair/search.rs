@@ -1,7 +1,7 @@
-//! Searches for unreadable offsets in packs that no catalog lists in full.
+//! Searches for copies of unreadable offsets. The candidates are the packs that have batches which no catalog lists.
 //!
-//! Such packs come from lost catalogs, from failed uploads, or from before a repack. They contain only committed
-//! batches (I27), so any copy of an offset will do.
+//! Such packs belonged to lost catalogs, or are left over from failed uploads or from before a repack. They contain
+//! only committed batches (I27), so any copy of an offset will do.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,8 @@ use crate::{
 type Contents = Vec<(PartitionId, Range<Offset>)>;
 
 pub struct Search {
-    /// A pack's contents are remembered once it has been read, which saves most reads for later windows.
+    /// The packs to search. Once a pack has been read, its offsets are stored here, so later windows read it again only
+    /// if it has offsets that they need.
     candidates: BTreeMap<ObjectId, Option<Contents>>,
 }
 
@@ -42,7 +43,8 @@ impl Search {
     pub fn leave_out_listed(&mut self, catalog: &Catalog) {
         for (pack, extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
             let listed_bytes: u64 = extents.iter().map(|(_, extent)| u64::from(extent.bytes)).sum();
-            // A placeholder may stand for batches past the end of a truncated pack.
+            // Keep the pack as a candidate if the catalog has a placeholder. The pack may have been truncated when it
+            // was listed, and the placeholder may stand for the batches in its missing end.
             if listed_bytes == u64::from(pack.object.bytes)
                 && !catalog.packs().iter().any(PackRef::is_placeholder)
             {
@@ -123,14 +125,16 @@ fn replace(lost: Piece, pack: PackRef, batches: &[IntactEntry<'_>], needed: &Nee
         let is_neighbor = |before: &&IntactEntry<'_>| {
             before.end() == entry.position && before.header.next_offset() <= next
         };
-        // Any offsets between two adjacent batches in a pack were removed before the pack was uploaded.
+        // If two batches are adjacent in the pack, any offsets between them were compacted away before the upload, so
+        // those offsets are not lost.
         if previous.replace(entry).filter(is_neighbor).is_some()
             && header.base_offset <= needed.compacted_end
         {
             next = next.max(header.base_offset);
         }
 
-        // Only a trim leaves a piece that begins within a batch.
+        // A batch must begin within the piece. The only exception is a piece that was trimmed to the log start offset,
+        // which may fall in the middle of a batch.
         let begins_in_piece = header.base_offset >= next || next == needed.log_start;
         if !begins_in_piece || header.next_offset() <= next || header.next_offset() > end {
             continue;

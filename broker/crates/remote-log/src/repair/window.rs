@@ -21,7 +21,8 @@ pub struct Window {
     /// In offset order. Any offsets between two pieces were removed by the cleaner.
     pub pieces: BTreeMap<PartitionId, Vec<Piece>>,
     pub aborted: AbortedRanges,
-    /// Unreadable offsets for which `aborted` is complete.
+    /// Offset ranges that are unreadable but whose transaction outcomes are known, because `aborted` has all of their
+    /// aborted ranges.
     pub decided: BTreeMap<PartitionId, Vec<Range<Offset>>>,
 }
 
@@ -48,8 +49,8 @@ impl Piece {
         Self { pack: placeholder, extent, state: PieceState::Unreadable }
     }
 
-    /// Returns an unreadable piece for a subrange of the offsets, or `None` if the range is empty. It keeps its
-    /// position in the pack, in case the pack is put back.
+    /// Returns an unreadable piece for a subrange of this piece's offsets, or `None` if the range is empty. The new
+    /// piece keeps the same pack and position, so that it becomes readable if the pack is put back.
     pub fn unreadable_part(&self, offsets: Range<Offset>) -> Option<Self> {
         let extent = Extent { first: offsets.start, next: offsets.end, ..self.extent };
         (!offsets.is_empty()).then_some(Self {
@@ -91,7 +92,8 @@ impl Window {
         pieces.insert(at, piece);
     }
 
-    /// Adds the offsets in this range that come after the partition's last piece and are not in a known gap.
+    /// Adds placeholder pieces for the offsets in this range that follow the partition's last piece. Known compaction
+    /// gaps are skipped.
     pub fn add_unknown(
         &mut self,
         partition: PartitionId,
@@ -131,7 +133,7 @@ impl Window {
         self.all().map(listed).eq(other.all().map(listed))
     }
 
-    /// Drops deleted and trimmed records, which do not count as lost.
+    /// Drops the records of deleted partitions and the records below the log start offset. They do not count as lost.
     pub fn drop_dead(&mut self, partitions: &BTreeMap<PartitionId, Needed>) {
         self.pieces.retain(|partition, pieces| {
             let Some(needed) = partitions.get(partition) else { return false };
@@ -143,8 +145,9 @@ impl Window {
         });
     }
 
-    /// Reads a pack and, if it is damaged, moves its intact batches to new packs. An operator who accepts the pack's
-    /// loss then loses only the unreadable batches, even if the damage spreads later.
+    /// Reads a pack and, if it is damaged, copies its intact batches to new packs. If an operator later accepts the
+    /// loss of the damaged pack, that covers only the batches that are unreadable now, even if the damage has spread in
+    /// the meantime.
     pub async fn check_pack(
         &mut self,
         upload: &mut Upload,
@@ -158,8 +161,8 @@ impl Window {
             .filter(|(_, piece)| is_in_pack(piece))
             .map(|(id, piece)| (id, *piece))
             .collect();
-        // A pack that reappears after its loss was accepted is moved too, so that losing the data again is reported as
-        // a problem.
+        // An intact pack normally stays as it is. But if it has reappeared after its loss was accepted, its batches are
+        // copied to new packs too. Otherwise a second loss of the pack would count as accepted and go unreported.
         if !upload.bucket.is_given_up(pack.object)
             && own.iter().all(|(partition, piece)| {
                 piece.pack.has_extent(lane, *partition, &piece.extent, &content)
@@ -179,7 +182,8 @@ impl Window {
                 if let Some(lost) = piece.unreadable_part(next..header.base_offset) {
                     self.insert(partition, lost);
                 }
-                // A later search would mistake a gap in a pack's offsets for compaction.
+                // Start a new pack after lost offsets. If a pack's offsets had a gap, a later search would assume that
+                // compaction had removed them.
                 if copy.end_of(partition).is_some_and(|end| end != header.base_offset) {
                     copies.push(std::mem::take(&mut copy));
                 }
@@ -262,7 +266,7 @@ impl Window {
 /// Groups the pieces by pack, keeping each partition's offsets in ascending order. A pack appears twice if another pack
 /// holds offsets between two of its pieces.
 fn in_order(pieces: BTreeMap<PartitionId, Vec<Piece>>) -> Vec<StoredPack> {
-    // Placeholders sort last, so that one can take the pieces of all partitions together.
+    // Placeholders sort last, so that a single placeholder entry can collect the pieces of all partitions.
     let key = |pack: PackRef| {
         (pack.is_placeholder(), pack.first_lsn, pack.object.id, pack.object.bytes, pack.end_lsn)
     };

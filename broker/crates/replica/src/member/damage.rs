@@ -22,8 +22,8 @@ impl Replica {
     }
 
     /// Handles an entry that was durable and is now unreadable. A leader steps down if a follower has every committed
-    /// entry. A follower truncates its log there and fetches the entries again. Until they are durable, it still
-    /// reports them as possibly acknowledged.
+    /// entry. A follower truncates its log there and fetches the entries again. Until the new copies are durable, the
+    /// follower still reports those entries as possibly acknowledged.
     ///
     /// Returns true if either of these happens.
     pub fn on_damaged(&mut self, log: &impl LaneLog, now: Monotonic) -> bool {
@@ -51,11 +51,11 @@ impl Replica {
     }
 
     /// Called when the leader sends a snapshot because its log starts beyond this log's end. Returns true if this log
-    /// lacks entries below the leader's start, in which case it is dropped and restarted from the snapshot. `first` and
-    /// `end` are the bounds of the leader's log.
+    /// lacks entries below the leader's start, in which case this log is dropped and restarted from the snapshot.
+    /// `first` and `end` are the bounds of the leader's log.
     ///
-    /// Nothing is lost by this. Entries that the leader's log no longer has were committed, as was every entry that
-    /// this replica acknowledged below the start, and the snapshot replaces them all.
+    /// Nothing is lost by this. All entries below the start of the leader's log were committed, including any that this
+    /// replica acknowledged, and the snapshot replaces them.
     pub fn on_snapshot(
         &mut self,
         from: BrokerId,

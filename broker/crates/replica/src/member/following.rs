@@ -56,7 +56,7 @@ impl Replica {
             }
         };
 
-        // These two apply even if the entries do not continue this log.
+        // The acknowledgment mode and the commit index apply even if the entries do not continue this log.
         follower.wants_memory_acks = append.wants_memory_acks;
         follower.on_committed(append.committed, now);
 

@@ -20,7 +20,7 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::step::event::DirectoryMeasure;
 use crate::step::log_config::reserve_bytes;
 
-/// The growth is averaged over one to two such periods.
+/// Growth in disk usage is averaged over one to two periods of this length.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
 
 /// No topic has this id.

@@ -196,8 +196,8 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     })
 }
 
-/// The request's declaration requires this permission too, but it may have been checked against an older view without
-/// the topic.
+/// Checks the permission to use a pool. The request's declaration requires this permission too, but that check may have
+/// used an older view, in which the topic did not exist yet.
 fn require_pool_right(cx: &Cx<'_>, subject: &Subject) -> Result<(), Refusal> {
     let is_allowed = Rights::new(subject, cx.view.state()).on_cluster(Operation::AlterConfigs);
     is_allowed.then_some(()).ok_or(CLUSTER_DENIED)

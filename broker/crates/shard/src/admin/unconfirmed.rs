@@ -109,7 +109,7 @@ impl Unconfirmed {
         self.wants_pass = !self.is_empty();
     }
 
-    /// A pass starts immediately. Whatever its first step leaves over is treated as a backlog.
+    /// A new pass starts immediately. Requests that its first step does not get to are checked in later time slices.
     #[inline]
     pub fn demand(&self) -> Demand {
         if self.unchecked.is_empty() { Demand::prompt_if(self.wants_pass) } else { Demand::Slice }
@@ -138,8 +138,8 @@ impl Unconfirmed {
         }
     }
 
-    /// Removes these callers' requests, and returns the callers of the removed requests. Changes proceed even without
-    /// their client.
+    /// Removes these callers' requests, and returns the callers of the removed requests. A request that makes a change
+    /// is not removed, and runs even if its client is gone.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) -> Vec<Caller> {
         let mut canceled = Vec::new();
         for queue in [&mut self.checked, &mut self.unchecked, &mut self.newer] {

@@ -2,11 +2,12 @@
 //! its disk.
 //!
 //! So it always asks to join, and does not participate until it has a snapshot with its registration (`rejoin.rs`). It
-//! starts a new cluster only if every other configured broker says that it would too. A single broker that has data or
+//! starts a new cluster only if every other configured broker agrees to do the same. A single broker that has data or
 //! is down therefore keeps any number of empty brokers from starting afresh.
 //!
-//! The configuration need not list the brokers that joined later, but those dial every member and tell an empty one
-//! their address. So the broker also waits for `founding_delay`, and once one of them has dialed it, it will only join.
+//! Brokers that joined the cluster later may be missing from the configuration. However, they dial every member, and
+//! send their address to any member that is empty. So an empty broker also waits for `founding_delay` before it starts
+//! a new cluster. Once such a broker has dialed in, the empty broker will only join.
 //!
 //! If the cluster knows this broker id with other data directories, the broker claims to replace them in its hello. The
 //! other brokers forward the claim to the controller leader, which decides (see `corelog_controller::admission`).
@@ -33,7 +34,7 @@ const CLAIM_VALID_FOR: Nanos = Nanos::from_millis(4 * REDIAL_MS_MAX);
 pub(super) struct FirstStart {
     /// The other brokers with which this one would start a new cluster. `None` if it only joins.
     founders: Option<BTreeSet<BrokerId>>,
-    /// The brokers that agreed to this in their last response.
+    /// The brokers whose last response agreed to starting a new cluster.
     agreed: BTreeSet<BrokerId>,
 }
 
@@ -98,7 +99,8 @@ impl ControllerHandler<'_> {
         // The other broker may have been empty too, and may now be back with its previous disk.
         self.links.forget_other_disks(from);
         if claim == PeerClaim::HasData && first_start.founders.take().is_some() {
-            // We may not get to dial the other founders in time. Closing their links withdraws this broker's consent.
+            // This broker may already have agreed to start a new cluster, and may not be able to dial the other
+            // founders in time to tell them otherwise. Closing their links withdraws the agreement.
             self.links.close_inbound_links(cx, self.connections.sessions_mut());
         }
     }
@@ -135,7 +137,8 @@ impl ControllerHandler<'_> {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
         let linked = self.links.brokers_up();
         let state = self.controller.metadata.state();
-        // A learner never stands for election, and so never forgets a dead leader.
+        // Also require a link to the leader. A learner never starts an election, so it would keep treating a dead
+        // leader as current.
         let has_leader = self.controller.is_leading()
             || self.controller.leader_elsewhere().is_some_and(|leader| linked.contains(&leader));
         let wait = AdmissionWait::of(state, id, linked.contains(&id), has_leader);
@@ -157,7 +160,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Called when a process was rejected because another one is running under the same broker id. Records this for the
-    /// health checks if it has different disks.
+    /// health checks if the rejected process has different disks.
     pub fn on_second_process(&mut self, cx: &Cx<'_>, second: &PeerIdentity) {
         let known = self.controller.metadata.state().incarnation_of(second.broker);
         if known != Some(second.incarnation) {

@@ -90,7 +90,8 @@ impl ControllerHandler<'_> {
         // Brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
-        // An empty broker can join a cluster that is too old. It then accepts no change except the upgrade.
+        // An empty broker can end up in a cluster whose version is too old. The broker then accepts no change except
+        // the upgrade.
         let is_upgrade =
             matches!(change, Change::Operate { operation: Operation::Upgrade { .. }, .. });
         let needs_upgrade = metadata.state().is_too_old() && !is_registration && !is_upgrade;
@@ -258,7 +259,8 @@ impl ControllerHandler<'_> {
     /// Responds to all clients whose change has reached every shard.
     pub fn answer_applied_changes(&mut self, cx: &mut Cx<'_>) {
         let everywhere = match self.lifecycle.is_stopping() {
-            // Every shard was sent this version. A shard that has stopped serves nothing that contradicts it.
+            // During shutdown, do not wait for the shards to confirm. Every shard was sent this version, and a shard
+            // that has already stopped cannot serve stale metadata.
             true => cx.view.version(),
             false => self.controller.requests.applied_version(),
         };
@@ -367,7 +369,8 @@ impl ControllerHandler<'_> {
         let command = self.controller.command_of(cx.config, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {
-            // This response does not go through a commit, so the state must already include all earlier commits.
+            // This outcome is decided from the local state, without a commit. So wait until this leader has applied all
+            // earlier commits.
             Err(_) if group.node().is_some_and(RaftNode::is_leading_behind) => {
                 return Progress::Wait;
             }
@@ -485,7 +488,8 @@ impl ControllerHandler<'_> {
 
     /// Appends the Raft group's pending records to the log. Returns false if some are still waiting for space.
     pub fn append_records(&mut self, cx: &mut Cx<'_>) -> bool {
-        // This runs in every step, and a mutable borrow would keep the lane active.
+        // Return early if there is nothing to append. This runs in every step, and borrowing the lane mutably would
+        // mark it as active each time.
         if !self.controller.group.records.are_waiting() {
             return true;
         }

@@ -19,7 +19,8 @@ pub(super) struct LaneGrowth {
 }
 
 impl LaneGrowth {
-    /// Called when a broker or disk space may have become available again, which does not change the metadata.
+    /// Makes the pools be checked again. Called when a broker or disk space may have become available, because neither
+    /// changes the metadata version that normally triggers the check.
     pub fn check_pools_again(&mut self) {
         self.pools_checked_version = None;
     }
@@ -79,8 +80,8 @@ impl Controller {
         matches!(outcome, Outcome::Done(_)).then_some(lanes)
     }
 
-    /// The command that adds lanes for a large number of partitions, if it is due. It does not wait for other
-    /// proposals, because topics are often created in one long run.
+    /// The command that adds lanes for a large number of partitions, if it is due. It does not wait for other proposals
+    /// to finish, because topics are often created back to back for a long time.
     pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
         if !self.group.has_proposals() {

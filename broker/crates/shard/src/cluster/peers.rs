@@ -91,7 +91,8 @@ impl ControllerHandler<'_> {
             }
         }
 
-        // A broker whose disk hangs sends these too, and must not be mistaken for one that can lead.
+        // Read index messages do not count as contact. A broker whose disk hangs still sends them, and must not be
+        // mistaken for one that can lead.
         if !matches!(message.body, PeerBody::ReadIndex { .. } | PeerBody::ReadIndexReply { .. }) {
             self.controller.on_contact(from);
         }
@@ -128,7 +129,7 @@ impl ControllerHandler<'_> {
                 self.send_own_record(cx, leader, record);
             }
             RegistrationStep::AskToJoin => {
-                // The configuration may date from a time when the cluster had different brokers.
+                // Try every connected broker in turn, because the configured list of brokers may be out of date.
                 let others = self.links.brokers_up();
                 for _ in 0..others.len() {
                     let next = self.controller.registration.next_host(&others);
@@ -189,7 +190,8 @@ impl ControllerHandler<'_> {
     ) -> bool {
         let is_leading = self.controller.is_leading();
         let links = &mut *self.links;
-        // A broker that is cut off from the original broker has admitted a clone of it.
+        // The record belongs to a clone of a running broker. The clone was admitted by a broker that is cut off from
+        // the original.
         if links.would_displace(cx, (record.id, ShardId(0)), record.life) {
             return true;
         }
@@ -207,9 +209,9 @@ impl ControllerHandler<'_> {
         let state = self.controller.metadata.state();
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
-        // A joining broker needs the addresses of all brokers, and may already be a learner. A voter already has them.
-        // This broker's own record is left out, because the receiver would respond to it with more records, in an
-        // endless loop.
+        // Send all brokers' addresses to a sender that is joining, even if it is already a learner. A voter has them
+        // already. Leave out this broker's own record, because the receiver would respond to it with more records, in
+        // an endless loop.
         let members = self.controller.members();
         if !members.is_some_and(|members| members.is_voter(member_id(from))) {
             let is_other = |other: &&BrokerRecord| other.id != from && other.id != cx.config.broker;

@@ -108,7 +108,8 @@ impl Controller {
         let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
         record.options.pools.clear();
 
-        // The first lanes avoid the reserved disks. Later, a disk that is left out would count as lost.
+        // Before the first lanes exist, leave out the disks reserved for pools, so that those lanes are not placed on
+        // them. Afterwards all disks must be listed, because a disk that is left out would count as lost.
         if self.metadata.state().lanes().is_empty() {
             record.directories = config
                 .present_directories()
@@ -246,8 +247,8 @@ impl Controller {
             return None;
         }
         if !config.is_clustered() && state.settings().version < CLUSTER_VERSION {
-            // A new cluster takes the version that its registered brokers support, but a standalone broker is not
-            // registered.
+            // A new cluster takes the version that its registered brokers support. A standalone broker is not
+            // registered, so it has to set the version explicitly.
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }
         let own = self.record_without_pools(config);

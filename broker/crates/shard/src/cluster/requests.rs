@@ -295,8 +295,8 @@ impl Requests {
         }
     }
 
-    /// Each broker shares its queue slots among its clients. The queue has space for all of them, and for the brokers'
-    /// own changes.
+    /// Each broker has a fixed number of queue slots for its clients' changes. The leader's queue is large enough for
+    /// the slots of all brokers, plus the changes that the brokers make themselves.
     pub fn is_queue_full(&self, broker_count: usize) -> bool {
         self.queue.len() >= (broker_count.max(1) + 1) * CHANGES_QUEUED_MAX
     }

@@ -107,7 +107,8 @@ impl ControllerHandler<'_> {
         for rollout in std::mem::take(&mut self.controller.requests.rollouts.waiting) {
             let requests = &mut self.controller.requests;
             let mut brokers_behind = requests.rollouts.brokers_behind(cx, rollout.version);
-            // A broker that is out of date responds without having applied the change.
+            // If this broker is out of date, it responds without having applied the change, so it lists itself as
+            // behind.
             if requests.applied_version() < rollout.version && !self.lifecycle.is_stopping() {
                 brokers_behind.push(cx.config.broker);
                 brokers_behind.sort_unstable();

@@ -96,7 +96,8 @@ impl Standings {
         self.peers.insert(from, (standing, now));
     }
 
-    /// The other broker may have restarted, and expires nothing until it has the standings.
+    /// Sends this broker's standing without delay. The other broker may have restarted, and cannot expire anything
+    /// until it has received its peers' standings.
     pub fn on_link_up(&mut self) {
         self.send_at = Monotonic(0);
     }
@@ -111,7 +112,8 @@ impl Standings {
     /// Compares this broker with its peers.
     pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
         if !are_exchanged(cx) {
-            // An outdated view may only appear to predate the upgrade.
+            // The view says that the cluster is too old to exchange standings. An outdated view may say so even after
+            // the upgrade, so the clock counts as confirmed only if the view has caught up.
             return Fitness { is_clock_confirmed: cx.is_view_caught_up(), ..Fitness::default() };
         }
         let now = cx.now.monotonic;

@@ -227,8 +227,8 @@ impl Controller {
         let replay = self.group.take_replay();
         let node = node_config(config);
         let is_corrupt = report.entries_corrupt > 0;
-        // A log that lost all its records at an earlier startup shows no missing range, but must not bootstrap a new
-        // group either.
+        // If the log lost all its records at an earlier startup, recovery now finds no missing range. The metadata is
+        // incomplete nevertheless, so this broker must not bootstrap a new group.
         let is_incomplete = report.has_lost_files && replay.salvage().0.is_none();
 
         // A broker that has forgotten its votes or entries could help elect a leader that lacks committed entries.
@@ -241,7 +241,8 @@ impl Controller {
             return self.group.start(RaftNode::join(node, random));
         }
         if is_corrupt || is_incomplete {
-            // A missing command may have assigned ids. The remaining metadata is served, but can never change.
+            // A missing command may have assigned ids, which a new command could assign a second time. So the remaining
+            // metadata is served, but can never change.
             self.metadata.fail();
         }
 
@@ -559,8 +560,8 @@ impl Controller {
         let mut others: Vec<BrokerId> =
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
 
-        // A draining or unfit broker is the last resort when the leader has to step down. An unfit leader creates no
-        // restore points, so it also prefers a draining broker to itself.
+        // A draining or unfit broker is chosen only as a last resort, when the leader has to step down. In addition, an
+        // unfit leader hands over to a draining broker, because an unfit leader cannot create restore points.
         let is_preferred = |id: &BrokerId| !state.is_draining(*id) && !unfit.contains(id);
         if others.iter().any(is_preferred) {
             others.retain(is_preferred);

@@ -46,8 +46,8 @@ impl ControllerHandler<'_> {
         has_view
     }
 
-    /// Proposes the command that creates the first lanes, stores the first admin, or names certificates. Returns `None`
-    /// if no such command is due.
+    /// Proposes the command that creates the first lanes, stores the first admin, or puts the brokers' `tls.principal`
+    /// into effect. Returns `None` if no such command is due.
     pub fn propose_first_commands(&mut self, cx: &mut Cx<'_>) -> Option<Result<(), NotProposed>> {
         let controller = &mut *self.controller;
         let command = controller

@@ -111,7 +111,8 @@ fn brokers(view: &View) -> Brokers {
     let place = |broker: &corelog_controller::BrokerRecord| BrokerPlace {
         id: broker.id,
         address: broker.address,
-        // An older client computes a follower's shard from this number, which keeps that client out of the pools.
+        // Report only the ordinary shards. An older client computes a follower's shard from this count, and must not
+        // end up on a pool's shard.
         shards: broker.layout().ordinary_shards(),
         incarnation: broker.incarnation,
         rack: broker.rack.to_string(),

@@ -21,7 +21,7 @@ pub(crate) struct ViewTicket(u64);
 
 #[derive(Debug)]
 pub(crate) struct ViewCheck {
-    /// Makes the numbers on the wire differ from those of this broker's earlier processes.
+    /// Makes the round numbers on the wire differ from those that this broker's earlier processes used.
     salt: u64,
     /// The last completed round. The open round has the next number.
     completed: u64,

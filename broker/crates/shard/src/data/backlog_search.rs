@@ -17,14 +17,15 @@ use corelog_protocol::message::OffsetsAnswer;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// A longer backlog is not counted exactly. Unless it contains aborted records, it has a real record near its start, so
-/// no read is needed.
+/// A backlog of more offsets than this is not counted exactly. Such a backlog needs no read unless it contains aborted
+/// records, because otherwise there is a real record near its start.
 pub(super) const EXACT_OFFSETS_MAX: u64 = 1_000;
 
 /// Size of one read, in bytes.
 pub(super) const READ_BYTES: u32 = 16 << 10;
 
-/// The search stops after this many bytes once it has found a record, and after the larger limit below in any case.
+/// Once the search has found a record, it stops after reading this many bytes. Even without a record, it stops at the
+/// larger limit below.
 const COUNTED_BYTES_MAX: u64 = 64 << 10;
 const SKIPPED_BYTES_MAX: u64 = 16 << 20;
 

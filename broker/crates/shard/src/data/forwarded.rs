@@ -44,8 +44,8 @@ impl ProduceHandler<'_> {
             return;
         }
 
-        // A sending shard throttles its clients to one share, so only an account that sends through several shards is
-        // refused.
+        // Each sending shard already throttles an account to one share of the memory. An account is therefore refused
+        // here only if it sends through several shards.
         let mut loan = Loan::of_account(&cx.ledgers.borrowed, account, Use::Requests);
         loan.set(cx.memory.capacity(new.batch.slot));
         if loan.charge().held_by_account() > share::ceiling(cx.ledgers.borrowed.capacity(), 0) {

@@ -59,8 +59,8 @@ struct Searching {
     /// Holds the bounds from when the search started. A client that finds no record starts at this high watermark.
     answer: OffsetsAnswer,
     search: Search,
-    /// Whether the search has called the log. If so, it runs to completion, because otherwise its client would pay for
-    /// the same bytes again.
+    /// Whether the search has called the log. If so, the search is not abandoned at `QUOTA_WAIT_MAX`, because the
+    /// client's retry would be charged for reading the same bytes again.
     is_begun: bool,
     /// Whether the last call left a result for the next call to collect.
     awaits_result: bool,
@@ -272,7 +272,8 @@ impl OffsetsHandler<'_> {
             };
 
             if let Some(mut answer) = searching.final_answer(cx) {
-                // The search has skipped the records that were deleted meanwhile.
+                // Records may have been deleted during the search, which then skipped them. Report the current log
+                // start offset to match.
                 if let Some(bounds) = lane.log().partition(query.partition) {
                     answer.log_start = bounds.log_start.min(answer.committed_end);
                 }
@@ -503,7 +504,8 @@ impl Searching {
         }
         match lookup {
             Lookup::Waiting(_) | Lookup::Busy => return,
-            // The cleaner has removed most of the backlog, and only a marker may be left.
+            // The cleaner has removed most of the backlog, and what is left may be only a marker. The remainder is
+            // short, so count it exactly.
             Lookup::Found(Some(found))
                 if matches!(self.search, Search::BacklogStart(_))
                     && found.offset.advance(EXACT_OFFSETS_MAX) >= self.answer.committed_end =>
@@ -511,7 +513,8 @@ impl Searching {
                 self.search = Search::Backlog(BacklogSearch::new(found.offset));
                 return;
             }
-            // A record that was committed during the search is past the high watermark in the reply.
+            // Ignore a record that was committed during the search, because it is past the high watermark that the
+            // reply reports.
             Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
                 // A record from a leader whose clock was ahead gets an age of 0.
                 let age_ms = |time| cx.now.wall.0.saturating_sub(time).max(0).cast_unsigned();

@@ -7,8 +7,8 @@
 //!   corrected.
 //! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
 //! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
-//!   refusal. This does not apply after an unconfirmed batch on the same connection, since that batch could then never
-//!   be stored.
+//!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection, because once the later
+//!   batch is appended, the unconfirmed one could never be stored.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
@@ -160,7 +160,7 @@ impl ProduceHandler<'_> {
             self.append_batch(cx, lane, &new)
         };
 
-        // Testing for a busy account first spares most batches the lookup of their payer.
+        // First check whether any account is busy. For most batches, that avoids looking up the paying account.
         if cx.work.has_busy_account(cx.now.monotonic)
             && outcome.is_ok()
             && !is_bulk
@@ -196,8 +196,8 @@ impl ProduceHandler<'_> {
         let checked = CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
-        // One copy waits in the queue, and the write group needs another. The sender has already checked the account's
-        // share.
+        // The batch needs memory twice: one copy waits in the queue, and the write group needs another. The sending
+        // shard has already checked the account's share.
         let line = if bytes.len() <= QUIET_BYTES { Line::SmallAccount } else { Line::Admitted };
         if 2 * bytes.len() > cx.room_below(line) {
             return Err(self.memory_refusal(cx, &produce, bytes.len() as u32).into());
@@ -288,7 +288,8 @@ impl ProduceHandler<'_> {
             cx.counters.requests_expired += 1;
             return Err(NotAppended::Refused(EXPIRED));
         }
-        // The log limits its write groups, so the account matters only if the batch has to wait or memory is short.
+        // The log already limits the memory of its write groups. The account's share therefore needs checking only if
+        // the batch has to wait, or if memory is short.
         let is_ample = !may_wait && cx.can_hold(batch.len as usize);
         if !is_ample
             && !loans::has_room_for_batch(cx, self.connections.sessions(), caller, batch, is_busy)
@@ -373,7 +374,8 @@ impl ProduceHandler<'_> {
         let mut is_producer_unknown = false;
         let open = producer
             .and_then(|producer| open_number(self.lanes[lane].log(), &producer, &new.sender));
-        // An atomic write is recognized by its number, and its batches have no sequences.
+        // Skip deduplication for an atomic write. Its batches have no sequences, and a retry is recognized by the
+        // write's number instead.
         let is_atomic = is_transactional
             && new.caller == Caller::Broker
             && matches!(open, Some(TransactionNumber::Atomic(_)));
@@ -394,7 +396,8 @@ impl ProduceHandler<'_> {
                 DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
-                // No checksum covers a query's header, so only a full batch is refused because of its sequence.
+                // A query is not refused because of its sequence. It consists of only a header, which no checksum
+                // protects, so only the full batch can be refused for that reason.
                 _ if is_query => {}
                 refused => {
                     cx.counters.batches_out_of_sequence += 1;
@@ -494,7 +497,7 @@ impl ProduceHandler<'_> {
     ) -> Result<(), NotAppended> {
         let log = self.lanes[lane].log_mut();
 
-        // Only a coordinator can take an id away from a principal.
+        // Only a transaction coordinator may transfer a producer id from one principal to another.
         if !is_coordinated && log.producers().replaces_foreign_producer(batch, sender) {
             return Err(FOREIGN_PRODUCER.into());
         }

@@ -13,8 +13,8 @@ use crate::lanes::lane::Lane;
 
 /// How long a producer may wait for a reply from a former leader. librdkafka's `socket.timeout.ms` is one minute.
 const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
-/// The same window for a producer that the lane does not know. It is short, because a forgotten producer gains nothing
-/// by waiting.
+/// The same window for a producer that the lane does not know. It is short because the lane may simply have forgotten
+/// the producer, in which case waiting does not help.
 const FIRST_BATCH_WINDOW: Nanos = Nanos::from_secs(5);
 
 const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {

@@ -132,7 +132,7 @@ impl<M: StateMachine> Host<M> {
         self.journal.start_at(replayed.end);
         self.bytes_since_snapshot = replayed.bytes;
         if replayed.has_gaps {
-            // The next replay then starts after the lost records.
+            // Write a snapshot now, so that the next replay starts after the lost records.
             self.snapshot = Snapshot::Due;
         }
         Some(replayed)
@@ -201,7 +201,8 @@ impl<M: StateMachine> Host<M> {
             // Reset only now, so that the snapshot's own bytes do not make the next one due.
             (self.snapshot, self.bytes_since_snapshot) = (Snapshot::NotDue, 0);
         }
-        // A snapshot is never larger than the changes before it, so snapshots at most double the writes.
+        // Take a snapshot only when more bytes were written since the last one than the new snapshot will need. This
+        // way, snapshots at most double the write volume.
         if self.snapshot == Snapshot::NotDue
             && self.bytes_since_snapshot > cx.config.groups.snapshot_bytes as usize
             && self.bytes_since_snapshot > self.machine.snapshot_bytes()

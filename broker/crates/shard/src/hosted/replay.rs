@@ -59,8 +59,8 @@ impl Replay {
                 return None;
             }
             if self.so_far.end < bounds.log_start {
-                // The log start offset has overtaken the replay. The skipped records may have removed state that is
-                // already loaded.
+                // The log start offset has moved past the replay position. Start over, because the records that were
+                // skipped may have deleted state that is already loaded.
                 self.so_far = Replayed { end: bounds.log_start, ..Replayed::default() };
                 *machine = M::default();
             }

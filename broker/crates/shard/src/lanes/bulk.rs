@@ -16,8 +16,8 @@ const WINDOW_BYTES: u64 = 512 << 10;
 /// How long to expect another record from a quiet producer.
 const EXPECTED_FOR: Nanos = Nanos::from_secs(2);
 
-/// The two quiet producers on a shard that most recently waited for an fsync. One of them may turn out to send bulk
-/// data.
+/// The two quiet producers on a shard that most recently waited for an fsync. Two are tracked because one of them may
+/// turn out to be a bulk producer.
 #[derive(Debug, Default)]
 pub struct QuietProducers([QuietProducer; 2]);
 
@@ -92,13 +92,15 @@ impl BulkWindow {
         self.end = self.bulk_end;
     }
 
-    /// Keeps the next window out of the write group of a quiet batch that is about to be appended.
+    /// Called before a quiet batch is appended. Delays the next bulk window, so that the quiet batch does not share a
+    /// write group with its data.
     #[inline]
     pub fn on_quiet_batch(&mut self, log: &Log) {
         // The log may have refused the last bulk batch, or may have been truncated.
         self.bulk_end = self.bulk_end.min(log.next_lsn());
 
-        // Later quiet batches do not count. Otherwise a steady flow of them would starve the bulk producer.
+        // Only quiet batches that arrive before the bulk data is durable delay the next window. Otherwise a steady flow
+        // of quiet batches would starve the bulk producer.
         if log.durable_end() < self.bulk_end {
             self.end = log.next_lsn().next();
         }

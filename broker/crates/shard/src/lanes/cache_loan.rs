@@ -121,12 +121,12 @@ impl CacheLoan {
     }
 }
 
-/// Surplus is kept only while the shard uses at most this many bytes, which is half of the memory that clients can
-/// fill.
+/// The tail caches keep surplus write groups only while the shard uses at most this many bytes. The limit is half of
+/// the memory that clients can fill.
 ///
-/// The other half is for the requests of one step, and fits three copies of the largest batch that a topic may allow.
-/// Surplus therefore never causes a batch to be refused. A shard whose budget is small relative to its frame size lends
-/// less.
+/// The other half is for the requests of one step, and is enough for three copies of the largest batch that a topic may
+/// allow. The surplus therefore never causes a batch to be refused. A shard whose budget is small relative to its frame
+/// size lends less.
 #[inline]
 fn used_bytes_max(config: &ShardConfig) -> usize {
     let admitted = admitted_bytes(config.memory_bytes);

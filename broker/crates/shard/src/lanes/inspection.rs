@@ -29,8 +29,8 @@ use crate::{Cx, LaneIndex, ShardConfig};
 /// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
-/// A result is dropped after one or two of these intervals if its batch has not been retried, for example after a
-/// disconnect.
+/// An inspection result is dropped after one to two of these intervals if its batch has not been retried, for example
+/// because the client disconnected.
 const SWEEP_EVERY: Nanos = Nanos::from_secs(5);
 
 /// A refusal lists at most this many records of a batch.
@@ -179,7 +179,8 @@ struct BatchKey {
 }
 
 struct Offloaded {
-    /// The result is `None` if the task had no copy, and served only as a placeholder for its batch.
+    /// The result is `None` if there was no memory to copy the batch. The task then only held the batch's position in
+    /// the helper thread's queue.
     contents: Pending<Option<Result<Contents, PackFault>>>,
     /// Whether the result was already present at the last sweep.
     is_stale: bool,
@@ -269,14 +270,14 @@ impl Inspector {
             if header.compression != Compression::None
                 && summary.has_record_above(limits.unpacked_bytes_max)
             {
-                // A native client then splits the batch, so that only that record fails.
+                // `BatchTooLarge` makes a native client split the batch, so that only the oversized record fails.
                 let code =
                     if is_native { ErrorCode::BatchTooLarge } else { ErrorCode::InvalidBatch };
                 return Err(Refusal::new(code, RECORD_TOO_LARGE));
             }
         }
 
-        // A native batch keeps its checksum, by which its retry is recognized.
+        // A native client's batch is never patched. That would change its checksum, which is how a retry is recognized.
         let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;
         Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }

@@ -189,7 +189,8 @@ impl Lane {
         (self.state, self.is_busy) = (LaneState::Failed, false);
     }
 
-    /// Whether this loss only means that the replica is on empty data directories that replaced lost ones.
+    /// Whether recovery reported this loss only because the replica is starting on empty data directories, which have
+    /// replaced lost ones.
     pub fn is_first_copy(&self, lost: LostFile) -> bool {
         let config = self.log.config();
         config.replicated
@@ -327,7 +328,8 @@ impl Lane {
         self.lost.add(partition, offsets);
     }
 
-    /// Turns a loss on the disks into a retriable failure, if the bucket serves the next read.
+    /// If a read found its records lost on disk but the bucket may have them, turns the result into a retriable
+    /// failure. The next read is then served from the bucket.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, read: Read) -> Read {
         let lost = match read {
             Read::Corrupt { from, to } if !self.is_replicated() => from..to,
@@ -551,7 +553,8 @@ impl Lane {
         self.waiting.push(awaited, account, source);
     }
 
-    /// Also returns true if the lane would refuse the batch, because there may then be no fsync to wait for.
+    /// Whether the bulk window has space. Also returns true if the lane would refuse the batch, because the batch might
+    /// otherwise wait for an fsync that never happens.
     pub fn has_room_for_bulk(&self) -> bool {
         self.bulk.has_room(&self.log) || self.state != LaneState::Serving || self.is_led_elsewhere()
     }

@@ -165,8 +165,8 @@ impl Leftovers {
         }
     }
 
-    /// Records this shard's lanes that have a manifest in the directory. If the directory cannot be read, a copy to it
-    /// would fail too.
+    /// Records this shard's lanes that have a manifest in the directory. A directory that cannot be listed is treated
+    /// as empty, which is safe because copying a replica to it would fail too.
     fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, done: DiskDone) {
         self.searched = directory.0 + 1;
         let DiskDone::Listed { files } = done else { return };
@@ -174,7 +174,7 @@ impl Leftovers {
             .iter()
             .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
             .map(LaneId);
-        // A lane's shard can only be determined from its record, so every shard keeps track of an unknown lane.
+        // Without a lane's metadata record, its shard is unknown. So every shard keeps track of such a lane.
         let may_be_own = |lane| {
             cx.view
                 .lane(lane)

@@ -211,8 +211,8 @@ impl Lanes {
         }
     }
 
-    /// Keeps a small write group open if its disk has a queue. The metadata lane never waits, because elections depend
-    /// on it.
+    /// Delays a small write group if other writes are queued on its disk. The metadata lane never waits, because
+    /// elections depend on it.
     fn enter_window(&mut self, now: Monotonic, lane: LaneIndex) {
         if self[lane].id != LaneId::METADATA
             && self[lane].log.is_small_write_group_due()

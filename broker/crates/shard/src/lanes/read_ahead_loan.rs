@@ -49,7 +49,8 @@ impl ReadAheadLoan {
     pub fn on_cold_fetch(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], fetched_bytes: usize) {
         self.owed_bytes = self.owed_bytes.saturating_sub(fetched_bytes);
 
-        // A fetch without records always gets a load, but might never take the loaded batches.
+        // Enforce an upper limit here. A fetch without records always gets a load, but its client might never come back
+        // for the loaded batches.
         shrink(cx, lanes, |cx, lanes| unread_bytes(lanes) > ahead_bytes_max(cx.config) * 3 / 2);
     }
 
@@ -82,7 +83,7 @@ impl ReadAheadLoan {
             for lane in &mut *lanes {
                 lane.log_mut().drop_fetched_batches(cx.memory);
             }
-            // The latest batches stay, since their fetches may only be waiting for a turn.
+            // Keep the most recently loaded batches, since their fetches may simply not have run yet.
             let kept_bytes = cx.config.memory_bytes / 16;
             shrink(cx, lanes, |cx, lanes| is_short(cx) && unread_bytes(lanes) > kept_bytes);
         }

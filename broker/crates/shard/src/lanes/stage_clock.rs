@@ -29,7 +29,8 @@ impl StageClock {
     #[inline]
     pub fn stages(&self, pending: &PendingAck, is_replicated: bool, now: Monotonic) -> StageTimes {
         let PendingAck { lsn, appended_at, socket_ns, queue_ns, .. } = *pending;
-        // A duplicate may wait for an entry that passed some stages before the duplicate arrived.
+        // A duplicate batch waits for the original's entry, which may have passed some stages before the duplicate
+        // arrived. The times are therefore clamped to `appended_at`.
         let (written_at, flushed_at) = self.flushes.of(lsn).unwrap_or((now, now));
         let (written_at, flushed_at) = (written_at.max(appended_at), flushed_at.max(appended_at));
         let gathered_at = self.turns.of(lsn).unwrap_or(now).clamp(appended_at, written_at);

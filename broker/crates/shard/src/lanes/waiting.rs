@@ -20,9 +20,9 @@ pub struct WaitingBatches {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// A turn in which the log is not busy.
+    /// Waiting for a turn in which the log is not busy.
     Space,
-    /// The same, plus space in the lane's bulk window.
+    /// Waiting for a turn in which the log is not busy and the lane's bulk window has space.
     Window,
 }
 

@@ -19,8 +19,8 @@ use crate::LaneIndex;
 const SIZE_MIN: usize = 2;
 /// A write group is considered to have queued if it takes this many times as long as an uncontended one.
 const QUEUED_FACTOR: u64 = 2;
-/// A write group older than this no longer counts, so lanes on a stalled disk still send to their followers and notice
-/// the stall.
+/// A write group that has been in flight for this long no longer counts against the window. Otherwise a stalled disk
+/// would keep the window full, and the waiting lanes could neither send to their followers nor notice the stall.
 const AGE_MAX: Nanos = Nanos::from_millis(100);
 
 /// One shard's small write groups in one data directory. A lane has at most one of them in flight.
@@ -93,7 +93,8 @@ impl WriteGroupWindow {
         if time.0 <= QUEUED_FACTOR * lone_time.0 {
             self.size = self.size.saturating_add(1);
         } else if flight.others_in_flight >= SIZE_MIN {
-            // Shrink by one, and at least below the depth at which this write group queued.
+            // This write group had to queue at the disk. Shrink the window by at least one, and to no more than the
+            // number of write groups that were ahead of it.
             self.size = (self.size - 1).min(flight.others_in_flight).max(SIZE_MIN);
         }
     }

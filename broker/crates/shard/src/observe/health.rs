@@ -53,7 +53,8 @@ impl HealthExchange {
         self.reported_at.get(&broker).is_some_and(|at| now > *at + SILENCE_MAX)
     }
 
-    /// The time since a broker's latest report. If there is no report, the silence is counted from the first such call.
+    /// Returns the time since a broker's latest report. For brokers that have never reported, the time counts from the
+    /// first call of this method for any of them.
     pub fn silence_of(&mut self, broker: BrokerId, now: Monotonic) -> Nanos {
         let reported_at = self.reported_at.get(&broker).copied();
         now - reported_at.unwrap_or_else(|| *self.first_missed_at.get_or_insert(now))

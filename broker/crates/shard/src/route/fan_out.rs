@@ -81,7 +81,8 @@ impl FanOuts {
             fetch.any_replica,
             check,
         );
-        // The parts share the byte limits. A Kafka client gets the shares of idle shards in its later sub-fetches.
+        // The byte limits are divided among the parts. If some shards have no records, a Kafka client's later
+        // sub-fetches use the bytes that those shards left unused.
         let count = shares.len() as u32;
         let bytes_min = fetch.bytes_min.div_ceil(count);
         let reply_bytes_max = dialect.reply_bytes_max(&fetch, cx.config.frame_bytes_max);

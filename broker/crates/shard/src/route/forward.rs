@@ -45,8 +45,8 @@ pub(crate) struct Forwards {
     long_poll_places: Places<FORWARDS_MAX>,
     /// The requests that may be waiting on the other shard and have not been asked to finish.
     waiting: CallerIndex,
-    /// The shards to which each open connection has sent reads or group member heartbeats. They must be notified when
-    /// it closes.
+    /// For each open connection, the shards to which it has sent reads or group member heartbeats. These shards must be
+    /// notified when the connection closes.
     interested_shards: BTreeMap<Conn, BTreeSet<ShardId>>,
 }
 
@@ -88,7 +88,8 @@ impl Forwards {
                 | Request::Queue(_)
                 | Request::Transaction(_)
         );
-        // Fetches, watches and joins wait for seconds, and must leave capacity for the requests that end their wait.
+        // Fetches, watches and joins can wait for seconds. They have a separate limit, so that they cannot crowd out
+        // the requests that would end their wait.
         let may_wait_long = matches!(request, Request::Fetch(..))
             || request.class() == RequestClass::Watch
             || matches!(request, Request::KafkaGroup(request) if request.may_be_parked());

@@ -110,7 +110,8 @@ impl FetchMerge {
     ) -> bool {
         let bytes: usize = partitions.iter().map(|fetched| fetched.bytes as usize).sum();
         let ends_wait = bytes > 0 || partitions.iter().any(|fetched| fetched.error.is_some());
-        // Clients rotate their partitions, so if the earliest partition wins, a large batch eventually gets its turn.
+        // If the parts do not all fit into the reply, keep the records of the partition that comes first in the
+        // request. Clients rotate the order of their partitions, so even a large batch is eventually delivered.
         let is_too_large = self.bytes > 0 && self.bytes + bytes > self.bytes_max;
         if is_too_large && !self.comes_first(&partitions) {
             // The client gets these records with a later fetch.

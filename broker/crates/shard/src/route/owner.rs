@@ -38,7 +38,8 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
         // This shard has not opened the partition's lane yet.
         _ => return RECOVERING,
     }
-    // Ids are never reused, so a deletion is final. Any other partition may be newer than this view.
+    // Partition ids are never reused, so a deleted partition is gone for good. Any other unknown partition may have
+    // been created after this view, so the client should retry.
     if cx.config.is_clustered() && !cx.view.state().is_deleted(partition) {
         return Refusal { message: "this broker does not know the partition yet", ..NOT_LEADER };
     }

@@ -33,7 +33,8 @@ const UNANSWERED: Refusal = Refusal::new(
 pub(crate) struct Relays {
     /// The open requests by token. Tokens increase, so the first request has the earliest deadline.
     open: BTreeMap<u64, OpenRelay>,
-    /// Replies arrive on the same connection as their request, so replies meant for an earlier process never arrive.
+    /// The token of the latest request. Tokens may repeat after a restart, because a reply arrives on the same
+    /// connection as its request and so cannot reach a later process.
     last_token: u64,
     places: Places<OPEN_MAX>,
 }

@@ -1,4 +1,4 @@
-//! Passes each admin request to its handler. `dispatch` has applied the request's declaration by now.
+//! Passes each admin request to its handler. By this point, `dispatch` has already checked and routed the request.
 
 use corelog_api::{AdminRequest, Caller, GroupAlter, Refusal, Reply, Rights, Subject, TopicEdit};
 use corelog_controller::Change;

@@ -86,7 +86,8 @@ impl ShardState {
         self.poll_bucket_work(cx);
     }
 
-    /// Delivers one time slice's worth of large reads. The accounts pay later, when their fetches take the bytes.
+    /// Delivers one time slice's worth of large reads. This work is not charged to an account here; each account is
+    /// charged when its fetch takes the bytes.
     pub(super) fn take_bucket_reads(&mut self, cx: &mut Cx<'_>) {
         while cx.work.has_slice()
             && let Some((op, result)) = self.bucket_reads.0.pop_front()

@@ -94,7 +94,8 @@ impl ShardState {
                         cx.work.count_prompt(work);
                     }
 
-                    // The connection's own turn has ended while the request waited.
+                    // The request ran outside its connection's turn, so its work must be charged to the connection
+                    // here.
                     if let Some(conn) = caller.conn() {
                         self.connections.sessions().charge_work(cx, conn, work);
                         self.connections.metering().charge_work(cx, conn, work_before);
@@ -143,8 +144,9 @@ impl ShardState {
         })
     }
 
-    /// Returns whether every leadership that the request relies on is confirmed, and requests the missing tickets. A
-    /// lane whose leadership has ended needs no ticket, because the handler refuses it.
+    /// Returns whether this shard's leadership is confirmed for every lane that the request relies on, and requests a
+    /// confirmation for each lane that has no ticket yet. Lanes that this shard no longer leads are skipped, because
+    /// the handler will refuse the request for them.
     fn confirm_lanes(
         &mut self,
         cx: &mut Cx<'_>,
@@ -229,8 +231,9 @@ impl ShardState {
     }
 }
 
-/// Whether this request comes from an active member. Such requests must stay in order. A member never returns to the
-/// leader of an older epoch, so no later coordinator knows more about it.
+/// Whether this request comes from an active member. Such requests skip the confirmation, because they must stay in
+/// order. That is safe because a member never returns to the leader of an older epoch: if it is still talking to this
+/// coordinator, no later coordinator has newer state for it.
 fn is_of_member(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::Heartbeat(_) => true,
@@ -239,7 +242,8 @@ fn is_of_member(request: &GroupRequest) -> bool {
     }
 }
 
-/// Whether this request comes from an active worker. Its final replies wait for a commit, see `write_barrier`.
+/// Whether this request comes from an active worker. Such requests need no confirmation, because their final replies
+/// wait for a commit anyway (see `write_barrier`).
 fn is_of_worker(request: &QueueRequest) -> bool {
     matches!(request, QueueRequest::Fetch(_) | QueueRequest::Watch(_))
 }

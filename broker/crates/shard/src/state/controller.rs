@@ -135,8 +135,8 @@ impl ShardState {
         for shard in cx.other_shards() {
             cx.send_to_shard(shard, ShardMessage::View(Arc::clone(&view)));
         }
-        // The view may show that this broker has failed or was removed, in which case its controller gets no more
-        // ticks.
+        // Recheck the requests that await confirmation. The view may show that this broker has failed or was removed,
+        // and in that case no controller tick would wake them.
         self.unconfirmed.wake();
         let version = view.version();
         self.on_view(cx, view);
@@ -243,7 +243,7 @@ impl ShardState {
     fn follow_pools(&mut self, cx: &mut Cx<'_>) {
         let controller = self.controller.as_mut().filter(|_| !self.lifecycle.is_stopping());
         let command = controller.and_then(|controller| controller.due_pool_command(cx.config));
-        // If this fails, the next disk report makes it due again.
+        // If this fails, the command is proposed again after the next disk report.
         if let Some(command) = command
             && self.propose(cx, Proposer::Unattended, &command).is_ok()
         {
@@ -257,7 +257,7 @@ impl ShardState {
         else {
             return;
         };
-        // If this fails, the next metadata change makes it due again.
+        // If this fails, the command is proposed again after the next metadata change.
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             tracing::info!("adding a lane for each shard, because all lanes have many partitions");
         }
@@ -277,8 +277,8 @@ impl ShardState {
         }
     }
 
-    /// Called when a broker's process has exited. Its lanes get new leaders without waiting for `detect`. If it was the
-    /// controller leader, an election starts immediately.
+    /// Called when a broker's process has exited. Its lanes get new leaders without waiting for the `detect` timeout.
+    /// If that broker was the controller leader, an election starts immediately.
     pub(super) fn on_broker_exited(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(controller) = &mut self.controller else { return };
         tracing::debug!(%broker, "broker process exited");

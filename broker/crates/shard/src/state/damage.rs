@@ -85,7 +85,7 @@ impl ShardState {
         self.with_replica(cx, lane, |replica, log, now| {
             steps_down = log.is_damaged() && replica.has_complete_follower();
             if steps_down {
-                // The damage was found at a time when no follower could take over.
+                // No follower could take over when the damage was first found. One can now, so report the damage again.
                 replica.on_damaged(log, now);
             }
         });

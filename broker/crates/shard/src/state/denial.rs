@@ -45,7 +45,8 @@ impl ShardState {
     }
 }
 
-/// An unknown id gets the same reply as in a cluster without a key.
+/// Converts a deny reason into a refusal. An unknown topic or partition id gets the same error as in a cluster without
+/// a key.
 pub(super) fn refusal_of(cx: &Cx<'_>, objection: &DenyReason) -> Refusal {
     match objection {
         DenyReason::Missing(denial) => denial.refusal(),

@@ -71,7 +71,8 @@ impl ShardState {
         request: Allowed,
         within_limit: Result<(), Refusal>,
     ) -> Flow {
-        // A batch needs a payer only if it is forwarded. Its handler asks the connection when memory is short.
+        // Produce requests skip this step, because a batch needs a payer only if it is forwarded. When memory is short,
+        // the produce handler looks up the connection's account itself.
         if !matches!(*request, Request::Produce(_)) {
             loans::name_payer(
                 cx,
@@ -156,8 +157,9 @@ impl ShardState {
             }
             access::check_enabled(cx, request)?;
             freshness::check(cx, self.controller.as_ref(), &self.links, request)?;
-            // These requests wait for at most one confirmation, so they hold almost no memory. Clients need the replies
-            // most when this broker is turning them away. However, a stopping broker cannot confirm its view.
+            // These requests wait for at most one confirmation, so they hold almost no memory. They are admitted even
+            // when other requests are refused, because that is when clients need the replies most. The exception is a
+            // request that needs a confirmed view, which a stopping broker cannot provide.
             if matches!(request.route(), AdminRoute::Here | AdminRoute::View)
                 && !(self.lifecycle.is_stopping() && freshness::needs_confirmed_view(cx, request))
             {

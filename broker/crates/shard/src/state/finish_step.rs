@@ -281,7 +281,7 @@ impl ShardState {
         }
     }
 
-    /// Repairs the replica. Its leader steps down if another replica has the entries intact.
+    /// Starts repairing the replica. If it is the leader and another replica has the entries intact, it steps down.
     fn on_damaged_read(&mut self, cx: &mut Cx<'_>, damaged: DamagedRead) {
         let is_led_elsewhere = match damaged.role {
             ReadRole::Leader => self.steps_down_for_damage(cx, damaged.lane),
@@ -305,7 +305,8 @@ impl ShardState {
         self.on_replica_failed(cx, lane);
         if self.lanes[lane].id() == LaneId::METADATA {
             if failure == LogFailure::LostFile {
-                // The topics that are still known can be read, so that their records can be saved.
+                // Continue with the metadata that was recovered, so that the operator can still read the topics in it
+                // and rescue their records.
                 let report = RecoveryReport { entries_corrupt: 1, ..RecoveryReport::default() };
                 self.on_metadata_recovered(cx, &report);
             }
@@ -350,8 +351,8 @@ impl ShardState {
         }
     }
 
-    /// Schedules the ticks that are needed. All lanes are active during a tick's step, so an inactive lane keeps its
-    /// ticks.
+    /// Schedules the ticks that are needed. It is enough to look at the active lanes: a tick's step activates all
+    /// lanes, so a lane that is otherwise inactive still gets its next tick scheduled then.
     fn schedule_ticks(&mut self, cx: &Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {

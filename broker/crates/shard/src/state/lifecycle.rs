@@ -45,7 +45,8 @@ impl ShardState {
             return;
         }
 
-        // The driver deletes the recovered metadata when the broker is ready.
+        // The driver deletes its copy of the recovered metadata once the broker is ready, so wait until the controller
+        // has made that metadata durable.
         let is_stored = cx.config.recovered_metadata.is_none()
             || self.controller.as_ref().is_none_or(Controller::is_durable);
         if !is_stored {
@@ -76,7 +77,8 @@ impl ShardState {
     pub(super) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
         let version = view.version();
         let is_first = !self.lifecycle.has_view();
-        // These two kinds of view carry no new version.
+        // A view that reports incomplete metadata or this broker's removal has no new version, but must still be
+        // applied.
         let is_change_of_state =
             view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
         if !is_first && version <= cx.view.version() && !is_change_of_state {
@@ -161,7 +163,8 @@ impl ShardState {
     }
 
     fn begin_stop(&mut self, cx: &mut Cx<'_>) {
-        // Make sure that acceptances since the last turn still reach the log.
+        // Run the queues once more, so that the jobs that workers have accepted since the last turn are recorded in the
+        // log.
         cx.work.begin_last_slice();
         self.run_queues(cx);
         self.lifecycle.begin_stop(cx);
@@ -200,8 +203,8 @@ impl ShardState {
             self.queues().close_all(cx);
             self.coordinators().close_all(cx);
             self.participants.close_all(cx, &mut self.connections);
-            // The results of Kafka requests are turned into responses only when polled, and their connections may close
-            // below.
+            // Poll the exchanges now, because their connections may be closed below. A Kafka request's result becomes a
+            // response only when its exchange is polled.
             cx.work.begin_last_slice();
             self.answer_exchanges(cx);
         }

@@ -179,8 +179,8 @@ impl ShardState {
         self.on_former_process_ended(cx, broker);
     }
 
-    /// Sends a frame to the registered process that is blocking this new one, if there is one. If that process is dead,
-    /// sending closes its link.
+    /// Called for a new process of a broker. If it is blocked because the registered process still has a link, sends a
+    /// frame over that link. If the registered process is dead, the send makes the link close.
     fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
         if new.cluster == cx.config.cluster
             && self.links.would_displace(cx, (new.broker, ShardId(0)), new.life)
@@ -222,14 +222,14 @@ impl ShardState {
 
     /// Called when the dialed broker has rejected this one.
     fn on_hello_refused(&mut self, cx: &mut Cx<'_>, dialed: PeerShard, error: &ErrorReply) {
-        // Only shard 0's reply to shard 0 counts, because the other shards do not know whether a removed broker still
-        // has to vote.
+        // Act only on a rejection on the link between the two brokers' shard 0. The other shards do not know whether a
+        // removed broker still has to vote.
         let Some(controller) = self.controller.as_ref().filter(|_| dialed.1 == ShardId(0)) else {
             return;
         };
 
-        // The cluster may know this broker id with different data directories. The reply to the claim will tell us
-        // more.
+        // This broker's directories are empty, and the cluster may know its id with different ones. In that case, ask
+        // to replace them, and let the reply to that claim decide what happens next.
         let is_empty = controller.is_at_first_start();
         if is_empty && self.links.plan_claim(cx, error) {
             return;

@@ -23,7 +23,7 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
 
-/// Covers two observations, since another broker may miss a report.
+/// The window spans two observations, so each slow request is reported twice, in case another broker misses one report.
 const SLOWEST_OF_LATE: SlowRequests = SlowRequests { within_ms: 2_000 };
 /// A follower answers several heartbeats in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);

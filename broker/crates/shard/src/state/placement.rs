@@ -184,7 +184,8 @@ impl ShardState {
             lane.id() == record.id && (!lane.is_closed() || lane.copy_target().is_some())
         };
         let folder = LaneFolder { lane: record.id, directory };
-        // An earlier process may have reported a complete copy. This process's registration invalidates that report.
+        // An earlier process may have reported the disk move as complete, so the controller could still switch
+        // directories. Wait until the view contains this process's registration, which invalidates that report.
         let may_be_switched = disk_move.is_some() && !cx.is_view_caught_up();
         if self.lanes.iter().any(is_in_the_way)
             || self.placement.leftovers.is_deleting(folder)
@@ -212,7 +213,8 @@ impl ShardState {
         config.replicated = is_replicated;
         config.is_clock_confirmed = cx.fitness.is_clock_confirmed;
         config.bucket = bucket_access(cx).filter(|_| id != LaneId::METADATA);
-        // A standalone broker accepts its first topic only after its first lanes have started.
+        // A standalone broker accepts its first topic only after its first lanes have started. So if a topic exists,
+        // the files of those lanes must exist too.
         let has_served_alone = !cx.config.is_clustered()
             && state.is_first_lane(id)
             && state.topics().values().next().is_some();

@@ -110,8 +110,8 @@ impl ShardState {
             Ok(demand) => demand,
             Err(Throttled::Paused) => return Flow::Wait(Wait::Quota),
             Err(Throttled::Refused(refusal)) => {
-                // Count the request as open, because the reply uncounts it. The limit on open requests does not matter
-                // for a refusal.
+                // Count the request as open, because sending the refusal decrements that count. Exceeding the limit on
+                // open requests does not matter, since the request is refused anyway.
                 let _ = self.connections.begin_request(cx, caller);
                 self.connections.refuse(cx, caller, refusal);
                 return Flow::Done;
@@ -204,7 +204,8 @@ impl ShardState {
         match owner {
             TaskOwner::Offsets(id) => self.offsets.retry(id),
             TaskOwner::Queues(partition) => self.queues.wake(partition, cx.now.monotonic),
-            // The batch waits in one of three places.
+            // The batch may be waiting in the lane's backlog, on its connection, or at a transaction participant, so
+            // notify all three.
             TaskOwner::Batch { lane, partition, caller, producer } => {
                 self.lanes[lane].waiting_mut().on_inspected(&account, partition);
                 if let Some(conn) = caller.conn() {

@@ -339,7 +339,8 @@ impl ShardState {
             self.lanes[lane]
                 .request_missing_entry(cx, &mut self.links.sender(&mut self.connections));
             if self.lanes[lane].log().is_damaged() {
-                // This damage may have turned out to be unrepairable while another entry was being repaired.
+                // Retry, because the damage may have been found to be unrepairable while the log was busy repairing
+                // another entry.
                 self.resolve_damage(cx, lane);
             }
         }

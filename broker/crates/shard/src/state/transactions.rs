@@ -15,7 +15,8 @@ use crate::data::transactions::ParticipantHandler;
 use crate::hosted::transactions::CoordinatorsHandler;
 use crate::step::message::ShardMessage;
 
-/// Rounds of shard-local messages that one step handles. Between two commits, each message needs at most one reply.
+/// Maximum number of rounds of shard-local messages in one step. A few are enough, because a message causes at most one
+/// reply before the protocol has to wait for a commit.
 const ROUNDS_MAX: usize = 4;
 
 impl ShardState {

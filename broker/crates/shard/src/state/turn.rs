@@ -15,7 +15,7 @@ use crate::step::turns::Demand;
 pub(super) struct TurnOrder {
     /// Whether a waiter had work at the end of the last step.
     has_demand: bool,
-    /// Whether, since the last slice, a turn only closed write groups even though a waiter had work.
+    /// Whether a turn since the last slice was spent only on closing write groups, although a waiter had work.
     has_skipped_waiters: bool,
     /// Position of the waiter with which the next slice begins.
     first_waiter: usize,
@@ -56,8 +56,8 @@ impl ShardState {
     #[inline(never)]
     fn run_waiters(&mut self, cx: &mut Cx<'_>) {
         cx.work.begin_slice(cx.now.monotonic);
-        // During a pause the backlogs get no slice, so they are still owed one. Otherwise pauses and write groups could
-        // starve them.
+        // During a pause the backlogs get no slice, so keep the flag set until they do get one. Otherwise alternating
+        // pauses and write groups could starve them.
         if cx.work.has_slice() {
             self.turn_order.has_skipped_waiters = false;
         }

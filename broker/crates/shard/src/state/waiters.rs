@@ -24,7 +24,8 @@ pub(super) struct Waiter {
     pub is_idle: fn(&ShardState) -> bool,
 }
 
-/// Visits the waiters in the order in which a request passes through them, so that one slice can take it all the way.
+/// Visits the waiters in the order in which a request passes through them, so that a request can pass through all of
+/// them within one slice.
 ///
 /// These are calls rather than an array, so that the compiler inlines each function and drops the empty ones.
 #[inline(always)]
@@ -188,8 +189,8 @@ const LOGS: Waiter = Waiter {
     deadline: |state, cx| {
         state.lanes.active().map(|lane| lane_deadline(lane, cx.now.monotonic)).min()
     },
-    // The timer has forgotten the deadlines of the inactive lanes. This activates all lanes, so the timer picks them up
-    // again.
+    // The timer does not keep the deadlines of inactive lanes. Visiting every lane here activates it, so its deadline
+    // is registered again.
     on_woken: |state, cx| {
         state.lanes.check_resting();
         for lane in state.lanes.indexes() {

@@ -32,7 +32,8 @@ impl Cx<'_> {
         share::ceiling(self.ledgers.borrowed.capacity(), used_by_others).saturating_sub(held) as u64
     }
 
-    /// The largest of these `accounts`, and of the shard's leading accounts whose name contains `filter`.
+    /// Returns the usage of the largest accounts. The candidates are the given `accounts`, plus the shard's top
+    /// resource users whose name contains `filter`.
     pub fn account_uses(&self, filter: &str, mut accounts: BTreeSet<Account>) -> Vec<AccountUse> {
         let matches = |account: &Account| filter.is_empty() || account.to_string().contains(filter);
         for resource in Resource::ALL {

@@ -19,8 +19,9 @@ use corelog_base::planted::{Bug, is_planted};
 use super::context::Cx;
 use super::loan::{Loan, Priority, QUIET_BYTES};
 
-/// The thresholds in the diagram above. Where there are two thresholds for accounts, the higher one requires that the
-/// whole tenant holds as little, so a client with many client ids cannot use up the reserve of other addresses.
+/// The thresholds in the diagram above, in 64ths of the budget. Modest and small accounts each have two thresholds. An
+/// account may use the higher one only if its whole tenant is also modest or small. This keeps a client with many
+/// client ids from using up the reserve meant for other addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Line {
     Shares = 42,
@@ -173,9 +174,9 @@ impl Cx<'_> {
         Share { held, ceiling }
     }
 
-    /// A careless application and its victim often share an account, because they have the same host and a default
-    /// client id. An account's heavy connections therefore hit their limit before its light ones, and those before its
-    /// quiet ones.
+    /// Bytes that a light or quiet connection may add beyond its account's share. A misbehaving application and a
+    /// well-behaved one often share an account, because they run on the same host with the default client id. Within an
+    /// account, heavy connections therefore hit their limit first, then light ones, and quiet ones last.
     fn room_as_light(&self, loan: &Loan, share: &Share) -> usize {
         let held = loan.connection_bytes();
         let light_ceiling = share.ceiling + share.ceiling / 8;

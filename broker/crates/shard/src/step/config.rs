@@ -43,8 +43,8 @@ pub struct ShardConfig {
     /// For the simulator: makes metadata segments no larger than data segments, so that a run fills many of them. They
     /// may then be too small for a snapshot of all the metadata that a broker can hold.
     pub has_small_metadata: bool,
-    /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next one starts after n
-    /// times this many bytes.
+    /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next one is written once
+    /// it has accumulated n times this many bytes.
     pub gather_bytes: usize,
     /// Maximum work spent unpacking a batch within a step. Only tests lower it, so that ordinary batches are offloaded.
     pub batch_work_max: u64,
@@ -79,7 +79,8 @@ pub struct ShardConfig {
     pub cluster_brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     /// Whether to join an existing cluster. If set, a broker without metadata of its own never bootstraps a new one.
     pub join: bool,
-    /// How long a broker without metadata waits for members that it does not list before it bootstraps a cluster.
+    /// How long a broker without metadata waits before it bootstraps a cluster. If a cluster already exists, this gives
+    /// members that are missing from the configuration time to contact this broker.
     pub founding_delay: Nanos,
     /// Whether the operator accepts losing the records that existed only in lost files. Otherwise their lanes are not
     /// served.

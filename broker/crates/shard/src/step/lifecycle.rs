@@ -1,4 +1,4 @@
-//! [`Lifecycle`]: a shard's progress from startup to shutdown. `parts/lifecycle.rs` drives the transitions.
+//! [`Lifecycle`]: a shard's progress from startup to shutdown. `state/lifecycle.rs` drives the transitions.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{STOP_DRAIN_MS, STOP_GRACE_MS, STOP_METADATA_GROUP_MS};
@@ -32,8 +32,8 @@ enum Shutdown {
 pub(crate) struct Stopping {
     /// When to stop waiting for requests and clients.
     pub deadline: Monotonic,
-    /// The latest time at which this broker leaves the metadata Raft group, even if its disk hangs. Until then, a
-    /// leader would keep the other members from electing a new one.
+    /// The time at which this broker leaves the metadata Raft group at the latest, even if its disk hangs. The deadline
+    /// is needed because a leader that stays in the group keeps the other members from electing a new one.
     pub group_exit_at: Monotonic,
     pub stage: StopStage,
 }

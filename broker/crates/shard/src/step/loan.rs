@@ -32,7 +32,8 @@ pub struct Loan {
 pub enum Priority {
     Ordinary,
     Heartbeat,
-    /// A batch whose receive buffer was granted. Its copy replaces that buffer.
+    /// A batch whose receive buffer was already granted memory. Copying the batch needs no extra memory for long,
+    /// because the copy replaces that buffer.
     GrantedBatch,
     Admin,
 }
@@ -111,7 +112,8 @@ impl Drop for Loan {
     }
 }
 
-/// Shares a table's capacity among accounts. Such a table has its own limit because steps scan it.
+/// Divides a table's capacity among accounts. Such a table needs a limit on its length, in addition to the memory
+/// budget, because steps scan it.
 #[derive(Debug)]
 pub struct Places<const COUNT: usize>(Ledger);
 
@@ -126,7 +128,8 @@ impl<const COUNT: usize> Places<COUNT> {
     pub fn take(&self, holder: &Loan) -> Result<Charge, Refusal> {
         let mut place = self.0.charge(holder.account(), Use::Requests);
 
-        // A quiet connection may share its account with a careless one, and so gets a little more than the share.
+        // A quiet connection may have the same account as a misbehaving one. It may therefore exceed the account's
+        // share, as long as the table is less than three quarters full.
         let is_spared = holder.is_quiet() && self.0.held() < COUNT - COUNT / 4;
         if place.room() == 0 && !is_spared {
             return Err(NO_PLACE);

@@ -18,8 +18,8 @@ use super::config::ShardConfig;
 pub(crate) struct LaneCounts {
     /// Lanes with a replica on the shard.
     hosted: usize,
-    /// The shard's share of those lanes' leaderships. A transfer does not change it, so that a failover never shrinks a
-    /// producer table.
+    /// The number of those lanes that the shard would lead if leaderships were spread evenly. The actual number is not
+    /// used, so that a failover never shrinks a producer table.
     led: usize,
 }
 
@@ -49,7 +49,8 @@ pub(crate) fn log_config(
         config.segment_bytes = metadata_bytes;
     }
     config.body_bytes_max = match is_metadata {
-        // The metadata's reserve is counted in segments of the regular size.
+        // Metadata segments keep their regular size, because the metadata's disk reserve is counted in such segments.
+        // An entry must therefore fit into one.
         true => METADATA_BODY_BYTES_MAX.min(metadata_bytes as usize - 8 * BLOCK_BYTES),
         false => shard.frame_bytes_max.min(BODY_BYTES_HARD),
     } as u32;
@@ -81,8 +82,8 @@ pub(crate) fn log_config(
     }
     config.disk_bytes =
         shard.volumes.get(usize::from(directory.0)).and_then(|volume| volume.total_bytes);
-    // The producer table must fit into an eighth of a segment when checkpointed, and into a fifth of the memory. This
-    // limit applies to all replicas while this one is the leader.
+    // A checkpoint of the producer table must fit into an eighth of a segment, and the table itself into a fifth of the
+    // memory. While this replica is the leader, its limit applies to all replicas.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
         .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);

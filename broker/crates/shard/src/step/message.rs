@@ -47,7 +47,8 @@ pub enum ShardMessage {
     ConnectionClosed {
         conn: Conn,
     },
-    /// A large reply or a list of watches has arrived. Its sender stops counting these bytes against its memory budget.
+    /// Confirms that a large reply or a list of watches has arrived. The shard that sent the data then stops counting
+    /// these bytes against its memory budget.
     ReplyTaken {
         bytes: usize,
     },

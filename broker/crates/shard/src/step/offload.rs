@@ -53,7 +53,8 @@ impl Cx<'_> {
                 || !inputs.any(|input| is_large(input) && input.account() == account);
         }
 
-        // Another tenant may have queued hours of work in small inputs, which must not lock this tenant out.
+        // Memory is short, so refuse if any large input is queued, or any input of this tenant. Other tenants' small
+        // inputs are ignored, because they may take hours to process and must not lock this tenant out.
         let tenant = account.tenant();
         let is_own = |input: &Charge| input.amount() > 0 && input.account().tenant() == tenant;
         input_bytes == 0 || !inputs.any(|input| is_large(input) || is_own(input))

@@ -11,7 +11,7 @@ use corelog_protocol::ids::Lsn;
 use super::work::Payer;
 use crate::LaneIndex;
 
-/// A slice adds little to a write group that takes longer than this.
+/// Maximum length of a pause. If a write group takes longer than this, waiting for a slice adds little to its latency.
 const PAUSE_MAX: Nanos = Nanos::from_millis(1);
 /// The interval after a pause is this many times as long as the pause, so pauses take at most a third of the time.
 const GAP_FACTOR: u64 = 2;
@@ -58,8 +58,8 @@ impl Pause {
     }
 
     pub fn end(&mut self, now: Monotonic) {
-        // A late timer also lengthens the interval after the pause. Cap it, because a pause without a backlog has no
-        // timer and may end much later.
+        // Use the pause's actual length, so that an overrun also lengthens the interval until the next pause. Cap the
+        // length, because without a backlog no timer is set, and the pause may be ended long after its deadline.
         let length = now.since(self.began_at).min(2 * PAUSE_MAX.0);
         self.gap_until = now + Nanos(GAP_FACTOR * length);
         self.awaited = None;

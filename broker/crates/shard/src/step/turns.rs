@@ -126,7 +126,8 @@ impl<T> Turns<T> {
             cx.work.count_prompt(work);
         }
 
-        // Work that delays no other item leaves no debt.
+        // Count the work against the account's position in the fair queue only if other items are waiting, or if it
+        // took a whole slice.
         if !self.is_empty() || work >= SLICE_WORK {
             self.backlog.spend(turn.payer.account(), work);
         }

@@ -26,8 +26,8 @@ use super::pause::{Pause, QuietWriteGroup};
 /// Amount of prompt work after which a step defers the rest to a slice. It is enough for the fetches of a few
 /// consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
-/// An account's work is forgotten after this multiple of its duration. The account is busy while more than a slice of
-/// its work is not yet forgotten.
+/// Work counts as recent for this many times its own duration. An account is busy while it has more than a slice of
+/// recent work.
 const LOAD_FACTOR: u64 = 8;
 const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
 /// An account is no longer busy after being idle for this long, however much work it has done.
@@ -36,8 +36,8 @@ const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
 const PASS_WORK: u64 = 8 * SLICE_WORK;
 /// Slices stay short for this long after two successive requests have come from different accounts.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
-/// All payers without a connection are removed after this many new payers. Until then, they are kept for the operator's
-/// reports.
+/// Each time this many new payers have been created, all payers without a connection are removed. They are kept until
+/// then for the operator's reports.
 const IDLE_PAYERS_MAX: usize = 256;
 /// Reports cover the current period of this length, and the one before it.
 const PERIOD: Nanos = Nanos::from_secs(5);
@@ -105,7 +105,7 @@ pub struct Work {
     kept_payers: usize,
     /// The payer of the latest request.
     latest: Option<Rc<Payer>>,
-    /// Until this time, several accounts are considered active.
+    /// Until this time, the shard assumes that several accounts are competing for it.
     contested_until: Monotonic,
     /// The latest `load_until` of all payers.
     load_until: Monotonic,
@@ -197,7 +197,8 @@ impl Work {
     /// Whether a new item of this account may run without a slice.
     #[inline]
     pub(crate) fn is_prompt(&self, now: Monotonic, payer: &Payer) -> bool {
-        // A busy account without competition delays only itself, but its items must stay in order.
+        // If no other account is competing, even a busy account may run promptly, because it delays only itself. It
+        // must have no backlog though, or the new item would overtake older ones.
         let is_contested = now < self.contested_until;
         let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
         let spent = payer.by_pass.get().at(self.pass).current;
@@ -228,7 +229,8 @@ impl Work {
     /// Pauses the slices for a write group, if its producer is quiet and another account is busy.
     pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
-            // This is the only place where a follower learns that the busy account has competition.
+            // A follower does not see the producers' requests, so this is the only place where it learns that another
+            // account competes with the busy one.
             self.contested_until = now + RIVAL_FOR;
             self.pause.begin(now, commit);
         }
@@ -298,12 +300,13 @@ impl Work {
             self.contested_until = now + RIVAL_FOR;
         }
 
-        // Waiting costs a copy of the request. An account without competition is spared that for a whole pass.
+        // A request that has to wait must be copied out of the receive buffer. To avoid that cost, an account without
+        // competition may use the whole pass.
         let is_contested = now < self.contested_until;
         let spent = if is_contested { payer.by_pass.get().at(self.pass).current } else { 0 };
 
-        // The driver reads sockets in event order. If it handled a busy account's requests along the way, a quiet
-        // account would wait for one request on each of those connections.
+        // A busy account's requests must wait for a turn. The driver reads sockets in event order, so if they ran
+        // immediately, a quiet account would wait for one request on each of the busy account's connections.
         if is_contested && payer.is_busy(now) {
             return 0;
         }

@@ -25,12 +25,12 @@ impl Acceptor<'_> {
     pub fn on_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
         let Accepted { conn, peer, transport, listener, handshake } = accepted;
 
-        // Clients must not use up the connections that other brokers need. Broker hosts get a few more, until the hello
-        // identifies the sender.
+        // Clients must not use up the connections that other brokers need. The sender is unknown until its hello, so
+        // any connection from a broker's host may use a few extra slots.
         let reserved =
             if self.links.is_host_of_broker(cx, peer) { PEER_CONNECTIONS_RESERVED } else { 0 };
-        // A few connections above the limit are kept until their hello, so that the reply can tell the client the
-        // reason.
+        // A few connections above the limit are kept until their hello, so that the reply can tell the client why it is
+        // refused.
         let spare = spare_connections(cx);
         let mut session = Session::new(cx, conn, peer, transport);
         session.listener = listener;

@@ -23,9 +23,9 @@ const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
-/// A frame is considered to be still arriving for this long after its latest bytes, plus the time that it has taken so
-/// far. A slow link has long pauses for retransmissions and between TLS records, and a new connection would have to
-/// start over.
+/// A partial frame counts as still arriving until this long after its latest bytes. The time that the frame has taken
+/// so far is added to this allowance. A slow link has long pauses for retransmissions and between TLS records, and a
+/// new connection would have to start over.
 const ARRIVING: Nanos = Nanos::from_millis(500);
 /// Cap on the added time, so that a dead connection is replaced well within a client's delivery timeout.
 const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);
@@ -48,8 +48,9 @@ fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     (hash & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
 }
 
-/// Whether a connection has a reason to leave a ping unanswered: the batch before the ping waits for the disk or a
-/// quota, or is still arriving. A new connection would only carry the same bytes again.
+/// Whether a connection that has not answered a ping is merely slow, not dead. That is the case if the batch before the
+/// ping is waiting for the disk or a quota, or is still arriving. Replacing the connection would only make the client
+/// send the same bytes again.
 fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
     let incoming = &session.incoming;
     let slow_pause = (incoming.last_byte_at - incoming.first_byte_at).min(SLOW_PAUSE_MAX);
@@ -155,7 +156,8 @@ impl Greeter<'_> {
         if replaced.is_some_and(|session| is_only_slow(cx, session)) {
             return refuse_and_close(cx, self.sessions, conn, ticket, ONLY_SLOW);
         }
-        // The counts include this connection and the replaced one. A replacement from the same address raises neither.
+        // The connection counts include both this connection and the one that it replaces. A replacement from the same
+        // address leaves the shard's total and the per-address count unchanged, so it skips the limit check.
         let is_exchange = replaced.is_some_and(|session| session.peer.address == peer.address);
         let replaced = replaced.map(|session| session.conn);
         let is_full = !is_exchange
@@ -174,7 +176,8 @@ impl Greeter<'_> {
             return;
         }
         if let Some(replaced) = replaced {
-            // Late bytes from the old connection would put batches with level `none` after newer ones.
+            // Close the old connection immediately. Otherwise late batches with level `none` from it could be appended
+            // after newer batches from the new connection.
             self.sessions.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {

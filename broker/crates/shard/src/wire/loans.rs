@@ -16,7 +16,8 @@ use crate::step::loan::{Loan, Priority};
 /// A connection with more open group and queue requests than this gets no reserve for its heartbeats.
 const HEARTBEATS_OPEN_MAX: u32 = 16;
 
-/// An empty loan for a write that has to wait. A batch has no payer, since most never need one.
+/// Creates an empty loan for a write that has to wait. The account is looked up here because `dispatch` sets no payer
+/// for batches, most of which never need one.
 pub(crate) fn loan_for_write(
     cx: &Cx<'_>,
     sessions: &Sessions,
@@ -90,7 +91,8 @@ pub(crate) fn has_room_for_batch(
     let bytes = batch.len as usize;
     match (session.incoming.is_own(batch), must_wait) {
         (true, true) => true,
-        // The copy in the write group replaces the buffer.
+        // The batch already has its own buffer, which is freed once the batch is copied into the write group. It may
+        // therefore use the reserve.
         (true, false) => bytes < cx.room_below(Line::SmallTenant),
         (false, _) => bytes < cx.room_for(session.borrowed.loan()),
     }

@@ -68,7 +68,8 @@ impl Claims {
         self.by_account.is_empty()
     }
 
-    /// Claims `bytes` for a request of which `arrived` bytes have been received. A grant ends when bytes are consumed.
+    /// Claims `bytes` of memory for a request of which `arrived` bytes have been received. Once granted, the claim
+    /// lasts until the connection next consumes bytes.
     pub(super) fn claim(
         &mut self,
         cx: &mut Cx<'_>,
@@ -79,8 +80,8 @@ impl Claims {
     ) -> Grant {
         let Some(session) = sessions.answerable(conn) else { return Grant::Refused };
 
-        // The connection limit bounds the total size of the smallest buffers. Messages from brokers may be the ones
-        // that free memory.
+        // Two cases need no check. The smallest buffers are already bounded by the connection limit. Messages from
+        // other brokers must never wait, because they may be what frees memory.
         if bytes <= session.borrowed.granted_bytes().max(SLOT_BYTES_MIN)
             || session.role != Role::Client
         {
@@ -92,14 +93,16 @@ impl Claims {
         session.borrowed.set_claim(Claim::None);
         session.recount(cx);
 
-        // Large requests keep their order. Otherwise a connection that has a buffer would never give it up.
+        // A large request must queue behind its account's waiting requests. Otherwise a connection that already has a
+        // buffer could keep reusing that memory, and the queue would never advance.
         let queue = self.by_account.get(session.borrowed.loan().account());
         let is_small = bytes <= cx.small_bytes();
         if (is_small || queue.is_none()) && try_grant(cx, session, bytes) {
             return Grant::Now;
         }
 
-        // The partial data of waiting requests must leave their account enough memory to complete one of them.
+        // A waiting request keeps the bytes that have already arrived. Refuse it if those bytes would not leave the
+        // account enough memory to complete one of its requests.
         let loan = session.borrowed.loan();
         let arrived_bytes = slot_bytes(arrived);
         let queued_bytes = queue.map_or(0, |queue| queue.arrived_bytes);
@@ -168,7 +171,8 @@ impl Claims {
             return Vec::new();
         }
 
-        // A request that waits only for its own account's share takes no memory from a smaller account.
+        // If the shard as a whole is not short of memory, the waiting requests are limited only by their own accounts'
+        // shares. In that case, do not recall memory from accounts that hold less than every waiting account.
         let waiting = self.by_account.keys();
         let held_min = if cx.is_memory_short() {
             0
@@ -257,9 +261,10 @@ fn end_wait(cx: &mut Cx<'_>, sessions: &mut Sessions, waiting: WaitingClaim) -> 
     true
 }
 
-/// Closes a connection that has just been paused, if its account would fill the reserves with such connections.
+/// Closes a connection that has just been paused, if the bytes that it holds would come out of other tenants' reserves.
 ///
-/// The bytes of one read arrive without a claim, and the shard can neither push them back nor handle them now.
+/// Those bytes came from a single read, so no claim covers them. The shard can neither return them to the socket nor
+/// handle them now.
 #[inline(never)]
 pub(super) fn limit_paused_bytes(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     let Some(session) = sessions.answerable(conn) else { return };

@@ -100,8 +100,8 @@ impl Pacing {
         let (position, next) =
             self.lists.iter().enumerate().find(|(_, shared)| !shared.list.is_complete())?;
 
-        // Clients that do not read their lists must not crowd out producers, but producers must not starve lists
-        // forever either.
+        // While memory is short, start at most one list per tick. Lists that clients do not read then cannot crowd out
+        // producers, and producers cannot block the lists forever.
         let may_begin = is_memory_ample(cx) || !self.has_begun_list;
         (cx.can_hold(SLICE_BYTES_MAX) && (may_begin || next.list.bytes() > 0)).then_some(position)
     }
@@ -161,11 +161,13 @@ impl Pacer<'_> {
         cx.work.add(SLICE_WORK);
         cx.counters.kafka_topic_list_slices += 1;
 
-        // Only a list with more than one piece is large enough to count as begun.
+        // A list that is complete after its first slice is small, so it does not count toward the limit of one list per
+        // tick.
         self.pacing.has_begun_list |=
             bytes_before == 0 && shared.list.bytes() > 0 && !shared.list.is_complete();
 
-        // Waiting would not help here, and would keep the memory from other clients.
+        // The list is too large for this shard's budget, so disconnect its clients. Waiting would not help, and the
+        // partial list would hold memory that other clients need.
         if shared.list.bytes() > admitted_bytes(cx.config.memory_bytes) / 2 {
             let clients = std::mem::take(&mut shared.clients);
             for &conn in clients.items() {

@@ -382,9 +382,9 @@ impl Receiver<'_> {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });
                 }
-                // The previous request's buffer may be the very memory that the queued connections are waiting for. A
-                // few bytes after a large batch must not pin the buffer either, because the batch's copy needs that
-                // memory.
+                // Shrink the buffer in two cases. If the connection waits for memory, its previous request's buffer may
+                // be the very memory that the queued connections need. And if memory is short, a few bytes left after a
+                // large batch must not keep that buffer allocated, because the batch's copy needs the memory.
                 let is_nearly_empty = matches!(wait, Wait::Turn | Wait::Results)
                     && session.incoming.held_bytes() <= SLOT_BYTES_MIN;
                 if wait == Wait::Memory || is_nearly_empty && cx.is_memory_short() {

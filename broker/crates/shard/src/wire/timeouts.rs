@@ -66,7 +66,8 @@ pub(super) enum Timeout {
 pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) -> Timeout {
     let Some(session) = sessions.get_mut(conn) else { return Timeout::Stopped };
     if session.phase.is_before_login() {
-        // A hung link is redialed soon, because the other broker may be back by then.
+        // An outbound link gets a shorter handshake timeout, so that a hung attempt is retried soon. The other broker
+        // may be back by then.
         let is_dialed = matches!(session.role, Role::Dialed { .. });
         session.timeouts.login_ticks += 1;
         if session.timeouts.login_ticks > if is_dialed { DIAL_TICKS_MAX } else { LOGIN_TICKS_MAX } {
@@ -116,7 +117,8 @@ fn has_timed_out(cx: &Cx<'_>, session: &mut Session) -> bool {
     if may_be_slow && moved_bytes > 0 {
         timeouts.restart();
     }
-    // Large frames that compete for memory must still get through, so a tick at a good rate never counts.
+    // A tick in which enough bytes were transferred never counts as stalled, so that large frames still get through
+    // when memory is short.
     timeouts.stalled_ticks += u32::from(moved_bytes < FRAME_BYTES_PER_TICK_MIN);
     timeouts.stalled_ticks > ticks_max
 }

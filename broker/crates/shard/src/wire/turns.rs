@@ -65,8 +65,9 @@ impl Session {
         payer.inflow().add(now, bytes);
         self.work.inflow.add(now, bytes);
 
-        // Waiting bytes need a buffer, so when memory is short, handling them is the lesser evil, up to an overdraft
-        // limit. Beyond that they wait, and `limit_paused_bytes` protects the memory.
+        // Bytes that wait for a turn must be copied into a buffer. When memory is short, it is better to handle them
+        // now, even beyond the account's slice, up to the limit of `may_overdraw`. Past that limit they wait, and
+        // `limit_paused_bytes` bounds their memory.
         let mut allowed = cx.work.admit(now, payer);
         let needs_buffer = !is_held && bytes as usize > SLOT_BYTES_MIN;
         if allowed < TURN_WORK

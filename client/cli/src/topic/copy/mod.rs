@@ -73,7 +73,8 @@ struct Copied {
     groups: Vec<String>,
     group_offsets_skipped: Vec<SkippedOffset>,
     queues: Vec<String>,
-    /// The settings of the copy. A restore may have lifted the retention.
+    /// The settings of the copy. They are reported because a restore may have removed the source topic's retention
+    /// limit.
     settings: Topic,
 }
 
@@ -119,7 +120,8 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
     let info = described.map_err(of_topic(&command.topic)).map_err(in_source)?;
     let source = Side { session: &source_session, info };
 
-    // The transactions come first, since they also commit offsets and finish jobs.
+    // Wait for open transactions before reading the progress of groups and queues, because those transactions may still
+    // commit offsets and finish jobs.
     let bounds = source.stable_bounds(output.progress()).map_err(in_source)?;
     let mut readers = Readers::of(&source).map_err(in_source)?;
 
@@ -235,7 +237,7 @@ fn create_target(admin: &Admin, name: &str, source: &TopicInfo) -> Result<TopicI
         )));
     }
 
-    // Another policy would remove records that the source keeps.
+    // With a different cleanup policy, the target would remove records that the source keeps.
     let (own, policy) = (target.settings.cleanup.policy, source.settings.cleanup.policy);
     if own != policy {
         return Err(occupied(format!(
@@ -269,7 +271,8 @@ fn plan_partitions(
     bounds: Vec<PartitionOffsets>,
     readers: &Readers,
 ) -> Vec<PartitionCopy> {
-    // Under other policies, consumers may want the records that all queues have finished.
+    // Records that all queues have finished are left out only under the `queue` policy. Under other policies, consumers
+    // may still want them.
     let drops_finished =
         source.settings.cleanup.policy == CleanupPolicy::Queue && !readers.queues.is_empty();
 
@@ -297,7 +300,8 @@ impl Side<'_> {
         bounds.map_err(of_topic(&self.info.name))
     }
 
-    /// Returns the bounds once the currently open transactions have ended, because they hide all later records.
+    /// Waits until the currently open transactions have ended, and then returns each partition's offset range. An open
+    /// transaction would hide all records after its first one.
     fn stable_bounds(&self, mut progress: Progress) -> Result<Vec<PartitionOffsets>> {
         let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
         let mut bounds = self.bounds()?;

@@ -19,7 +19,8 @@ use crate::output::Progress;
 /// Maximum number of records that have been sent but not yet confirmed.
 const IN_FLIGHT_MAX: usize = 10_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A read from a bucket may take several attempts.
+/// Time without data from the source after which the copy fails. It is long because a read from a bucket may take
+/// several attempts.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Progress of copying one partition.
@@ -28,13 +29,14 @@ pub struct PartitionCopy {
     rest: Range<Offset>,
     /// The source offsets to copy, as possibly overlapping ranges sorted by start. `None` means all.
     wanted: Option<VecDeque<Range<Offset>>>,
-    /// Number of records to copy that have been processed, which is also the target offset of the next one.
+    /// Number of records that have been copied so far, by this run or an earlier one. This is also the target offset of
+    /// the next record.
     count: u64,
     left_out: u64,
     /// Number of offsets that were skipped because the source cannot read them.
     lost: u64,
-    /// The source offsets that have to be translated, in ascending order, and the translations of those already
-    /// processed.
+    /// `marks` lists the source offsets that must be translated into target offsets, in ascending order. `translations`
+    /// has the results for those that the copy has already reached.
     marks: Vec<Offset>,
     translations: Vec<Offset>,
 }
@@ -78,7 +80,7 @@ impl PartitionCopy {
         Some(target)
     }
 
-    /// Skips the unreadable offsets below `end`, and at least one.
+    /// Skips the unreadable offsets below `end`. Always skips at least one offset, so that the copy makes progress.
     fn pass_lost(&mut self, end: Offset) {
         let end = end.max(self.rest.start.next()).min(self.rest.end);
         self.lost += end.0.saturating_sub(self.rest.start.0);
@@ -176,7 +178,8 @@ impl<'a> Transfer<'a> {
 
         let copied = read.and_then(|_| in_flight.into_iter().try_for_each(confirm));
         if copied.is_err() {
-            // The first error aborts the command, and stands in for the errors of the records after it.
+            // The first error aborts the command. Close the client and ignore its result, so that the failures of later
+            // records are not reported as well.
             _ = self.target.session.client.clone().close();
         }
         copied.map(|()| sent)
@@ -250,7 +253,8 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// Breaks at the end of the partition, or when `on_record` does.
+/// Calls `on_record` for each record of the batch that is to be copied. Returns `Break` at the end of the partition, or
+/// if `on_record` returns `Break`.
 fn pass_batch(
     copy: &mut PartitionCopy,
     batch: &FetchedBatch,

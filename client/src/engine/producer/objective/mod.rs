@@ -22,7 +22,8 @@ use crate::engine::step::latencies::Latencies;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{ObjectiveReport, ObjectiveState};
 
-/// An interval with fewer batches is extended while nothing is late, up to this multiple of its usual length.
+/// An interval with fewer than `BATCHES_MIN` batches is extended as long as no record is late, up to `LENGTH_MAX` times
+/// its usual length.
 const BATCHES_MIN: u64 = 10;
 const LENGTH_MAX: u64 = 10;
 
@@ -157,7 +158,8 @@ impl Objective {
         if self.budget.is_spent() {
             self.state = ObjectiveState::Missed;
         } else if self.is_missed() {
-            // The user already knows about these late records, so they must not count again after the load has dropped.
+            // The user has already been notified of these late records. Reset the error budget, so that they do not
+            // cause another miss after the load has dropped.
             self.budget = ErrorBudget::default();
         }
     }

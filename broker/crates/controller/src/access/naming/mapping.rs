@@ -20,8 +20,8 @@ const SYNTAX: &str =
 /// The attributes that a subject names by a keyword. Any other attribute appears as `number=#hexadecimal`.
 const KEYWORDS: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
 
-/// Matches a part of a subject that starts with an attribute value. In such a part, an unescaped `=` occurs only after
-/// a separator.
+/// Matches a substring of a subject that starts at an attribute value. In such a substring, an unescaped `=` can occur
+/// only after a `,` or `+` has started the next attribute.
 const FROM_VALUE: &str = r"(?:[^=]|\\=)*(?:[,+].*)?";
 
 /// A list of mapping rules. A clone shares them.
@@ -47,7 +47,8 @@ struct Replacement {
     /// Matches every name that the template can produce, regardless of the pattern. Used to keep a new naming from
     /// bypassing a Deny rule.
     possible_results: Regex,
-    /// A narrower match, derived from the pattern's text. Used to recognize ACL rules that can never match.
+    /// Like `possible_results`, but narrowed using the pattern's text. Used to recognize ACL rules that can never
+    /// match.
     expected_results: Regex,
 }
 
@@ -117,12 +118,13 @@ impl Mapping {
         if self.keeps_subject(name) && !next.keeps_subject(name) {
             return false;
         }
-        // A Deny for a whole subject that only the new mapping rules produce was added in preparation for them, and
-        // must not block them.
+        // The name is a whole subject that only the new mapping rules produce. A Deny rule for it was added in
+        // preparation for the new mapping rules, so it must not block the switch to them.
         if next.keeps_subject(name) && !self.may_yield(name) {
             return true;
         }
-        // Any subject may reach a replacement rule, so that rule and all rules before it must be unchanged.
+        // We cannot tell which subjects a replacement rule maps to this name. So require that the last rule that may
+        // produce the name, and all rules before it, are unchanged.
         self.last_replacement_for(name)
             .is_none_or(|last| self.rules.get(..=last) == next.rules.get(..=last))
     }
@@ -214,7 +216,8 @@ impl Replacement {
         };
         let possible_results = compile(&results_with(".*"))?;
 
-        // If `$1` could match any whole subject, no ACL rule for a subject would ever be recognized as dead.
+        // Narrow down what a group can capture, where possible. If `$1` could be any whole subject, we could never
+        // recognize that an ACL rule for a subject cannot match.
         let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
         // A pattern that stops early leaves the rest of the subject in the name.
         let reaches_end = pattern_text.ends_with('$') || pattern_text.ends_with(".*");

@@ -69,8 +69,9 @@ impl CertificateNaming {
         }
     }
 
-    /// Returns the `CN=...` attribute if the principal must be a whole subject and ends with that attribute. Few real
-    /// subjects do, but openssl prints typical subjects in that order.
+    /// Detects a subject that was probably written in the wrong order. Returns the `CN=...` attribute if the principal
+    /// can only be a whole subject and ends with that attribute. Few real subjects end with their common name, but
+    /// openssl prints typical subjects that way.
     pub fn trailing_common_name<'a>(&self, principal: &'a Principal) -> Option<&'a str> {
         let Self::Subject(mapping) = self else { return None };
         let name =

@@ -66,7 +66,8 @@ impl RaftNode {
         };
         match self.read.index {
             None => ReadProgress::NoQuorum,
-            // The quorum is counted only afterwards, since the missing entries may change the members.
+            // Check this before counting the quorum, because the entries that are not applied yet may change the
+            // membership.
             Some(index) if self.applied() < index => ReadProgress::Behind,
             Some(_)
                 if is_quorum_of(&self.members.voters)

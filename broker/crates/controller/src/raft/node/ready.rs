@@ -90,8 +90,9 @@ impl RaftNode {
         }
 
         let committed = ready.take_committed_entries();
-        // Persist the commit index now. The next entry would record it but may never come, and without it a restarted
-        // member would ask for votes from voters that have left.
+        // Persist the commit index as soon as a membership change commits. The next entry would record the index too,
+        // but there may never be one. A restarted member would then not know that the change is committed, and would
+        // ask for votes from voters that have left.
         let is_new_change = |entry: &Entry| {
             entry.index > self.disk.recovered_commit
                 && matches!(convert::entry_from_crate(entry).payload, Payload::Members(_))

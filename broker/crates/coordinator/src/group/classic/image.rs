@@ -66,7 +66,8 @@ impl Classic {
                 if *position == 0 {
                     self.partial_image.clear();
                 }
-                // Parts can be missing only after lost records, and in that case the group loses its members anyway.
+                // An earlier part is missing, which happens only if journal records were lost. Ignoring this part is
+                // safe, because after such a loss the group drops all its members anyway.
                 if *position as usize != self.partial_image.len() {
                     return;
                 }

@@ -130,11 +130,13 @@ impl ClassicHandler<'_> {
             return Ok(Some(ClassicReply::Joined(joined)));
         }
 
-        // While a generation is completing, its leader may be assigning to the previous id.
+        // Otherwise the group must rebalance. That is true even while a generation is completing, because the leader
+        // may be assigning partitions to the member's previous id.
         let generation = classic.generation;
         let parked = self.park_join(caller, &id, "a static member has restarted");
         if self.group.classic.generation == generation {
-            // The previous id gets a fencing error, and it must stay fenced after a failover.
+            // Requests with the previous id now get a fencing error. Persist the replacement, so that the id stays
+            // fenced after a failover.
             self.write_image();
         }
         parked

@@ -94,8 +94,9 @@ enum Phase {
     Preparing {
         deadline: Monotonic,
     },
-    /// No member joined in time and only static members are left. Their sessions are no longer renewed. During replay
-    /// this also represents every phase that waits for joins, because no deadlines exist yet.
+    /// The rebalance timeout passed without any member joining, and only static members are left. Their sessions are no
+    /// longer renewed. Replay also uses this variant for any phase that waits for joins, because it has no deadlines to
+    /// put in the other variants yet.
     Overdue,
     /// A generation has begun and is waiting for its leader's assignments.
     Completing,
@@ -308,8 +309,8 @@ impl GroupHandler<'_> {
 }
 
 impl ClassicHandler<'_> {
-    /// Returns `None` if the request is parked. Its caller then gets exactly one [`Answer`], possibly produced by this
-    /// call.
+    /// Handles a request, and returns `None` if it is parked. For a parked request, `caller` gets exactly one
+    /// [`Answer`], which this same call may already have produced.
     pub fn handle(&mut self, caller: Caller, request: ClassicRequest) -> Option<ClassicReply> {
         let result = match request {
             ClassicRequest::Heartbeat(membership) => {

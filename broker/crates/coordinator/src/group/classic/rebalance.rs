@@ -98,8 +98,8 @@ impl ClassicHandler<'_> {
         let reason = removal.reason();
         tracing::info!(group = &*self.group.name, member = &*id, reason, "removed a member");
         self.group.classic.fail_parked(member.step, ClassicError::UnknownMember);
-        // Write the header first, so that no prefix of the records leaves an empty group whose offsets are already due
-        // to expire.
+        // Update the group's last-used time before journaling the removal. In the other order, a crash between the two
+        // records could leave an empty group with an old time, whose offsets would expire immediately.
         self.shared().mark_used();
         if !member.is_new {
             self.journal.push(&self.group.name, Record::Classic(ClassicRecord::MemberRemoved(id)));

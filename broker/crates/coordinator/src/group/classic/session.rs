@@ -115,8 +115,8 @@ impl ClassicHandler<'_> {
         let classic = &mut self.group.classic;
         if classic.phase != Phase::Overdue {
             let member = classic.member(id);
-            // After a failover the deadline includes a grace period. Renewing must not move it below its lower bound,
-            // `deadline_min`.
+            // Never move the deadline earlier. After a failover it includes a grace period, so a plain renewal could
+            // shorten it, and `deadline_min` would no longer be a lower bound.
             let renewed = self.cx.now.monotonic + member.session_timeout();
             member.session_deadline = member.session_deadline.max(renewed);
         }

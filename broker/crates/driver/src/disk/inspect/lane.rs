@@ -285,8 +285,9 @@ impl Lane {
         let epochs = write_groups.iter().map(|write_group| Epoch(write_group.epoch_last));
         self.last_epoch = epochs.fold(self.last_epoch, Epoch::max);
         let Some(first) = write_groups.first() else {
-            // The first segment written after a startup records where it begins. The loss of any other segment is
-            // visible in the segment before it.
+            // This segment is empty. If it was the first one after a startup, its header records where it begins, which
+            // shows whether entries are missing. For any other segment, checking the segment before it reveals the
+            // loss.
             let begin = header
                 .supersedes
                 .filter(|begin| *begin < self.first_lsn.unwrap_or(self.durable_end));

@@ -97,7 +97,8 @@ impl Inspection {
             let lane = Lane::read(&files, &manifest, &inspection.metadata).map_err(|error| {
                 StartError::directory(&files.directory.join(format!("lanes/{id}")), "read", error)
             })?;
-            // A new log gets its manifest before its vote and its first record.
+            // A new log writes its manifest before its vote and its first record. If either of those exists without a
+            // manifest, the manifest was lost.
             let has_vote = files.directory.join(format!("votes/{id}.vote")).exists();
             if found.is_none()
                 && (has_vote || !lane.partitions.is_empty() || !lane.consensus.is_empty())
@@ -192,7 +193,8 @@ impl Inspection {
         self.segments.push(Segment::new(path, file_bytes, condition));
     }
 
-    /// Checks a replica's vote. A single-replica lane's manifest has no promise.
+    /// Checks a replica's vote file. The file may be missing if the manifest records no promised epoch, as for a
+    /// single-replica lane.
     fn check_vote(&mut self, files: &LaneFiles<'_>, manifest: &Manifest, lane: &Lane) {
         let path = files.directory.join(format!("votes/{}.vote", files.lane));
         let vote = match fs::read(&path) {

@@ -70,7 +70,8 @@ fn read_metadata(files: &LaneFiles<'_>) -> Option<State> {
 
     let manifest = read_manifest(files).unwrap_or_default();
     let lane = Lane::read(files, &manifest, &State::default()).ok()?;
-    // A lost command may have set the version. Without it, an upgraded cluster would look old.
+    // Treat damaged metadata as unreadable. One of the lost commands may have raised the cluster version, so an
+    // upgraded cluster could look like an old one.
     if lane.segments.iter().any(|segment| segment.is_damaged()) {
         return None;
     }

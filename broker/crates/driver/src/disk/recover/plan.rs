@@ -25,7 +25,8 @@ pub(super) struct Plan {
     /// In lane order.
     choices: Vec<Choice>,
     metadata: State,
-    /// No survivor's metadata knows the partitions from this id on, although lanes may have some.
+    /// The first partition id that no survivor's metadata knows. The lanes may still contain partitions with this id or
+    /// higher.
     known_partition_end: PartitionId,
 }
 

@@ -64,7 +64,8 @@ impl Survivors {
 
         let mut files = Vec::new();
         for Survivor { survey, .. } in &self.0 {
-            // A broker whose disk was replaced may appear twice among the survivors.
+            // The name includes the incarnation, because a broker whose disk was replaced may appear twice among the
+            // survivors.
             let name = format!("broker-{}-{:016x}.survey", survey.number, survey.incarnation.0);
             let file = folder.join(name);
             survey.write(&file)?;

@@ -212,7 +212,9 @@ impl Jobs {
         if self.rejections > 0 {
             self.shards[0].send(Command::Rejected(std::mem::take(&mut self.rejections)));
         }
-        // This command follows all connections that were admitted under the older version, in the same queue.
+        // Tell the shards to recheck their connections if the trusted certificates have changed. No connection is
+        // missed, because every connection admitted under the older version is ahead of this command in the shard's
+        // queue.
         let version = self.keyring.trust_versions();
         if std::mem::replace(&mut self.trust_versions, version) != version {
             for shard in &self.shards {

@@ -212,7 +212,8 @@ fn take_turn(inbox: &Inbox, jobs: &mut Jobs) -> bool {
 fn take_messages(inbox: &Inbox, jobs: &mut Jobs) -> bool {
     // Reset the counter first, so that no message goes unnoticed.
     _ = rustix::io::read(&*inbox.wake, &mut [0; 8]);
-    // The limits keep a flood of messages from starving the jobs. A gate with jobs to run does not sleep.
+    // Take a limited number of messages, so that a flood of them cannot starve the jobs. Leftover messages need no new
+    // wake-up, because the gate does not sleep while it has jobs to run.
     for order in inbox.orders.try_iter().take(JOBS_MAX) {
         match order {
             Order::Dial { shard, socket, dial } => jobs.add_dial(shard, socket, dial),

@@ -9,8 +9,9 @@ use corelog_api::address::Network;
 /// The most broker hosts that are remembered. Beyond this, a new one replaces another.
 const BROKER_HOSTS_MAX: usize = 1024;
 
-/// How many items from a broker's host are ignored when finding the largest source. A broker opens many links at once,
-/// and would otherwise be the largest source during a flood from many addresses.
+/// When the gate is full, it drops a job of the address that has the most. This many jobs from a broker's host are not
+/// counted for that. A broker opens many links at once, so it would otherwise lose its jobs during a flood from many
+/// addresses.
 const BROKER_ITEMS_FREE: usize = 128;
 
 /// The party that work is accounted to.
@@ -33,7 +34,7 @@ impl Source {
 pub struct BySource(BTreeMap<Source, BTreeSet<u64>>);
 
 impl BySource {
-    /// Returns whether this is the source's only item, and a new one.
+    /// Adds an item. Returns true if the source had no items before.
     pub fn insert(&mut self, source: Source, number: u64) -> bool {
         let numbers = self.0.entry(source).or_default();
         numbers.insert(number) && numbers.len() == 1

@@ -37,7 +37,8 @@ use crate::{Broker, KafkaError, ShareSession, ids};
 const RECORDS_PER_PARTITION_MIN: u32 = 64;
 const BYTES_PER_PARTITION: u32 = 1 << 20;
 const PARTITIONS_PER_ROUND_MAX: u32 = 8;
-/// Watches start only when a request waits. Without any wait, a session would never check an empty partition again.
+/// Every request waits at least this long, because watches take effect only while a request waits. Without any wait, a
+/// session would never check an empty partition again.
 const WAIT_MS_MIN: i32 = 1;
 /// Brokers clamp this to their maximum watch duration.
 const WATCH_MS: u32 = u32::MAX;
@@ -72,7 +73,8 @@ struct SessionRequest<'a> {
     /// Unsent acknowledgments, split into parts that each fit in one fetch.
     acks: BTreeMap<PartitionId, Vec<Vec<QueueAck>>>,
     answers: BTreeMap<TopicPartition, PartitionResponse>,
-    /// Whether a partition could not be served right now. The client would retry it immediately.
+    /// Whether a partition could not be served right now. If so, an empty response is delayed, because the client would
+    /// retry immediately.
     is_held_up: bool,
 }
 
@@ -305,8 +307,8 @@ impl<'a> SessionRequest<'a> {
         self.bytes_max = bytes_max;
         let width = (records_max / RECORDS_PER_PARTITION_MIN).min(bytes_max / BYTES_PER_PARTITION);
         let width = width.clamp(1, PARTITIONS_PER_ROUND_MAX) as usize;
-        // Start the watches before the first sub-fetch. Otherwise a partition that is never empty would hide new
-        // records in the empty ones.
+        // Start the watches before the first sub-fetch. If one partition always has records, the request never reaches
+        // the wait below, and new records in the other partitions would go unnoticed.
         self.begin_watches();
         loop {
             let chosen = self.fetchable(width);
@@ -378,7 +380,8 @@ impl<'a> SessionRequest<'a> {
                             fetches.push(fetch);
                             continue;
                         }
-                        // The other partitions wait for the next request, since each attempt may take seconds.
+                        // Each attempt to create a queue may take seconds, so after a failure the other partitions wait
+                        // for the next request.
                         Err(refusal) => (may_create, result) = (false, Err(refusal)),
                     }
                 }

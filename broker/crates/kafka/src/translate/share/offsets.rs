@@ -152,7 +152,7 @@ async fn describe_topic(
             Ok((partition.id, status))
         });
         match result {
-            // No member has reached this newer partition yet, so all its records are pending.
+            // The partition was added later and no member has created its queue yet, so all its records are pending.
             Ok((partition, None)) if has_queue => match readable_offsets(broker, partition).await {
                 Ok(offsets) => {
                     answer.start_offset = offsets.start.0.cast_signed();
@@ -322,8 +322,8 @@ async fn delete_queues(broker: &Broker, group: &str, topic: &Topic) -> Result<()
     let mut deletions = topic.partitions().map(|(partition, _)| {
         QueueRequest::Delete(QueueDelete { partition, queue: group.into(), forget: true })
     });
-    // Delete partition 0's queue first. As long as it exists, a worker would recreate a missing queue at the start of
-    // its partition.
+    // Delete partition 0's queue first. As long as that queue exists, a worker that finds another partition's queue
+    // missing would recreate it at the beginning of that partition.
     ask_queue(broker, deletions.next().ok_or(WRONG_REPLY)?).await?;
     ask_queues(broker, deletions).await.into_iter().try_for_each(|result| result.map(drop))?;
     ask_for_topics(broker, group, ShareRequest::RemoveTopics(vec![topic.id])).await?;

@@ -58,8 +58,8 @@ pub fn creation(partition: PartitionId, group: &str, settings: &QueueSettings) -
 /// Creates the group's queue in a topic, unless partition 0 already has it. Returns the settings of partition 0's
 /// queue.
 ///
-/// Partition 0 gets the queue last. Any queue missing after that belongs to a newer partition and must start at the
-/// beginning, as native workers' queues do.
+/// Partition 0's queue is created last. So if partition 0 has the queue and another partition does not, that partition
+/// was added later. Its queue must then start at the beginning, as native workers' queues do.
 pub async fn ensure_queues(
     broker: &Broker,
     group: &str,
@@ -71,20 +71,22 @@ pub async fn ensure_queues(
         return Ok(settings);
     }
 
-    // Another broker may just have confirmed the group's config, or the topic's latest partitions.
+    // Use a confirmed view, because the group's config or the topic's partition count may just have been changed
+    // through another broker.
     let Reply::LiveView(live) = broker.call(AdminRequest::LiveView).await? else {
         return Err(WRONG_REPLY);
     };
     let metadata = live.view.state();
     let topic = metadata.topic_with_id(topic.id).map_or(topic, |topic| topic);
 
-    // Check up front, because only partition 0 would return a final error, and its queue is created last.
+    // Check the permission before creating any queue. Only partition 0 would return a non-retriable error, and its
+    // queue is created last.
     if topic.settings.cleanup.policy == CleanupPolicy::Queue {
         broker.require_topic(Operation::Delete, &topic.name).or(Err(QUEUE_CREATION_DENIED))?;
     }
 
     let reset = match topic.settings.cleanup.policy {
-        // Such a topic has only unfinished jobs.
+        // A queue topic retains only unfinished jobs, so none of its records should be skipped.
         CleanupPolicy::Queue => Some(OffsetReset::Earliest),
         _ => metadata.group_configs(group).and_then(GroupConfigs::offset_reset),
     };

@@ -39,7 +39,7 @@ pub fn queue_acks(batches: &[AcknowledgementBatch]) -> Option<Vec<Vec<QueueAck>>
         {
             let action = match number {
                 GAP => continue,
-                // Kafka's accept, release, reject and renew are the first four actions.
+                // Kafka's types 1 to 4 (accept, release, reject and renew) map to the first four `AckAction` values.
                 1..=4 => AckAction::ALL[number as usize - 1],
                 _ => return None,
             };

@@ -32,14 +32,14 @@ pub struct ReadFailure {
 #[derive(Debug, Default)]
 struct RecentFailure {
     failure: Option<(ReadFailure, Monotonic)>,
-    /// Notifies the controller of a missing or damaged object, with the time of the read. It is raised only after two
-    /// consecutive failures of the same kind, and never for a bucket that is merely unavailable.
+    /// An alarm for the controller about a missing or damaged object, with the time of the read. It is raised only
+    /// after two consecutive failures of the same kind, and never if the bucket is merely unavailable.
     alarm: Option<(Alarm, Monotonic)>,
 }
 
 impl RecentFailure {
     fn record(&mut self, failure: ReadFailure, now: Monotonic) {
-        // A failure that raises no alarm clears the previous one.
+        // If this failure raises no alarm, any previous alarm is cleared.
         let is_repeated = self
             .failure
             .as_ref()
@@ -71,7 +71,7 @@ impl BucketReads {
         self.read_ahead.deadline()
     }
 
-    /// Returns a read that failed within the last minute, and no earlier than this time.
+    /// Returns the latest failed read, if it failed within the last minute and not before `time`.
     pub fn failure_since(&self, time: Monotonic) -> Option<&ReadFailure> {
         self.recent.failure.as_ref().and_then(|(failure, at)| (*at >= time).then_some(failure))
     }

@@ -1,15 +1,16 @@
-//! Reads below the local start offset. A load fetches some of a partition's extents from the bucket, and stores them in
-//! the lane's read-ahead cache as a chunk. Meanwhile the reader gets `Loading`, and retries after [`LogEvent::Loaded`].
+//! Reads records below the local start offset from the bucket. A load fetches some of a partition's extents and stores
+//! them in the lane's read-ahead cache as one chunk. Meanwhile the reader gets `Loading`, and retries after
+//! [`LogEvent::Loaded`].
 //!
-//! A load therefore outlives the fetch that started it, though not its client, so even fetches that never wait make
-//! progress. While a reader moves from chunk to chunk, each load is twice as large as the previous one and runs ahead
-//! of the reader.
+//! A load keeps running after the fetch that started it has returned, unless the client has disconnected. So even a
+//! consumer whose fetches never wait makes progress. For a sequential reader, the next chunk is loaded in advance, and
+//! each load is twice as large as the previous one.
 //!
-//! A chunk is kept until it has been read or its memory is needed. Only a reader without any batches may take memory
-//! from others. All other loads are optional, and are abandoned if memory is short.
+//! A chunk is kept until it has been read or its memory is needed. Only a load for a reader that has no batches at all
+//! may evict other chunks. All other loads are optional, and are abandoned if memory is short.
 //!
-//! Every bucket failure is reported as [`Read::Failed`], which readers retry. Only an intact catalog or an operator can
-//! declare offsets lost.
+//! Every bucket failure is reported as [`Read::Failed`], which readers retry. Offsets are reported as lost only if an
+//! intact catalog or an operator says so.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,21 +33,25 @@ const LOAD_BYTES_MIN: usize = 256 << 10;
 const LOAD_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of packs that one load reads from. Each needs a request.
 const LOAD_PACKS_MAX: usize = 16;
-/// Maximum number of extents that one loss report covers. Each needs a request, because its pack may have reappeared.
+/// Maximum number of extents that are reported as lost at once. Each one needs a bucket request, to check whether its
+/// pack has reappeared.
 const LOST_EXTENTS_MAX: usize = 1_024;
 /// Maximum number of concurrent loads per lane. Loads for adjacent partitions share their requests.
 const LOADS_MAX: usize = 256;
-/// Number of a fetch's partitions in each lane whose loads are not optional.
+/// For each fetch and lane, loads are required for up to this many partitions. The loads for the remaining partitions
+/// are optional.
 const REQUIRED_PARTITIONS: usize = 2;
 /// How long a chunk is kept after it has been fully read, since a queue or a second consumer may read it again.
 const FINISHED_LIFETIME: Nanos = Nanos::from_secs(1);
-/// How long an unfinished and a finished chunk, respectively, are protected from eviction by a waiting load.
+/// How long after its last use a chunk is safe from eviction by a load that is waiting for memory. A chunk that has
+/// been read to the end gets the shorter time.
 const UNFINISHED_GRACE: Nanos = Nanos::from_secs(1);
 const FINISHED_GRACE: Nanos = Nanos::from_millis(100);
-/// How long a chunk is protected from eviction if it was already evicted once before its reader came for it.
+/// If a chunk was evicted unread and has been loaded again, it may be protected from eviction for this long.
 const SPARED_TIME: Nanos = Nanos::from_secs(60);
 const SPARED_BYTES_MAX: usize = 2 << 20;
-/// A forgotten miss only costs its reader another load.
+/// Maximum size of `ReadAheadCache::misses`. Dropping an element is harmless: at worst, that reader's chunk has to be
+/// loaded once more.
 const MISSES_MAX: usize = 1_024;
 /// How long readers get a failed load's error before the load is retried.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
@@ -59,7 +64,7 @@ pub struct ReadAheadCache {
     chunks: BTreeMap<(PartitionId, Offset), Chunk>,
     /// Each failed load with the time of its failure.
     failures: BTreeMap<(PartitionId, Offset), Monotonic>,
-    /// The chunks that were dropped unread.
+    /// Keys of the chunks that were evicted before they were read.
     misses: BTreeSet<(PartitionId, Offset)>,
     /// When the next chunk will be evicted for a waiting load.
     next_release: Option<Monotonic>,
@@ -80,16 +85,17 @@ enum Need {
     Optional,
 }
 
-/// Verified batches of one partition: all that exist from the chunk's key up to `end`.
+/// A partition's verified batches from the bucket. The chunk holds every batch from the offset in its key up to `end`.
 #[derive(Debug)]
 struct Chunk {
     extents: Vec<(Extent, Bytes)>,
     end: Offset,
-    /// All aborted transactions with batches here. The lane may have dropped their ranges since.
+    /// All aborted transactions that have batches in this chunk. They are stored here because the lane may no longer
+    /// have their ranges.
     aborted: Vec<AbortedRange>,
     /// The size that was asked for.
     load_bytes: usize,
-    /// In the future while the chunk is protected from eviction.
+    /// Time of the last use. It is set to a future time to protect the chunk from eviction.
     used_at: Monotonic,
     progress: Progress,
     /// All batches below this offset have been read.
@@ -104,7 +110,8 @@ struct Chunk {
 enum Progress {
     Unread,
     Begun,
-    /// A queue has read a few batches from it. Such a reader continues either immediately or never.
+    /// A queue has read a few batches from the chunk. A queue either reads on immediately or does not come back, so the
+    /// chunk can be evicted early.
     Probed,
     Finished,
 }
@@ -115,11 +122,12 @@ struct Load {
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
     limit: Offset,
-    /// Another reader's chunk starts here, and can serve this reader too.
+    /// The start of the partition's next chunk, which was loaded for another reader. This load stops there, since its
+    /// reader can use that chunk too.
     next_chunk: Option<Offset>,
     bytes: usize,
     need: Need,
-    /// The lane's aborted ranges that the root may lack.
+    /// Aborted ranges from the lane's state that may not be in the bucket's catalogs yet.
     aborted: Vec<AbortedRange>,
 }
 
@@ -132,7 +140,8 @@ impl BucketReads {
         head: &[u8],
     ) -> Option<AbortedRange> {
         let producer = BatchHeader::decode(head).ok()?.producer_id;
-        // A chunk that was loaded for an offset inside a batch has its key above the batch's offset.
+        // Search all of the partition's chunks. If a chunk was loaded for an offset in the middle of a batch, its key
+        // is higher than that batch's base offset.
         let chunks = self.read_ahead.chunks_of(partition, Offset(u64::MAX));
         chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
             let key = |range: &AbortedRange| (range.producer, range.last);
@@ -202,7 +211,8 @@ impl BucketReads {
             || chunk.load_bytes > LOAD_BYTES_MIN
             || bytes_max as usize >= LOAD_BYTES_MIN;
 
-        // A chunk for a single batch has done its job. One that reports a loss must not outlast a repair of the bucket.
+        // Mark two kinds of chunk as finished, so that they are dropped soon. A chunk loaded for a single batch is no
+        // longer needed. A chunk that reports a loss would become wrong if the bucket were repaired.
         if chunk.load_bytes == 0 || !matches!(read, Read::Ready { .. }) {
             chunk.progress = Progress::Finished;
         }
@@ -211,7 +221,8 @@ impl BucketReads {
 
     /// See [`crate::Log::load`].
     pub fn load(&mut self, cx: &ReadContext<'_, '_>, fetch: &ColdFetch<'_>) -> Vec<LoadId> {
-        // These partitions have batches or will get them. A fetch needs only a few of them to make progress.
+        // Count the partitions that already have a chunk or a required load. A fetch needs batches from only a few
+        // partitions to make progress.
         let mut supplied_count = 0;
         for cold in fetch.partitions {
             let load = self.read_ahead.loads.get(&(cold.partition, cold.offset));
@@ -220,7 +231,8 @@ impl BucketReads {
                 self.read_ahead.take_up(cold.partition, cold.offset, cx.io.now.monotonic)
             {
                 supplied_count += 1;
-                // The reply had no space for the chunk's last batch.
+                // The chunk was read to its end, but the reply had no space for the last batch. So the reader still
+                // needs the chunk.
                 if cold.found_bytes == 0 && chunk.progress == Progress::Finished {
                     chunk.progress = Progress::Begun;
                 }
@@ -230,7 +242,8 @@ impl BucketReads {
             return Vec::new();
         }
 
-        // The partitions without batches get the free memory first, so that none starves.
+        // Start the loads for partitions without batches before any read-ahead, so that they get the free memory first
+        // and none starves.
         let mut loads = Vec::new();
         let share = fetch.bytes_max / fetch.partitions.len().max(1);
         for cold in fetch.partitions.iter().filter(|cold| cold.found_bytes == 0) {
@@ -259,7 +272,8 @@ impl BucketReads {
         }
     }
 
-    /// Starts a load unless it is already running. Returns the load after which the reader should retry.
+    /// Starts a load unless it is already running. Returns the id of the load that the reader should wait for before
+    /// retrying.
     ///
     /// Returns `None` if the chunk or its failure is already cached, or if the load is optional and memory is short.
     fn begin_load(
@@ -281,7 +295,7 @@ impl BucketReads {
             return Some(running.id);
         }
         if self.read_ahead.loads.len() >= LOADS_MAX {
-            // This load can start as soon as any running load finishes.
+            // Too many loads are running. Have the reader wait for an arbitrary one and then retry.
             return self.read_ahead.loads.first_key_value().map(|(_, running)| running.id);
         }
 
@@ -294,7 +308,8 @@ impl BucketReads {
             return None;
         }
 
-        // A reader has up to two chunks, and half of the shard's memory is left for the other lanes.
+        // Divide the shard's read memory among the readers. Each reader can hold two chunks, and half of the memory is
+        // left for the other lanes.
         let read_ahead = &mut self.read_ahead;
         let share = index.bucket().read_bytes_max() / (2 * read_ahead.reader_count().max(1) + 2);
         load.bytes = bytes.min(share.clamp(LOAD_BYTES_MIN, LOAD_BYTES_MAX));
@@ -315,12 +330,12 @@ impl BucketReads {
         Some(id)
     }
 
-    /// The time since which the least recently used chunk has been waiting for its reader.
+    /// When the least recently used chunk was last used.
     pub fn unread_since(&self) -> Option<Monotonic> {
         self.read_ahead.chunks.values().map(|chunk| chunk.used_at).min()
     }
 
-    /// Drops that chunk and returns its size.
+    /// Evicts the least recently used chunk and returns its size.
     pub fn drop_unread(&mut self) -> usize {
         let oldest = self.read_ahead.chunks.iter().min_by_key(|(_, chunk)| chunk.used_at);
         let Some((&key, chunk)) = oldest else { return 0 };
@@ -348,7 +363,8 @@ impl ReadAheadCache {
                 || now < chunk.used_at + FINISHED_LIFETIME
         });
 
-        // Another client may also be waiting for such a load. The event lets it start its own.
+        // Cancel the loads whose client has disconnected. Send `Loaded` anyway, so that any other client waiting for
+        // the same load retries and starts its own.
         let abandoned = self.loads.extract_if(.., |_, load| load.requester.has_left());
         events.extend(abandoned.map(|(_, load)| LogEvent::Loaded(load.id)));
 
@@ -392,8 +408,9 @@ impl ReadAheadCache {
         match result {
             Ok(None) => {}
             Ok(Some(chunk)) => {
-                // A fetch that has live records does not wait for loads, so under memory pressure a slow consumer would
-                // miss every one of its chunks. The lane therefore protects one small chunk at a time from eviction.
+                // A fetch that has found recent records in another partition does not wait for loads. Under memory
+                // pressure, a slow consumer's chunks could then all be evicted before its next fetch. So if this chunk
+                // was evicted unread before, protect it. Only one small chunk per lane is protected at a time.
                 let is_spared = self.misses.remove(&key)
                     && chunk.bytes() <= SPARED_BYTES_MAX
                     && self.chunks.values().all(|other| other.used_at <= now);
@@ -439,7 +456,8 @@ impl ReadAheadCache {
         self.chunks.len() + self.loads.len()
     }
 
-    /// Returns the chunk containing this offset, and drops the chunk that its reader has finished.
+    /// Returns the chunk containing this offset. Also drops the chunk that ends at this offset, if it has been read to
+    /// the end.
     fn take_up(
         &mut self,
         partition: PartitionId,
@@ -447,7 +465,8 @@ impl ReadAheadCache {
         now: Monotonic,
     ) -> Option<&mut Chunk> {
         let keys = (partition, Offset(0))..=(partition, offset);
-        // An unfinished chunk before this offset belongs to a reader that is further behind.
+        // Keep an unfinished chunk that ends at this offset, because another reader that is further behind still needs
+        // it.
         let is_passed = |chunk: &Chunk| chunk.end == offset && chunk.progress == Progress::Finished;
         self.chunks.extract_if(keys.clone(), |_, chunk| is_passed(chunk)).for_each(drop);
 
@@ -469,11 +488,11 @@ impl Load {
         let state = cx.partitions.get(partition)?;
         let transactions = &cx.tail.transactions;
 
-        // The load ends at the local start offset. If it substitutes for offsets that are corrupt on disk, it ends
-        // where they end.
+        // The load normally ends at the local start offset. If it reads offsets from the bucket because they are
+        // corrupt on disk, it ends at the end of the corrupt range.
         let end = state.corrupt_end(from, cx.tail).unwrap_or(state.local_start_announced);
-        // It also ends at the last stable offset. Only a restore leaves an open transaction below the local start
-        // offset, and that transaction ends within moments.
+        // Never load past the last stable offset. This matters only after a restore, which can leave an open
+        // transaction below the local start offset. Such a transaction ends within moments.
         let limit = end.min(transactions.stable_end(state));
         let aborted = transactions
             .aborted_in(partition)
@@ -493,9 +512,9 @@ impl Load {
     async fn run(self, index: Index) -> Result<Option<Chunk>, BucketError> {
         let found = index.find(self.partition, self.from, |_| true).await?;
         let bucket: &Bucket = index.bucket();
-        // The root does not list this offset. That counts as a loss only if an operator has
-        // accepted the loss of some object (`has_lost_objects`), and is an error otherwise. `serve`
-        // reports the range of an empty chunk as `MarkedLost`.
+        // The root does not list this offset. If an operator has accepted the loss of any object (`has_lost_objects`),
+        // treat the offset as lost: return an empty chunk, whose range `serve` reports as `MarkedLost`. Otherwise
+        // return an error.
         let Some(found) = found else {
             let (memory, used_at) = (bucket.reserve_for_read(0).await, Monotonic(0));
             let lost = Chunk {
@@ -531,8 +550,8 @@ impl Load {
             return Ok(None);
         }
         let memory = bucket.reserve_for_read(bytes).await;
-        // An operator can accept the loss of packs. A failure to read such a pack is treated as a loss and yields
-        // `None`, unless the bucket is merely unavailable.
+        // If a pack cannot be read and an operator has accepted its loss, the result is `None` instead of an error.
+        // This does not apply if the bucket is merely unavailable.
         let reads = wanted.iter().map(async |(extent, pack)| {
             match pack.read(bucket, index.folder(), self.partition, extent).await {
                 Err(error) if bucket.is_accepted(pack.object, &error) => Ok(None),
@@ -576,8 +595,8 @@ impl Load {
             let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
             let (extent, pack) = found.first();
             let read = pack.read(bucket, index.folder(), self.partition, extent);
-            // The lost range ends at a pack whose loss has not been accepted, or whose read does not confirm the loss,
-            // because the pack has reappeared or the bucket is unavailable.
+            // Stop at the first pack that is not confirmed as lost. Either no operator has accepted its loss, or the
+            // read shows that the pack has reappeared, or the bucket is unavailable.
             if !bucket.is_given_up(pack.object)
                 || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
             {
@@ -644,8 +663,8 @@ impl Chunk {
             return Read::MarkedLost { from: offset, to: self.end };
         }
 
-        // A reader that started in the middle does not finish the chunk, because it was loaded for a reader that is
-        // further behind.
+        // Advance `read_end` only for a read that starts at or before it. A reader that starts further on must not mark
+        // the chunk as finished, because the reader for which the chunk was loaded still needs the earlier batches.
         if offset <= self.read_end {
             self.read_end = self.read_end.max(next);
         }

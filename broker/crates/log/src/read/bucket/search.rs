@@ -161,7 +161,8 @@ impl Searches {
 
         let count_before = self.running.len();
         self.running.retain(|question, search| {
-            // Any other client with the same query is told to retry, and then starts its own lookup.
+            // The client has disconnected, so cancel its lookup. Any other client with the same query is told to retry,
+            // and then starts its own lookup.
             if search.requester.has_left() {
                 return false;
             }
@@ -211,8 +212,8 @@ impl Question {
             && let Some(found) = index.find(self.partition, start, is_late).await?
         {
             let (extent, pack) = found.first();
-            // Skip a pack whose entries are all below `from`: the clock has jumped back since, so they are older than
-            // their times say. Also skip a pack whose loss an operator has accepted.
+            // Skip a pack whose entries are all below `from`. The clock has jumped back since they were written, so
+            // they are older than their append times suggest. Also skip a pack whose loss an operator has accepted.
             if pack.end_lsn > from && !index.bucket().is_given_up(pack.object) {
                 let bytes =
                     pack.read(index.bucket(), index.folder(), self.partition, extent).await?;
@@ -241,14 +242,15 @@ impl Question {
         Ok(offset.filter(|offset| *offset < self.end))
     }
 
-    /// Also skips records if the catalogs prove that a later record has a higher timestamp.
+    /// Like `skip_to_timestamp`, but for a lookup of the highest timestamp. It skips further if the catalogs prove that
+    /// a later record has a higher timestamp.
     async fn skip_to_highest(
         &self,
         index: &Index,
         time: i64,
     ) -> Result<Option<Offset>, BucketError> {
-        // The highest timestamp overall may belong to an expired record. In that case, the last extent gives a lower
-        // bound.
+        // The partition's highest timestamp in the bucket may belong to an expired record. In that case, fall back to
+        // the last extent's highest timestamp, which is a lower bound on the result.
         let of_all = index.latest(self.partition).await?;
         let last = index.find(self.partition, Offset(self.end.0 - 1), |_| true).await?;
         let of_last = last.map(|found| found.first().0.latest);

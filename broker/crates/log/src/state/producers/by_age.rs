@@ -12,12 +12,13 @@ use crate::state::owners::Owners;
 /// End of a list.
 const NONE: u32 = u32::MAX;
 
-/// Each slot is in two doubly linked lists, so a new batch can move its slot without a search.
+/// Each slot is in two doubly linked lists: the table's and its owner's. When a batch arrives, its slot can therefore
+/// move to the newest end of both without a search.
 #[derive(Debug, Default)]
 pub struct ByAge {
     all: List,
     links_of_all: Vec<Links>,
-    /// One list for each owner. Those at `unused_lists` are empty.
+    /// One list for each owner. The lists at the positions in `unused_lists` are empty and can be reused.
     lists: Vec<OwnedList>,
     unused_lists: Vec<u32>,
     links_of_owners: Vec<Links>,
@@ -46,7 +47,8 @@ struct Links {
 }
 
 impl ByAge {
-    /// Adds a slot as the newest one. The slot must be a previously removed one, or the next after all existing slots.
+    /// Adds a slot as the most recently used one. `slot` must either have been removed earlier, or be one above the
+    /// highest slot so far.
     pub fn insert(&mut self, slot: u32, owner: &Account) {
         if slot as usize == self.list_of_slot.len() {
             self.list_of_slot.push(NONE);
@@ -54,8 +56,8 @@ impl ByAge {
             self.links_of_owners.push(Links::default());
         }
 
-        // An owner's first slot needs a list. Lists never move, since slots refer to their
-        // positions.
+        // If this is the owner's first slot, allocate a list for the owner. A list never changes its position in
+        // `lists`, because slots refer to it by that position.
         let position = *self.list_of_owner.entry(owner.clone()).or_insert_with(|| {
             let position = self.unused_lists.pop().unwrap_or_else(|| {
                 self.lists.push(OwnedList::default());

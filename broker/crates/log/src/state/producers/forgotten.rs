@@ -3,9 +3,9 @@
 //! retry from an unknown producer.
 //!
 //! A producer id begins with the time at which it was generated, so the evicted ids fall into a few ranges, and a new
-//! producer's id falls outside them. A range may contain ids that were never evicted, but no evicted id is missing. So
-//! at worst, wrong clocks and random ids leave a retry without a definite result; they never cause a batch to be stored
-//! twice.
+//! producer's id falls outside them. A range may contain ids that were never evicted, but no evicted id is missing.
+//! Wrong clocks and random ids only cause more false positives, for which a retry gets an "unknown" result. They never
+//! cause a batch to be stored twice.
 //!
 //! Ranges only grow, and the time in ids wraps around. So a new set of ranges is started each day, and a set is dropped
 //! when all its producers would have expired anyway.
@@ -16,8 +16,8 @@ use corelog_protocol::ids::ProducerId;
 
 use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage, ProducersImage};
 
-/// Maximum number of principals remembered as owners of evicted ids. Beyond that, any sender's retry may involve an
-/// evicted id.
+/// Maximum length of the list of principals that owned the evicted ids. If there are more owners, the list is dropped,
+/// and any sender is assumed to be a possible owner.
 const OWNERS_MAX: usize = 32;
 
 /// All times are in ms, on the producer table's own clock.
@@ -25,9 +25,11 @@ const OWNERS_MAX: usize = 32;
 pub struct Forgotten {
     /// Sets of evicted ids: at most two, oldest first.
     sets: Vec<ForgottenImage>,
-    /// Upper bound on the time of lost batches, whose producers are unknown.
+    /// Set if batches were lost, in which case any producer may have been forgotten. Holds an upper bound on the time
+    /// of those batches.
     lost_time: Option<i64>,
-    /// The only principals that have owned the ids in `sets`. If empty, any sender may have owned them.
+    /// All principals that owned any of the ids in `sets`. Empty if the owners are not known, in which case any sender
+    /// may be one of them.
     owners: Vec<Account>,
 }
 
@@ -40,9 +42,9 @@ impl Forgotten {
         time: i64,
         idle_ms_max: i64,
     ) {
-        // The owner list proves that a retry from any other user does not involve an evicted id. It helps only if it is
-        // complete, so it is cleared when an owner is unauthenticated or the list overflows. It then stays empty until
-        // all sets have expired.
+        // A user who is not in the owner list cannot have had a producer evicted. That conclusion holds only if the
+        // list is complete, so clear the list when an owner is unauthenticated or the list overflows. The list then
+        // stays empty until all sets have expired.
         let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
         if are_owners_known && !self.owners.contains(owner) {
             if is_proved(owner) && self.owners.len() < OWNERS_MAX {
@@ -52,7 +54,8 @@ impl Forgotten {
             }
         }
 
-        // A set accepts ids for one day. It can then expire while the second set accepts the new ones.
+        // After one day, a set stops taking ids and a second set takes over. Otherwise new ids would keep the first set
+        // from ever expiring.
         let is_over = |set: &ForgottenImage| set.first_time.saturating_add(idle_ms_max) < time;
         if self.sets.len() < 2 && self.sets.last().is_none_or(is_over) {
             let ranges = Vec::with_capacity(FORGOTTEN_RANGES_MAX + 1);
@@ -84,7 +87,8 @@ impl Forgotten {
         }
     }
 
-    /// Returns false only if no batch of this producer can have been forgotten early.
+    /// Whether this producer's batches may have been forgotten early, through eviction or data loss. False positives
+    /// are possible, but false negatives are not.
     pub fn may_contain(&self, producer: ProducerId, sender: &Account) -> bool {
         let may_be_owner =
             self.owners.is_empty() || self.owners.iter().any(|owner| !is_foreign(owner, sender));

@@ -14,9 +14,9 @@
 //! before the batch, or in the transaction's `Join`. Principals that use the same id get separate producer entries
 //! (`ownership`).
 //!
-//! The day is measured in append times, which come from the leaders' clocks, and one of those may be days ahead. So the
-//! time between two batches counts as half a day at most, and a wrong clock cannot make a lane forget a producer that
-//! has just written.
+//! A producer's idle time is measured in append times, which come from the leader's clock. A clock that is days ahead
+//! must not make the lane forget a producer that has just written, so the interval between two consecutive batches
+//! counts as half a day at most.
 //!
 //! A retry from an evicted producer must not be mistaken for a new batch. So a retried batch with sequence 0 is
 //! `Unknown`, not `New`, if its producer may have been evicted (`forgotten`).
@@ -52,7 +52,8 @@ pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
 use crate::step::ProducerInfo;
 
-/// Maximum number of producer entries with an open transaction that one eviction skips.
+/// An eviction passes over producer entries that have an open transaction. This is the maximum number that it passes
+/// over.
 const SPARED_MAX: usize = 64;
 /// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
 const RECENT_MS: i64 = 15 * 60_000;
@@ -88,7 +89,7 @@ pub enum DedupResult {
     New,
     /// The batch was already appended, at this position.
     Duplicate(KnownBatch),
-    /// The batch was already appended, but so many have followed that its position is forgotten.
+    /// The batch was already appended, but so many batches have followed it that the table no longer has its position.
     DuplicateForgotten,
     /// The sequence belongs to a different batch.
     Mismatch,
@@ -96,7 +97,8 @@ pub enum DedupResult {
     Gap,
     /// The producer has already written with a later epoch.
     Fenced,
-    /// The producer is unknown, and this is not its first batch, or it may be a retry of a forgotten one.
+    /// The table has no entry for the producer, and the batch cannot be accepted as the producer's first. Either its
+    /// sequence is not 0, or it is a retry and the producer may have been forgotten.
     Unknown,
 }
 
@@ -124,17 +126,17 @@ pub struct ProducerCounts {
 pub struct Producers {
     /// The last element is the producer entry's slot index.
     by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
-    /// Number of producer entries beyond the first for the same partition and id.
+    /// Number of extra producer entries that exist because several principals use the same producer id in a partition.
     shared_count: usize,
     slots: Slots<Producer>,
     by_age: ByAge,
-    /// The latest `Owner` entry, until its batch follows.
+    /// The content of the latest `Owner` entry. Cleared when the batch that the entry announces is recorded.
     announced: Option<PairOwner>,
     count_max: usize,
     idle_ms_max: i64,
     /// Latest append time, in ms since the Unix epoch.
     last_append: Option<i64>,
-    /// A clock that follows the append times, but skips the excess of long pauses. In ms.
+    /// The table's own clock, in ms. It advances with the append times, but by at most half of `idle_ms_max` per batch.
     now: i64,
     forgotten: Forgotten,
     evicted: u64,
@@ -197,7 +199,8 @@ impl Producers {
         self.forgotten.has_lost_batches()
     }
 
-    /// Returns false only if no batch of this producer can have been forgotten early.
+    /// Whether this producer's batches may have been forgotten early, through eviction or data loss. False positives
+    /// are possible, but false negatives are not.
     pub fn may_have_forgotten(&self, producer: ProducerId, sender: &Account) -> bool {
         self.forgotten.may_contain(producer, sender)
     }
@@ -271,8 +274,8 @@ impl Producers {
             return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
         }
 
-        // The batch is neither the next one nor a remembered one, so its sequence is ahead of the remembered batches,
-        // before them, or inside one.
+        // The batch is neither the next one nor a remembered one. Its sequence either skips ahead, precedes all
+        // remembered batches, or falls in the middle of one of them.
         if !is_behind(batch.sequence, last.next()) {
             return DedupResult::Gap;
         }
@@ -283,9 +286,9 @@ impl Producers {
         }
     }
 
-    /// Checks a batch that the producer first sent under another epoch and sequence (`former`), and is now resending
-    /// under a later epoch. Both are checked in one step, so that a copy with the former sequence cannot be appended
-    /// between the two checks.
+    /// Checks a batch that the producer first sent with the epoch and sequence in `former`, and is now resending under
+    /// a later epoch. The former and the new sequence are checked in a single step. Otherwise the original attempt
+    /// could still be appended between the two checks, and the batch would be stored twice.
     pub fn deduplicate_resequenced(
         &self,
         batch: &ProducerInfo,
@@ -295,12 +298,12 @@ impl Producers {
         let own = self.find(batch.partition, batch.producer, sender);
         let known = own.map(|at| &self.slots[at].pair);
         let Some(producer) = known.filter(|producer| producer.epoch < batch.epoch) else {
-            // The producer is unknown, or has already written in the later epoch, whose first batch went through the
-            // check below.
+            // There is no need to check `former` if the producer is unknown, or if it has already written in the later
+            // epoch. In the latter case, the epoch's first batch has gone through the check below.
             return self.deduplicate(batch, true, sender);
         };
         match deduplicate_previous(producer, batch, former) {
-            // The batch would be the first one of its epoch, but does not have the first sequence.
+            // This would be the first batch of the new epoch, so its sequence must be 0.
             DedupResult::New | DedupResult::Unknown if batch.sequence != 0 => DedupResult::Gap,
             result => result,
         }
@@ -356,8 +359,9 @@ impl Producers {
         self.by_age.touch(at);
     }
 
-    /// Evicts from a full table to make space for a new producer entry of `writer`. A table with owners may exceed its
-    /// limit by an overdraft, so that one account does not evict another account's recent entries.
+    /// Evicts from a full table to make space for a new producer entry of `writer`. If the entries have known owners,
+    /// the table may grow somewhat beyond its limit (the overdraft), to avoid evicting another account's recently used
+    /// entries.
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
         // `name_bytes` is 0 if no producer entry has a known owner. Such a table simply evicts its oldest entry.
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
@@ -388,16 +392,18 @@ impl Producers {
             return None;
         }
         let owners = self.by_age.owners();
-        // The candidate is an account with more than twice as many producer entries as the writer, or else the writer.
-        // It loses its oldest entry if that entry is too old to see a retry.
+        // The candidate is an account with more than twice as many producer entries as the writer, if there is one, and
+        // otherwise the writer. If the candidate's oldest entry is too old for a retry to arrive, evicting that entry
+        // is harmless.
         let displaced = owners.displaced_by(writer);
         let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
         if self.now.saturating_sub(oldest.time) > RECENT_MS {
             return Some(displaced);
         }
 
-        // The table can fill up with many small clients that are long gone. A small writer needs its live producer
-        // entries more than they do.
+        // The writer would have to evict one of its own recent entries, although the table may be full of entries from
+        // small clients that are long gone. So if the writer's tenant holds few entries, evict the oldest entry in the
+        // whole table instead, provided that it is idle.
         if displaced == *writer {
             let idlest = self.by_age.oldest()?;
             let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
@@ -409,16 +415,16 @@ impl Producers {
             });
         }
 
-        // The other account's oldest producer entry may still see a retry, so the table first grows into its overdraft
-        // (`None`). Once the overdraft is used up, a small writer evicts the other account's entry, and a large writer
-        // evicts its own.
+        // The other account's oldest producer entry may still be needed for a retry, so evict nothing (`None`) and let
+        // the table grow into its overdraft. Once the overdraft is used up, a writer with few entries evicts the other
+        // account's entry, and a writer with many evicts one of its own.
         let is_small = owners.held_by(writer) <= self.count_max / 16;
         let is_overdrawn = self.len() >= with_overdraft(self.count_max);
         is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
     }
 
-    /// Evicts the oldest producer entry in a list. Skips entries with an open transaction, in which a retry would be
-    /// stored twice.
+    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped, because without its
+    /// entry, a batch that is retried within the transaction would be stored twice.
     fn evict_idle(
         &mut self,
         spared_max: usize,
@@ -537,8 +543,9 @@ fn deduplicate_previous(
     former: PreviousSequence,
 ) -> DedupResult {
     match producer.epoch.cmp(&former.epoch) {
-        // The log has no batch of the former epoch. The batch is new, unless it was also sent under
-        // a still older epoch (`has_older`), whose sequence the producer must then name.
+        // The log has no batch from the former epoch, so that attempt was not stored. But if the batch was also sent in
+        // an even older epoch (`has_older`), that earlier attempt may have been stored, and the producer has to supply
+        // its sequence before the batch can be checked.
         Ordering::Less if former.has_older => return DedupResult::Unknown,
         Ordering::Less => return DedupResult::New,
         // Batches before the producer's current epoch are not remembered.
@@ -547,7 +554,8 @@ fn deduplicate_previous(
     }
     let same = producer.batches().find(|known| known.sequence == former.sequence);
     if let Some(known) = same {
-        // Epoch and sequence are part of the checksum, so the checksums differ.
+        // Compare only the record counts. The checksum covers the epoch and sequence, so it differs between the two
+        // attempts.
         let is_same = known.record_count == batch.record_count;
         return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
     }
@@ -567,7 +575,8 @@ fn is_before_all(producer: &Pair, sequence: u32) -> bool {
     producer.batches().last().is_some_and(|oldest| is_behind(sequence, oldest.sequence))
 }
 
-/// Compares sequences that wrap around: the nearer half of the range counts as behind, the rest as ahead.
+/// Whether `sequence` is at or before `mark`. Sequences wrap around, so the half of the range that precedes `mark`
+/// counts as behind, and the other half as ahead.
 fn is_behind(sequence: u32, mark: u32) -> bool {
     mark.wrapping_sub(sequence) & SEQUENCE_MAX <= SEQUENCE_MAX / 2
 }

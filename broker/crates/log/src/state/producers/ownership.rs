@@ -42,8 +42,8 @@ impl Producers {
         producer: ProducerId,
         sender: &Account,
     ) -> Option<u32> {
-        // An unauthenticated sender can match several producer entries. Slot indexes differ between replicas, so they
-        // must not break the tie.
+        // An unauthenticated sender can match several producer entries. Choose by owner rather than by slot index,
+        // because slot indexes differ between replicas and all replicas must choose the same entry.
         self.slots_of(partition, producer)
             .filter(|at| !is_foreign(self.by_age.owner(*at), sender))
             .min_by_key(|at| self.by_age.owner(*at))
@@ -105,8 +105,8 @@ impl Producers {
         let is_needed = match own {
             // Another principal uses the id too, so the id alone does not identify the producer entry.
             _ if is_shared => announced != Some(owner),
-            // Another principal's announcement is still pending because its batch was rejected. Replicas would
-            // attribute this batch to that principal.
+            // An `Owner` entry for another principal is still pending, because the batch that it announced was
+            // rejected. Without a new announcement, replicas would attribute this batch to that principal.
             Some(_) => announced.is_some_and(|announced| is_foreign(owner, announced)),
             // The producer entry is new, but a transaction's `Join` may already have named its owner.
             None => self.owner_of_new(batch, transactions) != owner,
@@ -114,8 +114,8 @@ impl Producers {
         is_needed.then_some(owner)
     }
 
-    /// Returns false only if no other principal can be using, or have announced, this batch's producer id. Needs no
-    /// lookup.
+    /// A cheap check that needs no table lookup: whether another principal may be using this batch's producer id, or
+    /// may have been announced as its owner. False positives are possible, but false negatives are not.
     #[inline]
     pub fn may_share_producer_id(&self, batch: &ProducerInfo) -> bool {
         self.shared_count > 0 || self.announced_owner(batch).is_some()

@@ -1,7 +1,7 @@
 //! [`Slots`] is paged table storage that grows without moving its items.
 //!
-//! A full producer table takes 18 MB. A single vector would copy half of that in one step, and leave a hole in the
-//! heap.
+//! A full producer table takes 18 MB. A single vector would have to copy half of that at once when it grows, and would
+//! leave a hole in the heap.
 
 use std::ops::{Index, IndexMut};
 

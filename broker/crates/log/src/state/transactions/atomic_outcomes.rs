@@ -1,7 +1,7 @@
 //! [`AtomicOutcomes`] remembers the outcome of each producer's latest atomic write, in case the write is retried.
 //!
-//! Clients generate their own producer ids. So each owner (the account that sent the write) has a separate outcome
-//! under an id, and cannot change another owner's.
+//! Clients generate their own producer ids, so two accounts may use the same id. Outcomes are therefore stored per id
+//! and owner (the account that sent the write), and one owner cannot overwrite another's outcome.
 //!
 //! Outcomes never expire. A full table evicts one outcome for each new one: `displaced_by` chooses an owner, which
 //! loses its oldest outcome. Age is measured by the ordinal, a running count of the lane's atomic writes, so all
@@ -19,7 +19,7 @@ use crate::state::owners::Owners;
 
 /// Maximum number of outcomes that a lane remembers.
 const COUNT_MAX: usize = 8_192;
-/// Outcomes that a tenant may have before it displaces its own.
+/// A tenant with fewer outcomes than this does not have to evict one of its own when the table is full.
 const SMALL_COUNT: usize = COUNT_MAX / 64;
 /// Number of ownerless outcomes that are evicted at a time. All replicas must evict the same ones.
 const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
@@ -54,7 +54,9 @@ impl AtomicOutcomes {
         &self.owners
     }
 
-    /// The table shrinks only by eviction, so its size shows whether an eviction may have happened.
+    /// Whether an outcome may ever have been evicted. Evictions happen only in a full table and remove at most
+    /// `UNOWNED_EVICTED` outcomes, and nothing else shrinks the table. So a table with more free space than that has
+    /// never been full.
     pub fn may_have_evicted(&self) -> bool {
         self.len() > COUNT_MAX - UNOWNED_EVICTED
     }
@@ -89,20 +91,21 @@ impl AtomicOutcomes {
 
     /// The owner that loses an outcome when `writer` adds one.
     fn displaced_by(&self, writer: &Account) -> Account {
-        // Normally that is a much larger owner, or else the writer itself.
+        // Normally the loser is an owner with far more outcomes than the writer, or else the writer itself.
         let displaced = self.owners.displaced_by(writer);
         if displaced != *writer || self.owners.held_by_tenant(&writer.tenant()) >= SMALL_COUNT {
             return displaced;
         }
 
-        // The table can fill up with many small clients that are long gone. A newcomer would then only ever displace
-        // itself, so it evicts the oldest outcome overall.
+        // The table can fill up with outcomes of many small clients that are long gone. A newcomer would then keep
+        // evicting its own outcomes, so let it evict the oldest outcome in the whole table instead.
         let oldest = self.by_age.keys().min_by_key(|(_, ordinal)| *ordinal);
         oldest.map_or(displaced, |(owner, _)| owner.clone())
     }
 
-    /// The outcomes under this id, except those of other authenticated users. An unauthenticated client's account
-    /// changes with its address, so any outcome may belong to it.
+    /// The outcomes under this producer id that may belong to `sender`. An authenticated sender does not see those of
+    /// other authenticated users. An unauthenticated sender sees them all, because its account changes whenever its
+    /// address does.
     fn visible_to<'a>(
         &'a self,
         producer: ProducerId,

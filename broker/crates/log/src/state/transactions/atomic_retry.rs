@@ -50,13 +50,13 @@ impl Transactions {
         let is_known =
             partition.is_some_and(|partition| producers.contains(partition, producer, sender));
 
-        // Corruption clears the producer table, so a producer that is in it has written since then, and its latest
-        // outcome is intact.
+        // Corruption clears the producer table. So if the producer is in the table, it has written since the
+        // corruption, and its latest outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
 
-        // The outcome can have been evicted only if the outcome table has been full and the producer may have committed
-        // a write. The producer table rules out the latter if it has definitely never held this producer, but checking
-        // that requires a partition.
+        // An eviction matters only if the outcome table has been full and this producer may have committed a write. A
+        // committed write leaves a producer entry, so there was none if the producer table neither has the producer nor
+        // can have forgotten it. Without a partition, that lookup is impossible.
         let may_be_evicted = sent_before
             && self.atomic_outcomes.may_have_evicted()
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
@@ -64,9 +64,9 @@ impl Transactions {
         match self.atomic_outcomes.latest(producer, sender) {
             Some(latest) if latest.number > number => AtomicRetry::Superseded,
             Some(latest) if latest.number == number => match latest.outcome {
-                // If the entry with the commit is lost to corruption, the next leader finds the
-                // write unfinished, and aborts it. Consumers may have read it before, so "aborted"
-                // could be false.
+                // If the entry that committed the write is lost to corruption, the next leader finds the write
+                // unfinished and aborts it. Consumers may already have read the write's records, so reporting an abort
+                // could be wrong.
                 TransactionOutcome::Abort if may_be_corrupt => AtomicRetry::Forgotten,
                 outcome => AtomicRetry::Ended(outcome),
             },

@@ -46,24 +46,27 @@ use crate::step::LogConfig;
 
 #[derive(Debug, Default)]
 pub struct Transactions {
-    /// A producer has at most one, since its next transaction waits until all lanes have confirmed the last.
+    /// At most one per producer, because a producer's next transaction waits until all lanes have confirmed the end of
+    /// its previous one.
     unfinished: BTreeMap<ProducerId, LaneTransaction>,
     aborted: BTreeSet<StoredRange>,
     /// For each coordinator partition, the journal offset just after the coordinator's latest decision.
     decided_ends: BTreeMap<u32, Offset>,
     atomic_outcomes: AtomicOutcomes,
     items: Items,
-    /// The first offsets of all spans, including those in `uncommitted_markers`.
+    /// The first offset of every span that holds back a last stable offset. This includes the spans whose marker is
+    /// appended but not committed (`uncommitted_markers`).
     unstable: BTreeSet<(PartitionId, Offset)>,
     /// The markers that are not committed yet, each with the first offset of its span. Checkpoints can omit them, since
     /// a restarted replica serves nothing until everything that it recovered is committed.
     uncommitted_markers: VecDeque<(Lsn, PartitionId, Offset)>,
-    /// Enlisted partitions of all unfinished transactions.
+    /// Total number of partitions that the unfinished transactions have enlisted.
     state_count: usize,
 }
 
 impl LaneTransaction {
-    /// The offset of the transaction's first record in a partition that has no marker yet.
+    /// The offset of the transaction's first record in this partition. `None` if the transaction has no records there,
+    /// or if its marker has already been appended there.
     pub fn first_offset(&self, partition: PartitionId) -> Option<Offset> {
         let at = self.span_at(partition).ok()?;
         Some(self.spans[at].1.start)
@@ -98,8 +101,8 @@ impl Transactions {
         self.decided_ends.get(&producer_home(producer)).copied().unwrap_or_default()
     }
 
-    /// The aborted transaction that the batch at this offset belongs to, with its marker. `head` is the beginning of
-    /// the batch.
+    /// If the batch at this offset belongs to an aborted transaction, returns that transaction's offset range, up to
+    /// its marker. `head` is the beginning of the batch.
     pub(crate) fn aborted_range(
         &self,
         partition: PartitionId,
@@ -109,8 +112,8 @@ impl Transactions {
         if !BatchFlags::of(head).is_transactional() {
             return None;
         }
-        // Ranges sort by partition, producer and last offset. So the first range from this search
-        // key on is the only one that can contain the batch.
+        // Ranges are sorted by partition, producer and last offset. So the only range that can contain the batch is the
+        // first one at or after this search key.
         let producer = BatchHeader::decode(head).ok()?.producer_id;
         let from = StoredRange {
             partition,
@@ -172,7 +175,7 @@ impl Transactions {
         let Some((_, first)) = self.unstable.range(of_partition).next() else {
             return partition.committed_end;
         };
-        // The advance is 0 without the planted bug. Retention may have passed `first`.
+        // `advance` adds 0 unless the bug is planted. Retention may have moved the log start offset past `first`.
         first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)
     }
 
@@ -208,8 +211,8 @@ impl Transactions {
             return self.uncommitted_markers.push_back((header.lsn, partition, first));
         }
 
-        // Normally a `Join` has begun the transaction. If that entry is lost, the batch begins it,
-        // with an expired deadline.
+        // Normally a `Join` entry has already begun the transaction. If the `Join` was lost, this batch begins the
+        // transaction, with a deadline that has already expired.
         if self.get(producer.id).is_some_and(|unfinished| unfinished.producer != producer) {
             self.finish_previous(producer.id);
         }
@@ -232,8 +235,8 @@ impl Transactions {
         }
     }
 
-    /// Called when a transaction ends in a partition. After an abort, the item becomes an aborted range and still
-    /// counts against its owner.
+    /// Called when a transaction ends in a partition. After an abort, the span becomes an aborted range, so it still
+    /// counts toward its owner's share of the table.
     fn end_span(&mut self, span: StoredRange, outcome: Option<TransactionOutcome>) {
         if outcome == Some(TransactionOutcome::Abort) {
             self.aborted.insert(span);
@@ -299,10 +302,11 @@ impl Transactions {
     }
 
     /// Called when the producer's next transaction begins. A leader allows that only after the previous transaction's
-    /// `Done`, so if the previous one is still here, some of its entries were lost.
+    /// `Done` entry, so if the previous transaction is still unfinished, some of its entries were lost.
     ///
-    /// If its outcome was lost too, its records are hidden, which is all that an operator could do. They must not
-    /// inherit the next transaction's outcome. Readers learn of the loss when they reach the corrupt marker.
+    /// If the outcome was lost too, the previous transaction is aborted, because its records must not inherit the next
+    /// transaction's outcome. An operator would have no other choice either. Readers learn of the loss when they reach
+    /// the corrupt marker.
     fn finish_previous(&mut self, producer: ProducerId) {
         if let Some(previous) = self.unfinished.get_mut(&producer)
             && previous.outcome.is_none()
@@ -360,8 +364,8 @@ impl Transactions {
         }
     }
 
-    /// Drops the ranges that no consumer can read from the disk anymore. The ranges for evicted records are kept in
-    /// catalogs.
+    /// Drops the aborted ranges whose records have expired or were evicted from the disk. For evicted records, the
+    /// catalogs in the bucket hold the aborted ranges.
     pub(crate) fn drop_expired(&mut self, partitions: &Partitions) {
         let expired_end = |id| partitions.get(id).map_or(u64::MAX, Partition::expired_end);
         self.aborted.retain(|range| {

@@ -20,7 +20,8 @@ use crate::step::LogConfig;
 #[derive(Debug, Default)]
 pub(super) struct Items {
     owners: Owners,
-    /// The items that stand for records: the partitions of unfinished transactions, and aborted ranges.
+    /// Item counts by owner and partition. Covers only the items that refer to records: the spans of unfinished
+    /// transactions, and aborted ranges.
     by_partition: BTreeMap<(Account, PartitionId), usize>,
 }
 
@@ -45,7 +46,8 @@ impl Items {
 }
 
 impl Transactions {
-    /// The owner that a new transaction of this account gets.
+    /// The owner to record for a new transaction of this account. This is the account itself, or the unknown owner if a
+    /// checkpoint has no space for the account's name.
     pub fn owner_for(&self, account: Account) -> Account {
         let tables = [&self.items.owners, self.atomic_outcomes.owners()];
         if tables.iter().all(|owners| owners.can_name(&account)) {
@@ -67,7 +69,7 @@ impl Transactions {
         let capacity = config.transaction_items_max;
         let held = self.item_count();
 
-        // A client can create more accounts by changing its id, so its tenant has a limit too.
+        // A client can create more accounts by changing its client id, so its tenant has a limit too.
         let held_by_tenant = owners.held_by_tenant(&owner.tenant());
         let held_by_other_tenants = held.saturating_sub(held_by_tenant);
         if held_by_tenant + count > share::tenant_ceiling(capacity, held_by_other_tenants) {
@@ -80,9 +82,9 @@ impl Transactions {
             return true;
         }
 
-        // Several programs may share an account, and one must not block the others' topics, so the account may exceed
-        // its ceiling by an eighth. This topic's items count twice against that limit, so the topic that filled the
-        // share gets none of the extra space.
+        // Several programs may share an account, and a program that fills the account's share must not block the topics
+        // of the others. So the account may exceed its ceiling by an eighth. The items of the requested topic are
+        // counted twice in this check, which keeps the topic that filled the share from using the extra space as well.
         let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8

@@ -44,8 +44,8 @@ pub struct Failures {
     unreadable: Option<Lsn>,
     /// Whether an object was found missing or damaged since the last success.
     has_met_defect: bool,
-    /// The last such object, and one that was found defective twice. Only a repair clears these, since another task may
-    /// succeed without touching that object.
+    /// The last object that was found missing or damaged. `alarm` is set when the same object is found defective twice.
+    /// Only a repair clears these two fields, because a different task may succeed without touching the object.
     suspect: Option<Alarm>,
     alarm: Option<Alarm>,
 }
@@ -109,7 +109,8 @@ impl Failures {
         }
         self.count = 0;
         self.has_met_defect = false;
-        // An alarm about the claim is the only one that a success clears, and that needs no repair.
+        // An alarm about the claim needs no repair, so a successful upload clears it. All other alarms stay until a
+        // repair.
         self.alarm.take_if(|alarm| *alarm == Alarm::Claim);
     }
 

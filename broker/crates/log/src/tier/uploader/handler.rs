@@ -27,8 +27,8 @@ use crate::tier::view::LogView;
 /// Ticks after which an upload is abandoned if the lane has run out of space for aborted ranges.
 const YIELD_TICKS: u64 = 10;
 
-/// Borrows the parts of the log that an upload may change. It appends nothing; the next tick puts the upload's result
-/// into a lane checkpoint.
+/// Advances the uploader, and borrows the parts of the log that an upload may change. The handler appends nothing: the
+/// next tick puts the upload's result into a lane checkpoint.
 pub struct UploadHandler<'a> {
     pub uploader: &'a mut Uploader,
     pub common: &'a mut Common,
@@ -50,7 +50,8 @@ impl UploadHandler<'_> {
     fn present_term(&self) -> Option<Term> {
         let epoch = self.log.leadership(self.common)?;
         let generation = self.common.config.bucket.as_ref()?.generation?;
-        // A broker that is starting up may briefly lack the latest metadata.
+        // A broker that is starting up may briefly have stale metadata, with an older generation than the lane has
+        // already used. It must not upload then.
         let is_outdated =
             self.log.image().is_some_and(|image| generation < image.backup.generation);
         (!is_outdated).then_some(Term { epoch, generation })
@@ -123,10 +124,13 @@ impl UploadHandler<'_> {
         Schedule { uploader, common, log: *log, image, access, generation, now }.due_task()
     }
 
-    /// Chooses the lane's folder name in a bucket that it has not used before. The name is committed before any object
-    /// uses it, so no object ends up in a folder that is never swept.
+    /// Chooses the lane's folder name in a bucket that the lane has not used before. The name is committed before any
+    /// object is stored in the folder. Otherwise objects could end up in a folder that no sweep knows about, and would
+    /// never be deleted.
     fn propose_chain(&mut self, now: Wall, access: &BucketAccess, generation: u64) -> Stage {
-        // Release 0.4.0 gave an emptied bucket a new founder. A repair reports the records that the bucket lacks.
+        // The lane already has a chain, but under a different founder. This happens because release 0.4.0 gave an
+        // emptied bucket a new founder. Keep the chain and adopt the new founder; a repair then reports any records
+        // that the bucket lacks.
         if let Some(image) = self.log.image() {
             let image = TierImage { founder: access.founder, ..image.clone() };
             return Stage::Proposed(Uploaded { image: Arc::new(image), point: None });
@@ -154,7 +158,7 @@ impl UploadHandler<'_> {
         // The wait may have been long, so the task is chosen again.
         let Some(task) = self.due_task(now, access, generation) else { return Stage::Idle };
         if task == Task::Repair {
-            // The lane may have reported that it is ready for a cut.
+            // The lane may already have reported that it is ready for a cut, but no cut may be taken during a repair.
             self.uploader.point.abandon();
         }
         let excludes_cut = !matches!(task, Task::Cut | Task::Extend | Task::CheckRoot);
@@ -169,8 +173,9 @@ impl UploadHandler<'_> {
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());
         let last = image.number();
-        // Uploads are numbered. If all brokers support repairs, each generation has its own number range, and the
-        // tiering state records the numbers that were skipped to reach it.
+        // Choose the upload's number. Once all brokers support repairs, each generation has its own range of numbers.
+        // The first upload of a generation jumps to that range, and the tiering state records which numbers were
+        // skipped.
         let number =
             if access.may_repair { image.skipped.next_number(last, generation) } else { last + 1 };
         let upload = Upload::new(access.bucket.clone(), folder, number, random);
@@ -255,8 +260,9 @@ impl UploadHandler<'_> {
                 let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
                 Stage::writing(rest, turn)
             }
-            // A single-replica lane cannot repair the unreadable entry, but the old backup may still have it. So keep
-            // that backup, unless a restore point or an erasure is waiting for the renewal.
+            // A single-replica lane cannot repair the unreadable entry, but the old backup may still have a copy. So
+            // abandon the renewal and keep the old backup, unless a restore point or an erasure is waiting for the
+            // renewal.
             Ok(ScanState::Unreadable(_))
                 if scan.is_optional_renewal() && !self.common.config.replicated =>
             {
@@ -343,8 +349,8 @@ impl UploadHandler<'_> {
 
         let is_slow = now >= turn.began_at + patience;
         let is_nearly_full = 4 * tail.transactions.item_count() >= 3 * config.transaction_items_max;
-        // The lane tracks a limited number of transactions and aborted ranges. `purged_cycle` is
-        // `Some` while a purge, which frees some of them, is waiting to end.
+        // `purged_cycle` is `Some` while a purge of aborted records is waiting to complete. Abandoning the upload helps
+        // only in that case.
         if is_slow && is_nearly_full && compactor.purged_cycle(&tail.housekeeping).is_some() {
             self.cancel_read();
             self.uploader.stage = self.give_up(now);
@@ -363,8 +369,9 @@ impl UploadHandler<'_> {
         let config = &self.common.config;
         let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
         let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
-        // A restore point needs a backup of this generation. A repair may just have lowered the backup's generation to
-        // force a renewal, so tiering state that is only proposed counts too.
+        // A restore point needs a backup of the current generation. A repair may just have lowered the backup's
+        // generation to force a renewal, so check the proposed tiering state, if there is one, rather than the state in
+        // the last lane checkpoint.
         let image = self.uploader.proposed().map_or(image, |proposed| proposed);
         !excludes_cut
             && !self.uploader.is_repair_due(access, config.lane)

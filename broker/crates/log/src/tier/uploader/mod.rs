@@ -36,7 +36,8 @@ use super::view::LogView;
 use crate::format::tier::TierImage;
 use crate::step::{BucketAccess, Common, ReadId};
 
-/// Ticks during which records may be evicted after the root was read or written.
+/// After the root was read or written successfully, records may be evicted for this many ticks without checking the
+/// root again.
 const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -85,8 +86,8 @@ enum Stage {
     Writing(Job<Result<Written, BucketError>>, Turn),
     /// Waits for the next lane checkpoint.
     Proposed(Uploaded),
-    /// Waits until the lane checkpoint with this LSN is committed. A cut's upload then yields the lane's part of the
-    /// restore point.
+    /// Waits until the lane checkpoint with this LSN is committed. If the upload was for a cut, the `LanePoint` is the
+    /// lane's part of the restore point, and is reported at that time.
     Committing(Lsn, Option<LanePoint>),
 }
 
@@ -95,7 +96,8 @@ enum Stage {
 struct Turn {
     _permit: Permit,
     began_at: Monotonic,
-    /// The task reads cleaned segments or honors log start offsets, so no cut may be taken before it ends.
+    /// Whether no cut may be taken until the task ends. Set for tasks that read cleaned segments or leave out records
+    /// below the log start offsets.
     excludes_cut: bool,
 }
 
@@ -158,12 +160,12 @@ impl Uploader {
     pub fn trusts_root(&self, common: &Common, log: LogView<'_>, now: Monotonic) -> bool {
         let trust = common.config.ticks(ROOT_TRUST_TICKS);
         let is_checked = matches!(self.root_check, RootCheck::Passed(at) if now <= at + trust);
-        // If disk space is low and uploads are failing, as in an outage, do not wait for the check (I29). This never
-        // overrides a defect, that is, a missing or damaged object in the bucket.
+        // If disk space is low and uploads are failing, as in a bucket outage, evict without waiting for the root check
+        // (I29). This exception does not apply if an object in the bucket was found missing or damaged.
         let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
-        // A defect stops eviction until an upload succeeds. Hitting the same defect twice raises an alarm, which stops
-        // eviction until a repair has rebuilt the root. The alarm counts only if all brokers support repairs
-        // (`may_repair`).
+        // A missing or damaged object stops eviction until an upload succeeds. If the same object is found defective
+        // twice, an alarm is raised, and eviction stays stopped until a repair has rebuilt the root. The alarm is
+        // ignored unless all brokers support repairs (`may_repair`).
         let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         let awaits_repair = may_repair && self.failures.alarm().is_some();
         (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()
@@ -176,7 +178,8 @@ impl Uploader {
         }
     }
 
-    /// A repair runs before any other upload, and runs again if one of those hits a new defect.
+    /// Whether the controller has requested a repair that still has to run. A repair runs before other uploads, and
+    /// runs again if a later upload raises a new alarm.
     fn is_repair_due(&self, access: &BucketAccess, lane: LaneId) -> bool {
         // The controller requests repairs in numbered rounds. Round 0 means that the next round has not begun.
         let Some(request) = access.repair_of(lane).filter(|request| request.round != 0) else {
@@ -186,7 +189,7 @@ impl Uploader {
             || self.failures.alarm().is_some()
     }
 
-    /// Failures from before this time are out of date.
+    /// When the last repair ended. Failures from before this time are no longer relevant.
     pub fn repaired_at(&self) -> Monotonic {
         self.repaired.map_or(Monotonic(0), |(_, at)| at)
     }
@@ -239,7 +242,8 @@ impl Uploader {
         }
     }
 
-    /// Whether, as far as the bucket is concerned, an erasure is only waiting for old restore points to expire.
+    /// Whether this leader has finished the bucket's part of an erasure. The erased data then remains in the bucket
+    /// only until the older restore points expire.
     pub fn has_erased(&self, log: LogView<'_>, erasure: u64) -> bool {
         self.term.is_some() && log.image().is_some_and(|image| image.backup.erased >= erasure)
     }

@@ -48,8 +48,9 @@ enum Step {
 #[derive(Debug)]
 struct Cut {
     end: Lsn,
-    /// The nonces of the segments with entries that were not yet uploaded at the cut. The cleaner must leave them
-    /// unchanged until they are read, because it may remove records due to something that happened after the cut.
+    /// The nonces of the segments whose entries were not all uploaded when the cut was taken. The cleaner must not
+    /// rewrite these segments until the upload has read them. Otherwise it could remove records that were live at the
+    /// cut, for example because they were superseded or expired afterwards.
     segments: Vec<u64>,
     log_starts: LogStarts,
 }
@@ -81,8 +82,8 @@ impl RestorePoint {
             return false;
         };
 
-        // Remember each segment with entries that are not uploaded. A rewrite changes the segment's nonce, so
-        // `on_scanned` can detect whether the cleaner got there first.
+        // Remember each segment with entries that are not uploaded yet. A rewrite changes a segment's nonce, so
+        // `on_scanned` can detect whether the cleaner rewrote the segment before the upload read it.
         let sealed =
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
         let active = segments.active().map(|active| active.nonce);
@@ -112,8 +113,8 @@ impl RestorePoint {
         self.cut().is_some()
     }
 
-    /// The log start offsets that an upload honors. A record that has expired since the cut still belongs to the
-    /// restore point.
+    /// The log start offsets below which an upload skips records. While a cut is pending, these are the offsets at the
+    /// time of the cut, because a record that has expired since then still belongs to the restore point.
     pub fn log_starts(&self, partitions: &Partitions) -> LogStarts {
         if let Some(cut) = self.cut() {
             return cut.log_starts.clone();
@@ -148,7 +149,7 @@ impl RestorePoint {
     }
 
     /// Called when an upload has read all its entries. Abandons the restore point if the cleaner may have removed some
-    /// of them first.
+    /// entries before the upload read them.
     pub fn on_scanned(&mut self, segments: &Segments) {
         let Step::Storing(cut) = &mut self.step else { return };
         // A rewritten segment has a different nonce.
@@ -168,8 +169,8 @@ impl RestorePoint {
     }
 
     pub fn on_upload_committed(&mut self, point: LanePoint) {
-        // An upload that started before the restore point was abandoned and prepared again does not belong to the
-        // current cut.
+        // The restore point may have been abandoned, and a new one begun, while this upload was running. In that case
+        // the result belongs to the old cut and is ignored.
         if matches!(self.step, Step::Storing(_)) {
             self.step = Step::Stored(point);
         }

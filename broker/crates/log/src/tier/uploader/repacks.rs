@@ -59,7 +59,8 @@ impl Repacks {
             self.next_catalog = 0;
         }
 
-        // A catalog that cannot be repacked must not block the later ones. An erasure, however, has to wait for it.
+        // Advance the position before the repack runs, so that a catalog that always fails does not block the later
+        // ones. An erasure must not skip any catalog, so it retries the same one.
         let first_catalog = self.next_catalog;
         if erasure.is_none() {
             self.next_catalog += 1;
@@ -90,22 +91,23 @@ impl Repack {
     ) -> Result<Written, BucketError> {
         let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
-        // A repair may have listed erased data again. The root then requires a pass over all catalogs.
+        // A repair may have put packs with erased data back into the catalogs. It then sets `owes_erasure` in the root,
+        // which requires a pass over all catalogs.
         let is_erasure = is_erasure || root.owes_erasure;
         let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
         let remote_log = &mut root.remote_log;
         let repacked =
             repack(&mut upload, remote_log, first_catalog, &starts, is_erasure, pack_bytes).await?;
 
-        // Repacks run regularly even in an idle lane, so they also fill in the times that a restore or an upgrade left
-        // unknown.
+        // Repacks run regularly even in an idle lane, so they are also used below to fill in the `evicted_times` that a
+        // restore or an upgrade left unknown.
         let mut has_changed = repacked.has_changed;
-        // `next` is `None` when the repack has reached the last catalog. The required pass is then complete, and the
-        // root must be stored without its flag.
+        // `next` is `None` once the repack has reached the last catalog. The pass that `owes_erasure` required is then
+        // complete, so clear the flag and store the root.
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
         // Withheld batches are intact, but count as lost because their transaction's outcome is lost. The root keeps
-        // their packs until the batches expire. An erasure drops them all, since no catalog records which other topics
-        // those packs contain.
+        // their packs until the batches expire. An erasure drops all of these packs, because no catalog records which
+        // other topics they contain, so any of them could hold erased data.
         let withheld_count = root.withheld.len();
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));

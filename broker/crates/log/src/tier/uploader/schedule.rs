@@ -5,7 +5,7 @@
 //! | cut | when the controller has released it |
 //! | repair | when the controller has requested it |
 //! | extend | when a few packs' worth of entries have accumulated, or disk space is low |
-//! | renew the backup | when it is half dead, daily, after an erasure, a new claim, or a policy change to `delete` |
+//! | renew the backup | when half of it is dead, daily, and after an erasure, a new claim, or a policy change to `delete` |
 //! | repack the remote log | periodically, and for an erasure |
 //! | check the root | when records are waiting to be evicted |
 //!
@@ -57,15 +57,15 @@ impl Schedule<'_> {
         let config = &self.common.config;
         let Uploader { point, repacks, .. } = self.uploader;
 
-        // Wait until the latest lane checkpoint is committed, since its root may be an unconfirmed one from the
-        // previous leader. `cleanable_end` is 0 until then. It is also 0 if no entry precedes that checkpoint, which
-        // `checkpoint_end > 1` rules out.
+        // Wait until the latest lane checkpoint is committed, because it may name an unconfirmed root from the previous
+        // leader. `cleanable_end` is 0 until that commit. However, it also stays 0 if the checkpoint is the log's first
+        // entry, so `checkpoint_end > 1` excludes that case.
         let LogView { tail, replica, .. } = self.log;
         if replica.cleanable_end(config, tail) == Lsn(0) && tail.housekeeping.checkpoint_end > 1 {
             return None;
         }
 
-        // Any other task could advance the root beyond the cut.
+        // While a cut is pending, run no other task, because it could upload entries beyond the cut.
         if point.has_cut() {
             return point.is_upload_due(self.log.uploadable_end(config)).then_some(Task::Cut);
         }
@@ -74,8 +74,8 @@ impl Schedule<'_> {
             return Some(Task::Repair);
         }
 
-        // The leader rechecks a missing or damaged object immediately, since only a repeated defect raises an alarm at
-        // the controller.
+        // After finding a missing or damaged object, check again immediately. The controller is alerted only once the
+        // same defect has been seen twice.
         let is_in_doubt = self.uploader.root_check == RootCheck::Wanted
             || self.uploader.failures.has_met_defect();
         let check = is_in_doubt.then_some(Task::CheckRoot);
@@ -84,7 +84,8 @@ impl Schedule<'_> {
             return Some(Task::Extend);
         }
 
-        // A renewal or a repack would hold up the cut. Only a backup of another generation must be renewed first.
+        // While a restore point is being prepared, skip renewals and repacks, because they would delay the cut. The
+        // exception is a backup from another generation, which must be renewed before the cut.
         if point.is_preparing() && self.image.backup.generation == self.generation {
             return check;
         }
@@ -92,7 +93,8 @@ impl Schedule<'_> {
             return Some(task);
         }
 
-        // A repack would fail at a known defect, or drop offsets that a repair may still find.
+        // Do not repack while a repair is requested. The repack would either fail at the defective object, or drop
+        // offsets that the repair may still recover.
         if self.access.repair_of(config.lane).is_some() {
             return check;
         }
@@ -110,9 +112,9 @@ impl Schedule<'_> {
             return false;
         }
 
-        // The batches that an erasure deletes lie below its `start_lsn`, and a later cut might
-        // upload them. So an ordinary upload, which skips them, first moves `uploaded_end` beyond
-        // them.
+        // The batches that an erasure deletes lie below its `start_lsn`. If they are not uploaded yet, the upload for a
+        // later cut could put them into the bucket, because it includes deleted partitions. So first run an ordinary
+        // upload, which skips those batches and moves `uploaded_end` past them.
         if erasure.is_some_and(|erasure| erasure.start_lsn > uploaded_end) {
             return true;
         }
@@ -127,7 +129,8 @@ impl Schedule<'_> {
         let TierImage { backup, renewal, .. } = *self.image;
         let Uploader { repacks, renew_at, .. } = self.uploader;
 
-        // A renewal records an erasure as complete, so it may name one only after the remote log is repacked.
+        // When a renewal finishes, it records `erased` as the last completed erasure. So use the pending erasure's
+        // number only after the remote log has been repacked for that erasure.
         let erased = match erasure {
             Some(erasure) if repacks.has_erased(erasure.number) => erasure.number,
             _ => renewal.map_or(backup.erased, |running| running.erased),
@@ -135,7 +138,7 @@ impl Schedule<'_> {
         let begin =
             Task::BeginRenewal(Renewal { position: Lsn(0), generation: self.generation, erased });
 
-        // A renewal for another generation or erasure starts over.
+        // If the running renewal was started for a different generation or erasure, start it over.
         if let Some(running) = renewal {
             let is_current = running.generation == self.generation && running.erased == erased;
             return Some(if is_current { Task::ContinueRenewal } else { begin });
@@ -155,7 +158,8 @@ impl Schedule<'_> {
             if !is_in_backup {
                 continue;
             }
-            // The policy has changed. The records can be evicted only once a renewal has moved them to the remote log.
+            // The partition has records in the backup, but its policy has changed and they now belong in the remote
+            // log. They can be evicted only after a renewal has moved them there.
             if partition.tiering != Tiering::Backup {
                 return true;
             }
@@ -166,8 +170,9 @@ impl Schedule<'_> {
         let Backup { bytes, renewed_bytes, renewed_at, .. } = self.image.backup;
         let dead_bytes_min =
             due_bytes(&self.common.config, self.access).max(segments.stored_bytes() / 8);
-        // `bytes` is the backup's size now, and `renewed_bytes` its size after the last renewal.
-        // The backup must be well over twice as large as both that size and the live records.
+        // `bytes` is the backup's current size, and `renewed_bytes` its size after the last renewal. The backup counts
+        // as mostly dead if it is well over twice `renewed_bytes`, and also well over twice the size of the live
+        // records.
         let is_mostly_dead = bytes > 2 * live.max(renewed_bytes) + dead_bytes_min;
 
         let is_old = self.now.wall.0.abs_diff(renewed_at.0) >= RENEWAL_MS;

@@ -233,7 +233,7 @@ impl Claimant {
             _ => {}
         }
 
-        // A successor must not lose the bucket to a cluster that cannot use it.
+        // Do not take the bucket away from a successor if it lacks objects that this cluster needs.
         if (writer == LastWriter::Successor || !takes_over)
             && let Some(defect) =
                 first_defect(bucket, &self.roots).await.map_err(|error| error.to_string())?
@@ -266,8 +266,8 @@ impl Claimant {
             None => founder_in_points(bucket, &points).await?,
         };
         let is_related = has_claimed && founder.is_none_or(|founder| founder == record.founder);
-        // A copy of this cluster has the same id, but is revealed by a restore point whose number this cluster has not
-        // assigned.
+        // A copy of this cluster has the same cluster id. It can be detected by its restore points, which have numbers
+        // that this cluster has not assigned yet.
         let has_later_point = newest_point
             > Some(PointId { generation: record.generation, number: record.points.number });
 

@@ -27,7 +27,8 @@ impl Findings {
     pub fn condition(&mut self, run: &Run<'_, '_>, report: &Report) -> BucketCondition {
         let earlier = self.unconfirmed.take();
         if report.defects.is_empty() && !report.lacks_newest_point {
-            // Only a repair round removes packs that were put back from the lanes' lists of losses.
+            // The lost objects may have been put back, but the lanes still list them as lost. Only a repair round
+            // updates those lists, so request one.
             if run.defects().is_some_and(|known| known.round == 0) {
                 return BucketCondition::Defective(needing_repair(
                     run,
@@ -67,7 +68,8 @@ impl Findings {
     }
 }
 
-/// The recorded defects, with another reason for a repair round. A known loss stays visible.
+/// Returns the recorded defects, changed so that they call for a new repair round. If they include a known loss, its
+/// description is kept. Otherwise `reason` becomes the description.
 pub fn needing_repair(run: &Run<'_, '_>, reason: &str) -> Defects {
     let mut defects = match &run.record.inspections.condition {
         BucketCondition::Defective(known) => Defects { round: 0, ..known.clone() },
@@ -98,7 +100,8 @@ fn of_earlier_points(run: &Run<'_, '_>, report: &Report) -> BucketCondition {
 }
 
 fn before_upgrade(report: &Report, objects: BTreeSet<u64>) -> BucketCondition {
-    // An empty list would mean a missing claim.
+    // If the newest restore point is missing, add a placeholder, because an empty list of objects means that the claim
+    // is missing.
     let objects = objects.into_iter().chain(report.lacks_newest_point.then_some(0)).collect();
     BucketCondition::Damaged { finding: recorded_text(&describe_objects(report)), objects }
 }
@@ -136,7 +139,7 @@ fn describe_loss(state: &State, report: &Report) -> String {
     let named: Vec<_> =
         ranges.iter().take(NAMED_RANGES_MAX).map(|(text, _)| text.as_str()).collect();
 
-    // Transaction markers use offsets too.
+    // The text says "up to" because the count is of offsets, and some of those may be transaction markers.
     let mut text =
         format!("up to {count} records are unreadable, and on no disk: {}", named.join(", "));
     if ranges.len() > named.len() {

@@ -29,8 +29,8 @@ use super::retry::Retry;
 use super::roots::Roots;
 use super::{Proposal, Run};
 
-/// Number of inspections per restore point retention period. An unused object therefore stays an eighth longer than
-/// necessary.
+/// Number of inspections per restore point retention period. Inspections delete the unused objects, so such an object
+/// may outlive the retention period by an eighth.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
 /// Maximum time in ms until a damaged bucket is inspected again, since an operator may have put the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
@@ -150,7 +150,7 @@ impl Inspections {
         let recorded = &run.record.inspections;
         let is_emptied = run.record.is_emptied();
         match points.take_claim_state() {
-            // This result also completes a requested verification, which could not read anything.
+            // Also mark any requested verification as complete, since it cannot read anything without the claim.
             ClaimState::Lost if !is_emptied || recorded.verify_wanted_at > recorded.verified_at => {
                 self.retry = Retry::default();
                 self.verification = None;
@@ -234,7 +234,8 @@ impl Inspections {
                 is_ready.then(|| self.begin_inspection(run, since))
             }
             Stage::Running { job, controls, verified_at } => {
-                // A sweep would delete restore points from under a verification, or ignore its latest suspects.
+                // Delete nothing during a verification. The sweep could delete restore points that the verification is
+                // still reading, and would not know about the objects that it has most recently found suspect.
                 let is_verifying = self.verification.is_some() && *verified_at == 0;
                 let is_safe =
                     !is_damaged(record) && !is_verifying && run.cx.fitness.is_clock_confirmed;
@@ -283,7 +284,8 @@ impl Inspections {
         if is_settled(&recorded.condition) {
             verification.advance(run, &self.roots, points);
         } else {
-            // A lost index hides its packs, so the verification continues after the repair.
+            // If an index is lost, the verification cannot find the packs that it lists. So pause the verification
+            // until the repair is done.
             verification.stage = VerificationStage::Waiting;
         }
     }
@@ -394,7 +396,8 @@ impl Verification {
         }
     }
 
-    /// A failure is reported only during its backoff, since the next attempt may take days.
+    /// The reason for the last failure, but only during the backoff after it. The next attempt may take days, and the
+    /// failure should not be reported for that long.
     fn failure(&self) -> Option<&str> {
         self.retry.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
     }
@@ -430,7 +433,7 @@ fn is_due(run: &Run<'_, '_>) -> bool {
         (settings.points_kept_ms / INSPECTIONS_PER_RETENTION).max(settings.point_interval_ms);
     let interval_ms = match record.inspections.condition {
         BucketCondition::Unchecked => 0,
-        // The cluster was upgraded after this condition was recorded.
+        // This condition was recorded before the cluster was upgraded to support repairs, so inspect again immediately.
         BucketCondition::Damaged { .. } if run.may_repair() => 0,
         _ if is_damaged(record) => interval_ms.min(DAMAGED_INTERVAL_MS_MAX),
         _ => interval_ms,
@@ -448,7 +451,8 @@ fn inspection(
     controls: &Rc<Controls>,
 ) -> Inspection {
     let record = run.record;
-    // Release 0.4.0 re-uploaded the local records of an accepted pack before it declared the bucket intact.
+    // In release 0.4.0, when the loss of a pack was accepted, the pack's records that were still on disk were uploaded
+    // again before the bucket was declared intact. Such a pack therefore needs no repair.
     controls.trusts_accepted.set(!run.may_repair() && record.may_evict());
     Inspection {
         bucket: run.bucket(),

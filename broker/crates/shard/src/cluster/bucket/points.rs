@@ -39,8 +39,8 @@ pub const CLAIM_MISSING: &str = "the claim of this cluster is missing or damaged
 pub(super) struct Points {
     stage: Stage,
     retry: Retry,
-    /// Whether this leader has confirmed that the cluster still owns the bucket. This way, a cluster on outdated data
-    /// directories finds out at startup.
+    /// Whether this leader has confirmed that the cluster still owns the bucket. A new leader always checks, so a
+    /// cluster that was started from outdated data directories detects that at startup.
     is_checked: bool,
     claim: ClaimState,
 }
@@ -117,7 +117,8 @@ impl Points {
     /// Called when other work has found the claim missing, so that the next check does not wait for a restore point.
     pub fn doubt_claim(&mut self) {
         self.is_checked = false;
-        // A lane that lacks the claim would keep this step waiting for minutes.
+        // Abandon the attempt, because a lane that cannot find the claim would keep the `Prepare` step waiting for
+        // minutes.
         if matches!(&self.stage, Stage::Cutting(cut) if cut.step == Some(CutStep::Prepare)) {
             self.stage = Stage::Waiting;
         }
@@ -141,7 +142,8 @@ impl Points {
     }
 
     fn on_failed(&mut self, now: Monotonic, reason: String) {
-        // Single attempts fail in normal operation, for example when a leader changes.
+        // Warn only once the backoff has reached its maximum. Single attempts fail in normal operation, for example
+        // when a leader changes.
         if self.retry.pause() == BACKOFF.longest && self.failure() != Some(reason.as_str()) {
             tracing::warn!("no restore point can be taken: {reason}");
         }
@@ -265,7 +267,8 @@ fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
     })
 }
 
-/// Gives up the bucket. If the proposal is lost, the next attempt finds the same evidence, or a later restore point.
+/// Gives up the bucket to a successor. The proposal needs no retry: if it is lost, the next attempt detects the
+/// successor again, from the same evidence or from a later restore point.
 fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
     run.propose(BucketChange::Superseded { generation: run.record.generation, by });
     "another cluster writes to the bucket".into()
@@ -301,7 +304,7 @@ impl Cut {
 
     fn on_answer(&mut self, lane: LaneId, message: CutMessage) {
         match (self.step, message) {
-            // A lane that has stored its part is no longer needed.
+            // Once a lane has stored its part, it no longer matters if that lane abandons the attempt.
             (_, CutMessage::Void) if !self.stored.contains_key(&lane) => self.void = Some(lane),
             (Some(CutStep::Store), CutMessage::Stored(point)) if self.pending.remove(&lane) => {
                 self.stored.insert(lane, point);
@@ -333,8 +336,8 @@ impl Cut {
         }
         if run.now() >= self.send_at {
             self.send_at = run.now() + REPEAT;
-            // Lanes that have completed the step get it too, because they abandon an attempt that they stop hearing
-            // about.
+            // Also send the step to lanes that have already completed it, because a lane abandons the attempt if it
+            // receives no messages for a while.
             let (controller, attempt, generation) =
                 (run.cx.config.broker, self.attempt, run.record.generation);
             let addresses =

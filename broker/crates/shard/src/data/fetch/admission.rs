@@ -40,8 +40,8 @@ impl Fetches {
         let takes_batches = dialect.sub_fetch() != SubFetchKind::Ahead;
         let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
         fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
-        // Batches rarely fill a reply to the last byte. Round up, because a fetch with a minimum of 0 bytes would never
-        // wait.
+        // Cap the minimum at half of what the reply can hold, because batches rarely fill a reply to the last byte.
+        // Round up, because a fetch with a minimum of 0 bytes would never wait.
         let limits = fetch.partitions.iter().map(|wanted| wanted.bytes_max);
         let reachable_bytes = limits.fold(0, u32::saturating_add).clamp(1, fetch.bytes_max);
         fetch.bytes_min = fetch.bytes_min.min(reachable_bytes.div_ceil(2));

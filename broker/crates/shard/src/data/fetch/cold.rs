@@ -100,7 +100,7 @@ impl FetchJob {
         let (id, _) = partition;
         let loaded = log.read_loaded(&mut cx.io(), source, id, offset, bytes_max, &mut self.pieces);
         if let (ColdSource::Bucket, Some(Read::Ready { bytes })) = (source, loaded) {
-            // A load may serve several accounts, so each pays when it takes its bytes.
+            // One load may serve several accounts, so each account is charged when its fetch takes the loaded bytes.
             cx.work.add(cost::bucket_read(bytes.into()));
         }
 
@@ -137,9 +137,9 @@ impl FetchJob {
 
     /// Whether the fetch waits for the bucket even though it is due.
     ///
-    /// Otherwise a polling native client would ask over and over until the load has finished. Such a client waits only
-    /// if the fetch names no other partition. A Kafka client never waits, because its session may have partitions that
-    /// this fetch does not name (I29).
+    /// Without this wait, a polling native client would ask over and over until the load has finished. Such a client
+    /// waits only if all partitions in its fetch are cold. A Kafka client never waits, because its session may have
+    /// partitions that this fetch does not name (I29).
     fn polls_only_the_bucket(&self, cold_lanes: &[ColdLane]) -> bool {
         let is_polling = self.fetch.wait_max_ms == 0 || self.fetch.bytes_min == 0;
         is_polling
@@ -171,8 +171,9 @@ impl FetchHandler<'_> {
             return Some(PassEnd::Answer);
         }
 
-        // A client that has exceeded its read quota gets a long poll. Its last pass starts the loads if the debt is
-        // paid by then.
+        // If the client has exceeded its read quota, the fetch becomes a long poll that ends no later than the
+        // throttling does. The fetch's last pass then starts the loads, provided that the client is back within its
+        // quota.
         if let Err(paid_at) = admitted {
             job.deadline = job.deadline.min(paid_at);
             return Some(if job.is_due(cx) { PassEnd::Answer } else { PassEnd::Wait });
@@ -244,7 +245,7 @@ fn start_loads(
     let partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
     lanes.on_cold_fetch(cx, partitions.map(|cold| cold.found_bytes as usize).sum());
 
-    // Use only half, because a load also needs memory for its blocks.
+    // Use only half of the account's free memory, because a load also needs memory for its blocks.
     let may_load = job.reserve_bytes.is_none() && requester.is_some();
     let account_room = if may_load { cx.room_for(&job.loan) / 2 } else { 0 };
     let mut room = if sub_fetch == SubFetchKind::First { account_room } else { 0 };
@@ -254,8 +255,8 @@ fn start_loads(
         room = room.min(lanes.read_ahead_room(cx).max(READ_BYTES_MIN));
     }
 
-    // A native fetch predicts the next fetch. The sub-fetches of a Kafka fetch do not, so the last sub-fetch describes
-    // the next fetch explicitly.
+    // A native client's next fetch can be predicted from its current one, so the logs can read ahead. That does not
+    // work for the sub-fetches of a Kafka fetch, so the last sub-fetch describes the next fetch explicitly.
     let mut ahead_room = 0;
     if job.dialect == FetchDialect::Native || sub_fetch == SubFetchKind::Ahead {
         for cold in cold_lanes {

@@ -102,9 +102,9 @@ struct FetchJob {
     is_forced: bool,
     loan: Loan,
     _place: Charge,
-    /// The maximum record bytes for the reply. Set only while the client has nothing but a reserve left.
+    /// Limit on the record bytes in the reply. Set only while the client is down to its memory reserve.
     reserve_bytes: Option<usize>,
-    /// Part of the loan: upper bound for the read in flight.
+    /// Upper bound on the bytes of the read in flight. They are included in the loan.
     read_bytes: usize,
     cold: cold::ColdReads,
 }
@@ -271,7 +271,7 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Redirect(bounds));
         }
 
-        // A follower may lag behind the leader, from which the client may have read further.
+        // The client may already have read further from the leader than this lagging follower has.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
 

@@ -141,7 +141,8 @@ impl ParticipantHandler<'_> {
         let Decision { producer, outcome, decided_end, .. } = decision;
         let lane = &mut self.lanes[lane];
         let number = TransactionNumber::Coordinated(decision.number);
-        // Rule 3: a repeated decision must not end the producer's next transaction.
+        // Rule 3: match on the transaction number, so that a decision that is delivered twice cannot end the producer's
+        // next transaction.
         let transaction = lane
             .log()
             .transactions()
@@ -150,8 +151,9 @@ impl ParticipantHandler<'_> {
         let is_here = transaction.is_some();
         let has_end = transaction.is_some_and(|found| found.outcome.is_some());
 
-        // Rule 2: a deposed leader may see no open transaction even though its successor has records. Only a commit
-        // proves that it is still the leader.
+        // Rule 2: append `End` even if no transaction is open here. This leader may have been deposed, and its
+        // successor may have records of the transaction. Only committing an entry proves that this replica is still the
+        // leader.
         if !has_end {
             append_entry(
                 cx,

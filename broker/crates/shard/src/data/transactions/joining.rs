@@ -67,8 +67,8 @@ pub(super) struct WriteQueue {
     writes: VecDeque<WaitingWrite>,
     /// The outstanding request to the coordinator.
     asked: Option<Question>,
-    /// Whether the oldest write was held up only by another principal's atomic write under the same id. If so, it goes
-    /// next.
+    /// Whether the oldest write had to wait only because another principal's atomic write was using the same producer
+    /// id. If so, this queue's write is the next to use the id.
     is_passed_over: bool,
 }
 
@@ -280,7 +280,8 @@ impl Participant {
         let Some(queue) = self.queues.get_mut(&writer) else { return };
         queue.is_passed_over |= is_passed_over;
 
-        // A decision whose `End` is not appended yet could belong to this very transaction.
+        // Do not join while a decision for this producer is waiting for its `End` to be appended, because that decision
+        // could end the very transaction being joined.
         let transactions = lane.log().transactions();
         let has_pending_decision =
             self.decisions.iter().any(|decision| decision.producer == producer.id);
@@ -298,8 +299,8 @@ impl Participant {
             return;
         }
 
-        // Rule 1: the transaction may have ended since this reply was sent, in which case it would never end in this
-        // lane.
+        // Rule 1: the transaction may have ended since the coordinator sent this reply. If the lane joined it now, no
+        // further decision would arrive, and the transaction would stay open here forever.
         let is_current = journal_end >= transactions.decided_end(producer.id);
         let deadline = Wall(cx.now.wall.0.saturating_add(remaining_ms.into()));
         let join = TransactionEntry::Join {
@@ -378,7 +379,7 @@ impl ParticipantHandler<'_> {
             let refusal = match result {
                 Ok(()) => None,
                 Err(Halt::Refused(refusal)) => Some(refusal),
-                // The later writes would only leave a gap in the sequences.
+                // The write has timed out. Fail the later writes too, because they would leave a gap in the sequences.
                 Err(_) if write.until <= cx.now.monotonic => {
                     return queue.fail(cx, self.connections, NOT_JOINED);
                 }
@@ -410,7 +411,8 @@ impl ParticipantHandler<'_> {
         }
     }
 
-    /// Appends a batch, or detects that it is already stored. Its caller then gets a reply as for any other batch.
+    /// Appends a batch that has been waiting, or detects that it is already stored. In both cases the producer is
+    /// acknowledged in the same way as for any other batch.
     pub(super) fn append_waiting(
         &mut self,
         cx: &mut Cx<'_>,

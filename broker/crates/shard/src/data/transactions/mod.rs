@@ -320,7 +320,8 @@ impl ParticipantHandler<'_> {
                 needs_tick |= participant.has_work() || !participant.queues.is_empty();
                 self.participants.lanes.insert(lane, participant);
             }
-            // A follower checks on each tick whether it has become the leader.
+            // If the lane has unfinished transactions, keep ticking, so that a follower notices when it becomes the
+            // leader.
             needs_tick |= self.lanes[lane].log().transactions().has_unfinished();
         }
         if is_tick {

@@ -101,8 +101,8 @@ impl WriteJob {
         !matches!(self.stage, Stage::New)
     }
 
-    /// The result for a job that is dropped. If an atomic write has already started, only a later request can learn its
-    /// outcome.
+    /// The refusal to send for a job that is abandoned. If an atomic write has already started, its outcome is unknown,
+    /// and the client can learn it only from a later request.
     pub fn refusal_when_given_up(&self, refusal: Refusal) -> Refusal {
         if self.has_begun_atomic() { NOT_COMMITTED } else { refusal }
     }
@@ -183,7 +183,8 @@ impl ParticipantHandler<'_> {
         Ok((lane, first))
     }
 
-    /// Continues checking an atomic write that has not started yet. After `Ok`, the job has the result.
+    /// Continues checking an atomic write that has not started yet. If this returns `Ok`, the result of the check is
+    /// stored in the job.
     pub(super) fn inspect_atomic(
         &mut self,
         cx: &mut Cx<'_>,
@@ -222,7 +223,7 @@ impl ParticipantHandler<'_> {
         Ok(())
     }
 
-    /// Continues a write. After `Ok`, its reply is held.
+    /// Continues a write. If this returns `Ok`, the write's reply is being held until the commit.
     pub(super) fn advance_job(
         &mut self,
         cx: &mut Cx<'_>,
@@ -248,8 +249,8 @@ impl ParticipantHandler<'_> {
             epoch: join_request.producer.epoch,
             aborted: false,
         };
-        // A refusal is held too, until the `Enlist` of its part commits, because a deposed leader may be wrong about
-        // members and leases.
+        // A refusal is held too, until the `Enlist` entry for the refused part is committed. Otherwise a deposed leader
+        // could refuse the write based on stale group members or leases.
         let result = result.map(|()| TransactionReply::Changed(changed).into());
         participant.hold(cx, &self.lanes[lane], Answer::Reply(job.caller, result));
         Ok(())
@@ -342,7 +343,8 @@ impl ParticipantHandler<'_> {
                     if participant.endings.contains_key(&producer.id) {
                         return Err(Halt::Blocked);
                     }
-                    // A retry would get `ABORTED`, so report a retriable refusal as `ABORTED` right away.
+                    // The write is now stored as aborted, so a retry would get `ABORTED`. Report that right away
+                    // instead of a retriable error.
                     return Ok(result.map_err(|refusal| {
                         if refusal.code.may_retry() {
                             Refusal { message: refusal.message, ..ABORTED }

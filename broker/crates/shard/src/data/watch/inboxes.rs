@@ -53,8 +53,8 @@ struct Waiting {
 }
 
 impl Inboxes {
-    /// Creates the connection's inbox if it has none. Returns whether its permissions are unchanged since the first
-    /// request.
+    /// Creates the connection's inbox if it has none. Returns false if the connection's subject or the ACL rules have
+    /// changed since the inbox was created.
     pub fn open(&mut self, cx: &mut Cx<'_>, conn: Conn, subject: Subject) -> bool {
         let security_version = cx.view.security_version();
         if let Some(inbox) = self.by_conn.get(&conn) {

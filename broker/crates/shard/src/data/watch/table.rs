@@ -17,11 +17,11 @@ use crate::lanes::lane::ReadRole;
 use crate::step::loan::Loan;
 use crate::{Cx, LaneIndex};
 
-/// The typical wait of a long poll, which would have noticed the same changes after this time.
+/// Equal to the typical wait of a long poll, so a sweep notices a change no later than a long poll would have.
 const SWEEP_INTERVAL: Nanos = Nanos::from_millis(500);
 
-/// Heap bytes, assuming half-empty nodes: for one watch in both maps, and for a partition or watcher with its first
-/// node.
+/// Estimated heap bytes, assuming half-empty map nodes. The first constant is for one watch, which is stored in both
+/// maps. The second is for a partition or a watcher, including its first node.
 const WATCH_BYTES: usize = 40;
 const KEY_BYTES: usize = 288;
 
@@ -48,7 +48,7 @@ impl ReadState {
         let end = if watch.read_committed { self.stable_end } else { self.committed_end };
         match self.role {
             ReadRole::Leader => (end..=self.committed_end).contains(&offset),
-            // The client may have read further from the leader.
+            // The offset may be beyond this follower's end, because the client may have read further from the leader.
             ReadRole::Follower => watch.any_replica && offset >= end,
         }
     }

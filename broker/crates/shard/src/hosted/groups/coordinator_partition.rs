@@ -74,7 +74,8 @@ pub fn continue_load(
     let Serving { machine: coordinator, journal, .. } =
         coordinator_partition.serving().expect("the replay is complete");
     cx.counters.group_loads += 1;
-    // A deposed leader renews sessions until it notices that it has lost its quorum.
+    // Extend the sessions, because the previous leader may have kept renewing them until it noticed that it had lost
+    // its quorum.
     let deposed = Nanos(lane.leader().map_or(0, |_| QUORUM_LOST_AFTER_NS));
     let reconnect = Nanos::from_millis(context.settings.reconnect_grace_ms.into());
     coordinator.start(context, deposed.max(reconnect));
@@ -114,8 +115,9 @@ pub fn execute(
         if renewed_epoch.is_none() {
             return Err(refusal);
         }
-        // Such members get no new partitions, because a new epoch that cannot be committed would end the session. These
-        // heartbeats therefore add only a bounded number of records.
+        // While the journal cannot grow, a renewing member gets no new partitions. That would need a new epoch, and the
+        // member's session would end if the epoch could not be committed. These heartbeats therefore add only a bounded
+        // number of records.
         context.may_grow = false;
     }
 
@@ -123,7 +125,8 @@ pub fn execute(
         cx.work.add(commit.offsets.len() as u64 * cost::COMMITTED_OFFSET);
     }
     let result = coordinator.handle(&context, journal, request);
-    // A reply with the same epoch and no assignment only repeats a committed reply.
+    // A reply with the same epoch and no assignment needs no commit, because it only repeats a reply that was committed
+    // earlier.
     if let Ok(GroupReply::Heartbeat(reply)) = &result
         && reply.epoch > 0
         && Some(reply.epoch) == renewed_epoch
@@ -185,7 +188,8 @@ pub fn execute_kafka(
 
     let result = coordinator.handle_kafka(&context, journal, request);
     match (&result, shortage) {
-        // A reply with the same epoch and no assignment only repeats a committed reply.
+        // A reply with the same epoch and no assignment needs no commit, because it only repeats a reply that was
+        // committed earlier.
         (Ok(KafkaGroupReply::Consumer(ConsumerReply::Heartbeat(reply))), _)
             if Some(reply.epoch) == renewed_epoch
                 && reply.assignment.is_none()
@@ -193,7 +197,8 @@ pub fn execute_kafka(
         {
             return Ok(result.ok().map(Reply::from));
         }
-        // A Kafka client gives up when it hits a limit, but this shortage is temporary.
+        // A Kafka client gives up when it is told that a limit is reached. This shortage is temporary, so report its
+        // cause instead.
         (Err(error), Some(refusal)) if error.code == ErrorCode::LimitReached => {
             return Err(refusal);
         }
@@ -230,7 +235,8 @@ fn execute_classic(
         return Ok(None);
     };
 
-    // These two only confirm a generation that the member knows from a committed reply.
+    // These two replies need no commit, because they only confirm a generation that the member already knows from a
+    // committed reply.
     let needs_no_commit = matches!(
         reply,
         ClassicReply::Alive | ClassicReply::Failed(ClassicError::RebalanceInProgress)

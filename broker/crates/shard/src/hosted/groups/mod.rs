@@ -269,7 +269,8 @@ impl Groups {
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
         let (usage, settings) = (self.usage(), cx.config.groups);
-        // The session clock stops at an overdue tick, because members cannot reach a paused process.
+        // If a tick is overdue, the process was paused and members could not reach it. So the session clock does not
+        // advance past the time at which the tick was due.
         let monotonic = Monotonic(cx.now.monotonic.min(self.tick_at).0 - self.paused.0);
         Context {
             now: Now { monotonic, ..cx.now },
@@ -370,7 +371,8 @@ impl GroupsHandler<'_> {
         result
     }
 
-    /// A closed connection says nothing about a Kafka member, so the context for these requests has no connection.
+    /// Handles a Kafka group request. The request's context has no connection, because a closed connection does not
+    /// mean that a Kafka member is gone.
     pub fn on_kafka_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -580,8 +582,9 @@ impl GroupsHandler<'_> {
         self.groups.is_busy = is_deferred
             || self.groups.coordinator_partitions.values().any(CoordinatorPartition::is_busy);
 
-        // After a failover or with a smaller budget, there can be more groups than the ledger has capacity for. The
-        // excess must not block the shard's requests, which include those that delete groups.
+        // After a failover, or with a smaller budget, the groups can need more memory than the ledger's capacity. The
+        // excess is not counted against the budget, because it would block the shard's requests, including those that
+        // delete groups.
         let backlog_bytes: usize = self
             .groups
             .coordinator_partitions

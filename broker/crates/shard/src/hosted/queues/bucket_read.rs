@@ -20,8 +20,9 @@ pub struct BucketRead {
     wanted: WantedRead,
     begun_at: Monotonic,
     reader: Reader,
-    /// The worker that began the read pays for it. The read outlives that worker's connection, because otherwise
-    /// workers that connect for each fetch would never get an evicted job, nor learn that the bucket is slow.
+    /// The worker that began the read, which pays for it. The read continues even if that worker disconnects.
+    /// Otherwise, workers that open a new connection for each fetch would never receive an evicted job, nor learn that
+    /// the bucket is slow.
     payer: Requester,
 }
 

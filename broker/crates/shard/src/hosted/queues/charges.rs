@@ -4,7 +4,8 @@
 //! records. The first worker then takes over the charge, because workers cause the retries, and because an admin may
 //! have created the queues for all teams.
 //!
-//! A queue may use as much as its account still has free, so an account's largest queue stops first.
+//! A queue may use as much as its account still has free, so an account's largest queue is the first to run out of
+//! memory.
 
 use corelog_api::Subject;
 use corelog_base::account::{Account, Charge, Use, share};
@@ -39,8 +40,9 @@ impl QueueCharges {
         }
     }
 
-    /// Called when a worker asks for jobs. The superuser, which uses the reserve, never takes over a queue, because no
-    /// share would then limit the other workers.
+    /// Called when a worker asks for jobs. The first worker's account takes over the queue's charges. The superuser
+    /// never does, because it may use the memory reserve, so the queue's other workers would no longer be limited by
+    /// any share.
     pub fn on_worker(&mut self, worker: &Subject) {
         if self.payer == Payer::FirstWorker || *worker == Subject::Superuser {
             return;
@@ -68,12 +70,14 @@ impl QueueCharges {
         self.state.amount().midpoint(self.state.room())
     }
 
-    /// Windows leave half of the account's share to its requests.
+    /// Size limit for the queue's window of cached records. Half of the account's share is kept free for the account's
+    /// requests.
     pub fn window_bytes_max(&self, cx: &Cx<'_>) -> usize {
         let spare = room_beyond(cx, &self.cache, 2);
         let bytes = self.cache.amount().midpoint(spare).max(WINDOW_BYTES_MIN);
 
-        // A limit that changed with every request from the account would keep evicting and rereading records.
+        // Round down to a power of two. If the limit changed with each of the account's requests, records would keep
+        // being evicted and reread.
         1 << bytes.ilog2()
     }
 

@@ -209,7 +209,8 @@ impl DeadLetters {
             if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {
                 return false;
             }
-            // The job may have filled a batch, or its topic may allow larger ones than the dead-letter topic.
+            // The dead letter may exceed the size limit, because the job may have filled a whole batch, or its topic
+            // may allow larger batches than the dead-letter topic does.
             let batch = letter.batch(
                 &source.name,
                 index,

@@ -93,7 +93,8 @@ pub fn feed(
         let plain = codec.open(body, &mut effort);
         cx.work.add(effort.spent() - spent_before);
         if effort.is_exhausted() {
-            // A later batch may fit into a step of its own.
+            // If earlier batches have used part of this step's budget, stop here. This batch may fit within the full
+            // budget of a later step.
             if spent_before > 0 {
                 break;
             }
@@ -135,7 +136,8 @@ impl CostlyBatch {
         self.body.len()
     }
 
-    /// The queue would reject a record above `record_bytes_max`, but only after it has read all its headers.
+    /// Creates the helper thread's task for this batch. The task detects a record above `record_bytes_max` itself,
+    /// because the queue would reject such a record only after reading all its headers.
     pub fn into_task(self, queue: String, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
         let Self { from, entry, body, position } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;

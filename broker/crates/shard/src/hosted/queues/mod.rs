@@ -61,7 +61,7 @@ const UNUSED: Nanos = Nanos::from_secs(60);
 /// Replaces `UNUSED` when there is a large due-time index, which can only be rebuilt by reading all its records. A
 /// worker may connect only once a day.
 const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
-/// About 650 records.
+/// A due-time index of this size (about 650 records) counts as large.
 const LARGE_INDEX_BYTES: usize = 16 << 10;
 /// Replaces `UNUSED` for queues that exceed their account's share. Another account's tool may have loaded them.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
@@ -351,15 +351,16 @@ impl QueuesHandler<'_> {
             return Err(OVERLOADED);
         }
 
-        // A full share blocks only new queues and additional hosts. Workers must be able to continue, because finished
-        // jobs free memory.
+        // An account that has used up its share is only kept from creating queues and loading more partitions. Its
+        // workers must be able to continue, because finishing jobs frees memory.
         let account = subject.account();
         let needs_room = match (hosted.get(&partition), &request) {
             (Some(loaded), QueueRequest::Configure(configure)) => {
                 !loaded.host.machine().queues.contains_key(&*configure.queue)
             }
             (Some(_), _) | (None, QueueRequest::Delete(_)) => false,
-            // Groups may have used up all the capacity, but existing queues must still come back after a failover.
+            // Queues may always be loaded up to an eighth of the capacity. Groups may have used up all of it, but
+            // existing queues must still come back after a failover.
             (None, _) => usage.state_bytes >= cx.ledgers.stored.capacity() / 8,
         };
         if needs_room && cx.ledgers.stored.room(&account) == 0 {
@@ -396,7 +397,7 @@ impl QueuesHandler<'_> {
         let mut handler = hosted.handler(cx, lane).ok_or(LOADING)?;
         if !is_required {
             handler.appender.refusal(handler.context.journal).map_or(Ok(()), Err)?;
-            // An acceptance must not find a lease that has expired since the last run.
+            // Expire leases first, so that a job cannot be accepted under a lease that has run out since the last run.
             handler.refresh(cx);
         }
         handler
@@ -462,7 +463,8 @@ impl QueuesHandler<'_> {
         let lane = &mut self.lanes[lane_index];
         hosted.continue_load(cx, lane);
         let mut is_damaged = hosted.host.take_damage(now);
-        // A reply that cannot be sent releases its records, and the fetches in this run should get them.
+        // Send replies before the run. If a reply cannot be sent, its records are released, and the fetches in this run
+        // can then lease them.
         hosted.host.send_replies(cx, self.connections, lane);
         if let Some(mut handler) = hosted.handler(cx, lane) {
             handler.run(cx, self.connections, lane);

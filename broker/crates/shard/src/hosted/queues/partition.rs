@@ -142,14 +142,16 @@ impl ActiveQueue {
         lane: &mut Lane,
         connections: &mut Connections,
     ) -> Option<Reader> {
-        // Reads stop when their client disconnects. Only dead-lettering failed jobs is the broker's own work.
+        // Stop reading when the client that pays for the reads has disconnected. The exception is reading failed jobs
+        // for the dead-letter topic, which the broker does on its own behalf.
         let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
         let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
         if wanted.is_none() && self.bucket_read.is_none() {
             return None;
         }
 
-        // The entries are in memory twice: as they were read, and as records of the window.
+        // A read needs twice its size in memory: once for the raw entries, and once for the records in the queue's
+        // window.
         let mut reader = Reader::Idle;
         if !cx.can_hold(2 * READ_BYTES_MAX) {
             reader.pause(cx.now.monotonic);
@@ -574,7 +576,8 @@ impl PartitionQueuesHandler<'_> {
                 let reply = PendingReply::Lease { queue, grant, refused, has_more, arrived_at };
                 let bytes = reply.bytes();
 
-                // The records are removed from the window, but are charged to its account until they are sent.
+                // The leased records leave the queue's window, but stay charged to the queue's account until the reply
+                // is sent.
                 let payer = Loan::of_account(&cx.ledgers.borrowed, charges.account(), Use::Replies);
                 cx.set_payer(Some(payer));
                 self.replies.hold(cx, context.journal.end(), writer_of(caller), Ok(reply), bytes);

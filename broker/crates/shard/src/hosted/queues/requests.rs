@@ -86,7 +86,7 @@ impl PartitionQueuesHandler<'_> {
             active.charges.on_worker(&subject);
         }
 
-        // An acknowledgment must not find a lease that has expired since the last run.
+        // Expire leases first, so that a job cannot be acknowledged under a lease that has run out since the last run.
         self.refresh(cx);
         let (recipient, executed) = match request {
             QueueRequest::Fetch(fetch) => {
@@ -147,7 +147,8 @@ impl PartitionQueuesHandler<'_> {
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
             queue.on_replies_lost(&mut self.context, worker, lost);
-            // The reply confirms the worker's report of lost replies, which a deposed leader must not do.
+            // The reply tells the worker that its report of lost replies was applied. A deposed leader must not say
+            // that, so make the reply wait for a commit.
             if fetch.acks.is_empty() && fetch.records_max == 0 {
                 self.context.write_barrier();
             }
@@ -202,7 +203,8 @@ impl PartitionQueuesHandler<'_> {
             active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms, charge);
             return Ok(Ok(None));
         }
-        // An idle worker fetches only after a watch has told it to, so a watch that need not wait is always answered.
+        // The account has too many watches, but refuse this one only if it would have to wait. An idle worker fetches
+        // only after a watch has told it that records are available.
         match active.queue.availability(&self.context) {
             Availability::Empty => Err(TOO_MANY_WATCHES),
             _ => Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply {
@@ -382,8 +384,8 @@ fn has_place_for_queue(
     let own = queues.values().filter(|active| *active.charges.account() == account).count();
     let own_max = match subject {
         Subject::Superuser => QUEUES_PER_TOPIC_MAX,
-        // Existing queues must be able to spread to a new partition in any order, but a user could claim that any queue
-        // is a copy.
+        // Copies get a higher limit, because existing queues must be able to spread to a new partition in any order. An
+        // authenticated user's limit stays below the maximum, because the user could claim that any queue is a copy.
         Subject::Unsecured(_) if is_copy => QUEUES_PER_TOPIC_MAX,
         _ if is_copy => QUEUES_PER_TOPIC_MAX - QUEUES_PER_TOPIC_MAX / 8,
         _ => share::ceiling(QUEUES_PER_TOPIC_MAX, queues.len() - own),

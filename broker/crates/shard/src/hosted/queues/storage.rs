@@ -21,7 +21,7 @@ use super::partition::{PartitionQueues, PartitionQueuesHandler};
 use crate::Cx;
 use crate::lanes::lane::Lane;
 
-/// Log ticks between searches for holes (10 s).
+/// Log ticks between searches for holes, which are runs of finished records between unfinished ones (10 s).
 const SEARCH_TICKS: u64 = 10;
 /// Backoff before retrying a request to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
@@ -68,8 +68,9 @@ pub fn check_creator<'a>(
 
 /// Never returns 0, which means no digest.
 ///
-/// With a cluster key, a reader cannot compute the digest. Otherwise it could give a new partition a queue whose name
-/// has the same digest as the real queues, and thereby delete the jobs in that partition.
+/// With a cluster key, the digest is keyed, so that a client with read access cannot compute it. Otherwise such a
+/// client could find a queue name with the same digest as the real queues, and create that queue in a new partition.
+/// The partition would then delete jobs that the real queues have not seen.
 fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
     let names = sorted_names.join("/");
     let digest = match keyed_hash(cx, b"queues", &names) {

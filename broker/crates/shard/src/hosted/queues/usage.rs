@@ -5,8 +5,8 @@ use corelog_coordinator::queue::Budget;
 
 use crate::Cx;
 
-/// A copied record is counted as more bytes than its batch has. This allowance covers the largest batch with one record
-/// and 256 headers.
+/// A record takes more memory once it is copied into a queue than it does in its batch. This allowance is enough for
+/// the largest batch with one record and 256 headers.
 const RECORD_OVERHEAD_BYTES: usize = 16 << 10;
 /// Size limit for the state of one queue in one partition. A snapshot captures that state in one step, so the limit
 /// must not scale with the shard's memory.

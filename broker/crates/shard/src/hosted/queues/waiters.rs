@@ -168,8 +168,8 @@ impl Waiters {
         let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
 
-        // The console and the metrics describe every queue, and have no quota. If the queue's owner did not pay for
-        // those reads, anyone who can create a queue could have its backlog read for free.
+        // Without workers, the queue's owner pays. The console and the metrics describe every queue and have no quota,
+        // so otherwise anyone who can create a queue could have its backlog read for free.
         let sponsor = (!self.interest(cx.now.monotonic).has_workers).then(|| queue.owner());
         if !is_cold {
             return Some(connections.metering().continue_read_for(cx, reader, sponsor));

@@ -133,7 +133,7 @@ impl Lane {
 
         replica.on_entries_appended();
         if used > 0 {
-            // An entry that is not committed yet has just been appended.
+            // If the last appended entry is not committed yet, the leader must have appended it only a moment ago.
             let is_fresh = Lsn(0) < append.committed && append.committed < self.log.next_lsn();
             self.log.follow_leader_clock(is_fresh.then_some(cx.now));
         }

@@ -5,9 +5,9 @@
 //! view that includes this process's own registration also includes every earlier epoch. So the lane's epoch in that
 //! view is at least as high as the lost promise, and the replica promises that epoch.
 //!
-//! The replica also records the epoch as accepted, since it may have been. As a result, it keeps the entries that it
-//! received in that epoch, reports its unreadable entries with that epoch, and does not start leading that epoch a
-//! second time.
+//! The replica also records the epoch as accepted, because the lost vote may have done so. As a result, it keeps the
+//! entries that it received in that epoch, reports its unreadable entries with that epoch, and never becomes that
+//! epoch's leader a second time.
 //!
 //! A replica on empty data directories that replaced lost ones is in the same position.
 //!

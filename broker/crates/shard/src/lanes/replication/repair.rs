@@ -60,7 +60,7 @@ struct RepairRead {
     read: ReadId,
     to: BrokerId,
     lsn: Lsn,
-    /// Whether to report the entry as missing here too if the read fails.
+    /// Whether to reply with `RepairMiss` if the read fails.
     is_miss_final: bool,
 }
 
@@ -175,7 +175,7 @@ impl Lane {
     }
 
     /// Called when all other replicas have reported a miss twice. If a quorum once had the entry, it is lost. Otherwise
-    /// it was never committed.
+    /// the entry was never committed.
     fn give_up_entry(&mut self, cx: &mut Cx<'_>) {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =

@@ -1,9 +1,9 @@
 //! The file that stores a replica's vote. It is opened or created at startup. After that, each vote costs one write and
 //! one fsync, alternating between the file's two blocks.
 //!
-//! A new file gets its final name only once it is durable, so a missing file never existed, and an unreadable one is
-//! damaged. In the latter case the promise is unknown, and the file is replaced once the replica can promise again
-//! (`lost_vote.rs`).
+//! A new file gets its final name only once it is durable, so a crash cannot leave a half-written file. If the file is
+//! missing, no vote was ever stored. If it is unreadable, it is damaged and the replica does not know how it last
+//! voted. The file is then replaced once the replica can safely vote again (`lost_vote.rs`).
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest, FileId};
 use corelog_base::io::memory::Slot;
@@ -59,7 +59,7 @@ pub enum VoteEvent {
     Stored { vote: Vote },
     /// There is no vote file.
     Missing,
-    /// The file is partly or wholly unreadable, so the last promise is unknown.
+    /// The file is partly or wholly unreadable, so the replica's last vote is unknown.
     Unreadable,
     /// The data directory has failed.
     Failed,
@@ -150,7 +150,8 @@ impl VoteFile {
     /// Writes a vote. The previous write must have completed.
     pub fn store(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         if matches!(self.step, Step::Failed | Step::Closing | Step::Closed) {
-            // The file is closing. A vote that is not stored was never promised.
+            // The file has failed or is closing. Dropping the vote is safe, because a vote is only promised once it is
+            // stored.
             return;
         }
         assert_eq!(self.step, Step::Idle, "one vote at a time");

@@ -31,7 +31,7 @@ pub struct CoreUse {
 pub struct Period {
     pub start: Monotonic,
     end: Monotonic,
-    /// Stolen time beyond normal wake-ups.
+    /// Time spent waiting for the core, minus the normal wait at each wake-up.
     stolen: Nanos,
     /// Upper bound on the longest single wait for the core.
     pub pause: Nanos,

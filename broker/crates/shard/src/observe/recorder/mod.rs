@@ -30,7 +30,8 @@ use crate::lanes::leaderless::RETRY_WITHIN;
 use crate::lanes::pending::PendingAck;
 use crate::step::event::CoreSample;
 
-/// After a pause, the shard reads a waiting request within this time, or within a tenth of a longer pause.
+/// After a CPU pause, the shard is assumed to read a waiting request within this time, or within a tenth of the pause
+/// if that is longer.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -59,12 +60,14 @@ struct IdlePause {
 }
 
 impl IdlePause {
-    /// A long pause leaves overdue timers and messages, which the shard may handle before the request.
+    /// Whether the pause may have delayed a batch that was appended at this time. The tolerance grows with the pause,
+    /// because a long pause leaves overdue timers and messages, which the shard may handle before it reads the batch.
     fn may_have_delayed(self, appended_at: Monotonic) -> bool {
         appended_at - self.sampled_at < READ_WITHIN.max(Nanos(self.length.0 / 10))
     }
 
-    /// Replying to a delayed request can take several samples, so a pause is remembered for as long as it lasted.
+    /// Whether to keep this pause instead of a later one. The reply to a delayed request may come several samples after
+    /// the pause, so shorter pauses do not replace this one until a time equal to its length has passed.
     fn outweighs(self, later: Self) -> bool {
         self.length > later.length && later.sampled_at - self.sampled_at < self.length
     }
@@ -129,7 +132,8 @@ impl Recorder {
             (Some(pending.partition), pending.bytes, stages);
         let arrived_at = Monotonic(now.0.saturating_sub(in_broker));
         entry.add(Disturbance::Election, leaderless);
-        // A batch waits for memory in its socket.
+        // While a batch waits for memory, it stays unread in its socket. The wait therefore cannot exceed the socket
+        // stage.
         let paced = self.memory_waits.overlap(arrived_at, now).min(Nanos(pending.socket_ns.into()));
         entry.add(Disturbance::MemoryPressure, paced);
         entry.add(Disturbance::SegmentRoll, self.rolls.overlap(arrived_at, now));

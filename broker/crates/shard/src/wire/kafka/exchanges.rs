@@ -22,8 +22,9 @@ use crate::wire::rights::Denials;
 use crate::wire::session::Session;
 use crate::wire::session::table::Sessions;
 
-/// A producer normally ends its transaction within milliseconds of sending its offsets. A slower one merely has to
-/// reconnect.
+/// A librdkafka producer is assumed to be hanging if it sends no further request for this long after AddOffsetsToTxn,
+/// and is disconnected to wake it up. A healthy producer normally continues within milliseconds, and a slow one merely
+/// has to reconnect.
 const HANGING_AFTER: Nanos = Nanos::from_secs(5);
 
 /// The exchanges that need to be polled, either now or at a given time.
@@ -166,7 +167,8 @@ impl ExchangeRunner<'_> {
         kafka.recount(cx);
         session.recount_requests();
 
-        // Each exchange may use 64 KiB even when no memory is free, so thousands of them cannot all be allowed to wait.
+        // An exchange may use 64 KiB even when no memory is free, so thousands of waiting exchanges could exhaust the
+        // reserves. Once a tenant is using up the reserves, its exchanges may not wait for memory.
         let may_not_wait = awaits_room && fills_reserves(cx, session.borrowed.loan());
         if let Some(need) = need {
             // An exchange asks for a turn when it has done a slice of work.

@@ -119,8 +119,9 @@ impl KafkaSession {
     }
 
     /// Whether to stop reading the connection until some batches have their results. This applies backpressure to a
-    /// producer whose batches for other shards or slow disks would otherwise fill the budget and be refused. Requests
-    /// count too, because finished ones pile up behind one that is waiting.
+    /// producer whose batches for other shards or slow disks would otherwise fill the budget and be refused. The number
+    /// of open requests is limited too, because responses are sent in order, so finished requests pile up behind one
+    /// that is waiting.
     fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
         self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
             || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
@@ -182,8 +183,8 @@ pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn)
 
 /// Queues a response. Its stored batches get references of their own.
 fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
-    // One commit can complete hundreds of fetches in a single step. All of them were admitted before any had made its
-    // copy.
+    // Check the memory again before copying. One commit can complete hundreds of fetches in a single step, and all of
+    // them were admitted before any had copied its batches.
     let lens = response.batches.iter().map(|(_, batch)| batch.len);
     let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
     let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)

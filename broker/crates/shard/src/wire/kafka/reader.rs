@@ -78,7 +78,8 @@ impl KafkaReader<'_> {
             let Some(session) = self.sessions.answerable(conn) else { break ParseEnd::Closed };
             let rest = match unparsed.next_bytes(cx, session) {
                 Ok(rest) => Some(rest),
-                // In the older versions, the end of a Produce request has no bytes of its own.
+                // In older protocol versions, a Produce request has no bytes after its last batch. The parser must
+                // therefore run once more without input to finish the request.
                 Err(ParseEnd::Empty) if session.is_within_kafka_request() => None,
                 Err(end) => break end,
             };
@@ -109,7 +110,8 @@ impl KafkaReader<'_> {
                     if let Some(admission) = &admission {
                         self.quotas.begin_kafka(cx, session, admission);
                     }
-                    // Only an item without bytes is read while earlier bytes are still being dropped.
+                    // Add to `skip` instead of overwriting it, because an item without bytes can be read while earlier
+                    // bytes are still being dropped.
                     session.incoming.skip += bytes.saturating_sub(have) as u64;
                     unparsed.consume(session, bytes.min(have));
 
@@ -176,7 +178,8 @@ impl KafkaReader<'_> {
         }
     }
 
-    /// Refuses the part that begins with `start`, and drops its `bytes`. Only a batch has an error code for this case.
+    /// Refuses the request part that begins with `start` for lack of memory, and drops its `bytes`. Only a batch can be
+    /// refused with an error code. For any other part, the connection is closed.
     #[cold]
     fn refuse_for_memory(
         &mut self,
@@ -326,7 +329,8 @@ fn read_next(
         }
     };
     kafka.recount(cx);
-    // Six bytes of a request can add hundreds to its response, and refused producers are remembered without a time limit.
+    // Limit the memory of a connection's Produce requests. Six bytes of a request can add hundreds of bytes to its
+    // response, and refused producers are remembered without a time limit.
     if kafka.produces.held_bytes() > (cx.config.memory_bytes / 8).max(PRODUCES_BYTES_MIN) {
         return Err("its Produce requests take too much of the shard's memory budget".into());
     }
@@ -368,7 +372,8 @@ fn begin_request(
         return Ok(Read::WaitForResults);
     }
     kafka.list_bytes = 0;
-    // librdkafka adds partitions from a timer, so it keeps doing so while the application's call hangs.
+    // Any request other than AddPartitionsToTxn shows that the client is not hanging. librdkafka sends that request
+    // from a timer, even while the application's call hangs.
     if key != message::AddPartitionsToTxnRequest::KEY {
         kafka.wake_client_at = None;
     }

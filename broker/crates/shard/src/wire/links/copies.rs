@@ -38,8 +38,9 @@ impl Links {
             return false;
         }
 
-        // An idle link can outlive its process unnoticed, so it must not hold up the registration. The link between the
-        // two brokers' shard 0 is never idle, because each refusal sends a frame over it.
+        // An idle link can stay open unnoticed after its process has died, and must not hold up the new process's
+        // registration. For the metadata link, therefore, only the link between the two brokers' shard 0 is checked.
+        // That link is never idle, because each refusal sends a frame over it.
         let is_for_metadata = cx.config.shard == ShardId(0) && shard == ShardId(0);
         let last = if is_for_metadata { ShardId(0) } else { ShardId(u16::MAX) };
         let mut links = self.links.range((broker, ShardId(0))..=(broker, last));

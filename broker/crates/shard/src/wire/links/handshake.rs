@@ -99,7 +99,7 @@ impl Links {
 
         let before = self.known_identities.get(&from.broker).copied();
         let before = before.filter(|before| before.incarnation == from.incarnation);
-        // A shard without a view reports no admission.
+        // Keep the highest value seen, because a remote shard that has no view yet reports an `admitted_at` of 0.
         let admitted_at = before.map_or(0, |before| before.admitted_at).max(from.admitted_at);
         self.known_identities.insert(from.broker, PeerIdentity { admitted_at, ..*from });
         if admitted_at > cx.view.version() {
@@ -111,9 +111,11 @@ impl Links {
         Ok(before.is_none_or(|before| before.life != from.life && before.age <= from.age))
     }
 
-    /// The incarnation that this shard has seen under this broker id, if the view is too old to contain its admission.
+    /// Returns the identity from this broker id's last handshake, if that incarnation was admitted in a metadata
+    /// version that this shard's view has not reached yet.
     ///
-    /// It is trusted, because it may be the controller leader, which is this broker's only source of a newer view.
+    /// Such an incarnation is trusted even though the view cannot confirm it. It may be the controller leader, which is
+    /// this broker's only source of a newer view.
     pub fn unknown_successor(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<&PeerIdentity> {
         self.known_identities.get(&broker).filter(|met| met.admitted_at > cx.view.version())
     }
@@ -132,7 +134,8 @@ impl Links {
             .incarnation_of(from.broker)
             .and_then(|known| state.admitted_at(from.broker, known));
 
-        // A claim that arrives very late can admit an incarnation again, after it has been filled and retired.
+        // A claim that arrives very late can admit an incarnation a second time, after that incarnation has already
+        // stored data and been retired. The two admissions then have different versions.
         let is_admitted_twice =
             from.admitted_at > 0 && admitted_at.is_some_and(|at| at != from.admitted_at);
         is_admitted_twice
@@ -152,8 +155,8 @@ impl Links {
             && (is_gone || self.has_other_disks(cx, from))
     }
 
-    /// Forgets an earlier handshake with other disks of the given broker. Only for a shard that has not counted a vote
-    /// from them.
+    /// Forgets an earlier handshake in which the given broker had different disks. Call this only if the shard has not
+    /// counted a vote from those disks.
     pub fn forget_other_disks(&mut self, from: &PeerIdentity) {
         let met = self.known_identities.get(&from.broker);
         if met.is_some_and(|met| met.incarnation != from.incarnation && met.admitted_at == 0) {
@@ -164,8 +167,8 @@ impl Links {
     /// Called when this broker has never had metadata and is rejected. Lets later hellos ask for admission. Returns
     /// true if the rejection only says that the broker id has had other data directories.
     ///
-    /// The controller leader may be cut off from a running broker, so no hello makes a claim while any broker can still
-    /// reach the running one.
+    /// The claim is postponed while any broker reports that it can still reach another process with this broker id. The
+    /// controller leader alone cannot decide that, because it may be cut off from that process.
     pub fn plan_claim(&mut self, cx: &Cx<'_>, error: &ErrorReply) -> bool {
         let now = cx.now.monotonic;
         if says_original_runs(error) {
@@ -204,7 +207,8 @@ impl Links {
             return Some(incarnation);
         }
         let mut listed = cx.config.cluster_brokers.iter();
-        // All founders have registered before lanes exist.
+        // Lanes are created only after all founders have registered, so an unregistered broker can be a founder only
+        // while there are no lanes.
         let begins = state.lanes().is_empty() && listed.any(|(id, _)| *id == broker);
         let may_vote = begins || state.is_removed(broker);
         self.known_identities.get(&broker).map(|met| met.incarnation).filter(|_| may_vote)

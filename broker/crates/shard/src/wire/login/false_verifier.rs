@@ -1,8 +1,8 @@
 //! A decoy verifier that stands in for an unknown user. No password matches it.
 //!
 //! SCRAM reveals the salt and iteration count to any unauthenticated client, and each tool that sets passwords has its
-//! own conventions for both. A decoy therefore uses a real verifier as its model, so that the shape of any real user's
-//! verifier also appears for many unknown names.
+//! own conventions for both. A decoy therefore imitates the salt format and iteration count of a real verifier, its
+//! model. Many unknown names then look the same as any real user.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;

@@ -233,7 +233,8 @@ pub(super) fn certificate_naming<'a>(cx: &'a Cx<'_>) -> Option<&'a CertificateNa
     cx.view.state().certificate_naming(cx.config.options.naming.as_ref())
 }
 
-/// A certificate is never mapped to such a user's name. Otherwise its CA could issue an `admin` certificate.
+/// Whether the principal is a user with a password. A certificate is never mapped to such a user, because otherwise its
+/// CA could issue a certificate for `admin`.
 pub(super) fn has_password(cx: &Cx<'_>, principal: &Principal) -> bool {
     principal.user_name().is_some_and(|name| cx.view.access().credentials(name).is_some())
 }

@@ -79,7 +79,7 @@ impl Decoder<'_> {
             dialect: Dialect::Native,
             batch,
         });
-        // Handlers refuse a query as the produce request that it stands for.
+        // A query gets a Produce ticket, because handlers treat it as a produce request when they refuse it.
         let ticket = Ticket { number: header.correlation, tag: FrameKind::Produce.to_wire() };
         Input::Request(Caller::client(conn, ticket, &request), request)
     }

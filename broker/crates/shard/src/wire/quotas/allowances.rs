@@ -19,7 +19,8 @@ pub(super) const BURST: Nanos = Nanos::from_millis(250);
 /// A shard reports usage this long after it occurs, together with all usage since then.
 const REPORT_DELAY: Nanos = Nanos::from_millis(50);
 
-/// A connection no older than this may have been admitted before the report about another shard's connection arrived.
+/// Two shards can each admit a connection before they see each other's report, and so exceed the limit. Connections up
+/// to this age may have been admitted in such a race, and are closed if a report reveals an excess.
 const LOGIN_RACE_WINDOW: Nanos = Nanos::from_millis(250);
 
 /// Once there are this many allowances, a client id's debt is dropped with its last connection, because clients can
@@ -62,7 +63,8 @@ impl Rate {
     fn bucket(self, limit: u64) -> Bucket {
         const MINUTE: Nanos = Nanos::from_secs(60);
         match self {
-            // A producer that is starting up needs an id for all of its partitions at the same time.
+            // Allow a whole minute's worth as a burst, because a starting producer is charged for all of its partitions
+            // at once.
             Self::ProducerIds => Bucket::new(limit, MINUTE, MINUTE),
             // Each percent earns 1 ns of work per 100 ns.
             Self::Work => Bucket::new(limit, Nanos(100), BURST),
@@ -115,7 +117,8 @@ impl Allowance {
             return;
         }
 
-        // A user's quota belongs to the user's own allowance, not to the allowance of one of its client ids.
+        // Consider only quotas at this entity's own level. A quota for a whole user is enforced by the user's
+        // allowance, not by the allowances of the user's client ids.
         let user = self.entity().user();
         let client_id = self.entity().client_id();
         let mut candidates = QuotaEntity::candidates(user, client_id);

@@ -103,8 +103,9 @@ impl Demand {
         let batch = ProducerInfo::read(produce.header.partition, bytes);
         let Some(batch) = batch.filter(|_| !produce.is_query) else { return self };
 
-        // A lane accepts an unknown producer at sequence 0, or at any sequence from a Kafka client. However, each
-        // transaction may restart at 0 without creating a new producer entry.
+        // A lane accepts an unknown producer at sequence 0, or at any sequence from a Kafka client. However, a
+        // transactional producer may restart at 0 in each transaction without creating a new producer entry. Kafka and
+        // transactional batches are therefore checked against the pairs that the connection has paid for.
         let is_transactional = BatchFlags::of(bytes).is_transactional();
         let pair = ProducerPair { producer: batch.producer, partition: batch.partition };
         if (is_transactional || produce.dialect != Dialect::Native)

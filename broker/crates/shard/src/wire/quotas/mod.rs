@@ -93,8 +93,8 @@ pub(crate) enum Throttled {
 pub(super) enum KafkaAdmission {
     Run(Demand),
     Pause,
-    /// A Fetch is answered without records. It is free, because otherwise waiting consumers could keep their principal
-    /// in debt.
+    /// The Fetch is answered without records. It is not charged, because otherwise polling consumers could keep their
+    /// principal in debt.
     WithholdRecords,
 }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
-/// Bounds a connection's memory. Once a producer has paid for this many partitions, it pays for additional ones only
-/// when it sends a plain batch with sequence 0. Otherwise a well-behaved producer would be charged for every batch.
+/// Maximum number of pairs that a connection remembers, which bounds its memory. Once a producer has paid for this many
+/// partitions, it pays for additional ones only when it sends a plain batch with sequence 0. Otherwise a well-behaved
+/// producer would be charged for every batch to a partition that is not remembered.
 const PAIRS_MAX: usize = 1024;
 /// A Kafka client has one producer id at a time, and a native client one for each transaction in flight.
 const PRODUCERS_MAX: usize = 256;

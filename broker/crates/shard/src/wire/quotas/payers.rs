@@ -33,7 +33,8 @@ impl Payers {
         let candidates = QuotaEntity::candidates(user, Some(client_id));
         let mut payer_of = |kind| {
             let found = candidates.iter().find(|entity| table.limit_of(entity, kind).is_some())?;
-            // The client's own names replace the defaults.
+            // If the quota is a default, substitute the client's own user and client id, so that each gets a separate
+            // allowance.
             let user = found.user().and(user).cloned();
             let entity = match found.client_id() {
                 Some(_) => QuotaEntity::Client { user, id: client_id.into() },

@@ -30,8 +30,8 @@ pub(crate) struct ReaderId {
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// A connection is listed here from its first read until it disconnects. Its reads in the logs watch this
-    /// reference.
+    /// A token for each connection, from its first read until it disconnects. The logs cancel a connection's reads when
+    /// its token is dropped.
     present: BTreeMap<ReaderId, Rc<()>>,
     /// Connections that are about to close, and may read no more.
     leaving: BTreeSet<ReaderId>,
@@ -100,8 +100,8 @@ impl Metering<'_> {
 
     /// Returns the requester for the step that completes an admitted read, such as collecting the result of its load.
     ///
-    /// The load itself may have put the client into debt. If this step waited for that, the result would expire, and
-    /// the client would pay for the same load again and again.
+    /// The load itself may have put the client into debt. If this step waited until the debt was paid, the result would
+    /// expire, and the client would pay for the same load again and again.
     pub fn continue_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Requester {
         self.continue_read_for(cx, caller, None)
     }

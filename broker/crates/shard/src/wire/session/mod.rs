@@ -256,8 +256,8 @@ impl Session {
         self.incoming.held_bytes() > 0 || self.incoming.skip > 0 || self.is_within_kafka_request()
     }
 
-    /// Called when a frame has arrived in full. This does not excuse unread replies, because pings could otherwise keep
-    /// them in memory forever.
+    /// Called when a frame has arrived in full. Restarts the stall timeout only if no replies are waiting to be sent.
+    /// Otherwise a client that only sends pings could keep its unread replies in memory forever.
     #[inline]
     pub fn on_frame_complete(&mut self) {
         if !self.outgoing.has_sends() {

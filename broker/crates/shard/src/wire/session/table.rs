@@ -28,7 +28,8 @@ pub(crate) struct Sessions {
     dirty: Vec<Conn>,
     /// Connections with a tick count to advance.
     watched: Vec<Conn>,
-    /// Connections that were closed in this step with open requests, and may stay for their last sends.
+    /// Connections that began to close in this step while they had open requests. They may stay open until their last
+    /// sends complete.
     leaving: Vec<Conn>,
     /// Reused for each message, so that encoding allocates nothing.
     encoder: Encoder,
