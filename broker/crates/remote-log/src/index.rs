@@ -44,7 +44,7 @@ type Key = (ObjectId, u32);
 struct Cache {
     items: BTreeMap<Key, Item>,
     /// The key and encoded size of each item, oldest first.
-    request: VecDeque<(Key, usize)>,
+    eviction_order: VecDeque<(Key, usize)>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -234,14 +234,14 @@ impl Index {
 impl Cache {
     fn insert(&mut self, key: Key, item: Item, bytes: usize) {
         while self.bytes + bytes > self.bytes_max
-            && let Some((oldest, freed)) = self.request.pop_front()
+            && let Some((oldest, freed)) = self.eviction_order.pop_front()
         {
             self.items.remove(&oldest);
             self.bytes -= freed;
         }
 
         self.items.insert(key, item);
-        self.request.push_back((key, bytes));
+        self.eviction_order.push_back((key, bytes));
         self.bytes += bytes;
     }
 }

@@ -433,7 +433,7 @@ impl Rewrite {
             (Stage::Create | Stage::Copy, _) => Stage::Copy,
             (Stage::Rename, _) => Stage::SyncName,
             (Stage::SyncName, _) => Stage::Done,
-            (stage, _) => unreachable!("no order is given in {stage:?}"),
+            (stage, _) => unreachable!("no request is submitted in {stage:?}"),
         };
         Ok(())
     }

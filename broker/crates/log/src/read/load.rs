@@ -262,7 +262,7 @@ impl Load {
         read_result: BatchedReadResult,
     ) -> bool {
         let Running { sequence, bytes_max, is_outdated } =
-            self.running.take().expect("a load has one gather at a time");
+            self.running.take().expect("a load has one batched read at a time");
         let BatchedReadResult { found, output, stop, request_count } = read_result;
         let bytes: usize = found.iter().map(|batches| batches.bytes as usize).sum();
         read_ahead.put(cx.io.now.monotonic, sequence, found, output);

@@ -182,7 +182,7 @@ impl Reads {
         read_result: BatchedReadResult,
     ) {
         let at = self.loads.iter().position(|load| load.id() == id);
-        let mut load = self.loads.remove(at.expect("a load ends only between its gathers"));
+        let mut load = self.loads.remove(at.expect("a load ends only between its batched reads"));
         if load.on_batched_read(cx, &mut self.read_ahead, read_result) || load.is_complete() {
             cx.common.events.push_back(LogEvent::Loaded(id));
         }

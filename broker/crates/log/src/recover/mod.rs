@@ -391,7 +391,7 @@ impl Recovery {
     fn on_part(&mut self, cx: &mut RecoveryContext<'_, '_>, at: usize) {
         let position = self.reader.position();
         let part = self.reader.part(cx.io.memory);
-        let Some(scanner) = &mut self.scanner else { unreachable!("a segment is being walked") };
+        let Some(scanner) = &mut self.scanner else { unreachable!("a segment is being scanned") };
         if let Step::Scan(_) = self.step {
             let write_groups = &mut self.survey.write_groups;
             scanner.feed(position, part, &mut |item| {

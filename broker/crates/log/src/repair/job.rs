@@ -64,7 +64,7 @@ impl Repair {
                 self.counts.rewritten += 1;
                 self.scan_on(cx);
             }
-            Stage::Waiting | Stage::Over(_) => unreachable!("no order is in flight then"),
+            Stage::Waiting | Stage::Over(_) => unreachable!("no request is in flight then"),
         }
     }
 

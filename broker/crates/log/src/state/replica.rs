@@ -186,7 +186,7 @@ impl ReplicaState {
         }
     }
 
-    pub fn watch_write_groups(&mut self) {
+    pub fn watch_commits(&mut self) {
         self.newly_committed.get_or_insert_default();
     }
 

@@ -112,7 +112,7 @@ impl Common {
     /// Called when a request completes. Returns why it was issued.
     pub fn on_request_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
         let Some(at) = self.requests.iter().position(|ordered| ordered.op == op) else {
-            unreachable!("{op:?} is not an order of this log");
+            unreachable!("{op:?} is not a request of this log");
         };
         let Ordered { purpose, opens, .. } = self.requests.swap_remove(at);
         if !matches!(done, DiskDone::Failed(_)) {

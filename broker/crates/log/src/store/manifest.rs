@@ -241,7 +241,7 @@ impl ManifestFile {
     }
 
     fn request(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, request: DiskRequest) {
-        invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one order at a time");
+        invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one request at a time");
 
         self.step = step;
         common.request(io, Purpose::Manifest, request);
@@ -350,7 +350,7 @@ impl ManifestFile {
                 self.request(common, io, Step::SyncingFolder, DiskRequest::SyncFolder { place });
             }
             (Step::Flushing { .. } | Step::SyncingFolder, ..) => self.is_stored = true,
-            (step, ..) => unreachable!("no order is given in {step:?}"),
+            (step, ..) => unreachable!("no request is submitted in {step:?}"),
         }
         false
     }

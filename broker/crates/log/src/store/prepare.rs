@@ -477,7 +477,7 @@ impl Preparer {
             (Stage::DiscardRemove(until), _) => self.stage = Stage::Begin(until),
             (Stage::Flush, Some(_)) => return Err(LogFailure::Flush),
             (_, Some(_)) => return Err(LogFailure::Write),
-            (stage, None) => unreachable!("no order is given in {stage:?}"),
+            (stage, None) => unreachable!("no request is submitted in {stage:?}"),
         }
         Ok(())
     }

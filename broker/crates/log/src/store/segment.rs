@@ -34,7 +34,7 @@ const INDEX_ENTRIES_FULL: usize = 125_000;
 const EXACT_INDEX_ENTRIES_MAX: usize = 250_000;
 
 const _: () =
-    assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "a point has a position of 32 bits");
+    assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize / 2, "an index entry has a position of 32 bits");
 
 /// The segment that receives write groups.
 #[derive(Debug)]
@@ -210,8 +210,10 @@ impl ActiveSegment {
         state.next_offset = entry.next;
         state.time_max = state.time_max.max(entry.time);
         state.timestamp_max = state.timestamp_max.max(entry.timestamp_max);
-        let index_entry =
-            self.index_entries.latest_mut(state).expect("the first batch of a part gets a point");
+        let index_entry = self
+            .index_entries
+            .latest_mut(state)
+            .expect("the first batch of a part gets an index entry");
         if needs_index_entry || !is_planted(Bug::IndexEntryTooShort) {
             index_entry.length =
                 (entry.position + entry.bytes - u64::from(index_entry.position)) as u32;

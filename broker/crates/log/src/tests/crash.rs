@@ -174,7 +174,11 @@ fn recovery_after_a_crash_at_any_disk_request_gives_the_same_result() {
                 rig.complete(|_| true);
             }
             let mut rig = Rig::started(config(), rig.disk.after_power_cut(|_, _| keep));
-            assert_eq!(rig.read_all(P, 0), expected, "crash at order {crash_at}, keeping: {keep}");
+            assert_eq!(
+                rig.read_all(P, 0),
+                expected,
+                "crash at request {crash_at}, keeping: {keep}"
+            );
             rig.stop();
         }
     }

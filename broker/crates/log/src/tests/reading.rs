@@ -278,7 +278,7 @@ fn read_after_the_files_are_closed_fails_without_reporting_corruption() {
     let mut closing = 0;
     loop {
         let answer = rig.call(|log, io| log.read(io, (P, 0), Offset(3), 5_000, &mut pieces));
-        assert_eq!(answer, Read::Failed, "after {closing} orders of the stop");
+        assert_eq!(answer, Read::Failed, "after {closing} requests of the stop");
         if rig.requests.is_empty() && !rig.log.wants_turn() {
             break;
         }

@@ -219,7 +219,7 @@ fn at(disk: &Disk, lsn: u64) -> usize {
         WriteGroupHeader::decode(&bytes[*at..])
             .is_some_and(|header| header.first_lsn == Lsn(lsn) && header.end_lsn() == Lsn(lsn + 1))
     };
-    (8192..bytes.len()).step_by(4096).find(is_it).expect("it has a commit")
+    (8192..bytes.len()).step_by(4096).find(is_it).expect("it has a write group")
 }
 
 #[test]

@@ -53,7 +53,11 @@ fn roll_requests_only_write_groups_and_flushes() {
         rig.append(P, &body(1, 6_000)).unwrap();
         if rig.log.counters().rolls > rolls {
             let writes = rig.requests.iter().filter(|(_, request)| is_write(request)).count();
-            assert!(writes <= 1, "the last commit of the old segment at most: {:?}", rig.requests);
+            assert!(
+                writes <= 1,
+                "the last write group of the old segment at most: {:?}",
+                rig.requests
+            );
         }
         rig.run();
     }
@@ -540,7 +544,7 @@ fn log_start_reported_before_a_roll(fill: u32) -> bool {
     let bounds = rig.log.partition(P).unwrap();
     assert!(bounds.log_start > Offset(0));
     let mut again = Rig::started(config, rig.disk.after_power_cut(|_, _| false));
-    assert_eq!(again.log.partition(P), Some(bounds), "{fill} commits in front");
+    assert_eq!(again.log.partition(P), Some(bounds), "{fill} write groups in front");
     let (found, lost) = again.read_all(P, bounds.log_start.0);
     assert_eq!(lost, [], "what retention dropped is not damage");
     assert_eq!(found.len() as u64, bounds.next_offset.0 - bounds.log_start.0);

@@ -33,12 +33,12 @@ impl Log {
 
     /// Starts collecting the partitions with newly committed entries, because a consumer is waiting for records on this
     /// follower.
-    pub fn watch_write_groups(&mut self) {
-        self.replica.watch_write_groups();
+    pub fn watch_commits(&mut self) {
+        self.replica.watch_commits();
     }
 
     /// Returns the partitions with newly committed entries since the last call, and the bytes of these entries. Empty
-    /// before [`Self::watch_write_groups`]. A partition may occur more than once.
+    /// before [`Self::watch_commits`]. A partition may occur more than once.
     pub fn take_newly_committed(&mut self) -> Vec<(PartitionId, u32)> {
         self.replica.take_newly_committed()
     }

@@ -193,11 +193,11 @@ impl Appender<'_> {
         let (Some(write_group), Some(active)) =
             (self.writer.open_mut(), self.segments.active_mut())
         else {
-            unreachable!("an entry is in a commit, and that in a segment");
+            unreachable!("an entry is in a write group, and that in a segment");
         };
         invariant!(
             header.next_lsn() == write_group.end_lsn(),
-            "the entry is the last of its commit"
+            "the entry is the last of its write group"
         );
 
         active.note(header);

@@ -96,7 +96,7 @@ impl Pipeline {
 
     pub fn on_write_done(&mut self, number: u64, at: Monotonic) {
         let flight = self.flights.iter_mut().find(|flight| flight.number == number);
-        let flight = flight.expect("a write completes once, before its commit leaves");
+        let flight = flight.expect("a write completes once, before its write group is removed");
         assert_eq!(flight.stage, Stage::Writing);
         flight.stage = Stage::Written;
         flight.write_done_at = at;
@@ -192,7 +192,7 @@ mod tests {
     fn one_flush_covers_all_writes_reported_before_it() {
         let mut pipeline = pipeline(&[(1, A), (2, A), (3, A)]);
         pipeline.on_write_done(2, T);
-        assert_eq!(pipeline.next_flush(), None, "it would not help commit 1");
+        assert_eq!(pipeline.next_flush(), None, "it would not help write group 1");
         pipeline.on_write_done(1, T);
         let (flush, _) = pipeline.next_flush().unwrap();
         assert_eq!(pipeline.next_flush(), None);
@@ -210,7 +210,7 @@ mod tests {
         let (new, file) = pipeline.next_flush().unwrap();
         assert_eq!(file, B);
         pipeline.on_flush_done(new);
-        assert_eq!(popped(&mut pipeline), [0; 0], "commit 2 is durable, but 1 is not");
+        assert_eq!(popped(&mut pipeline), [0; 0], "write group 2 is durable, but 1 is not");
         pipeline.on_flush_done(old);
         assert_eq!(popped(&mut pipeline), [1, 2]);
         assert!(pipeline.is_empty());

@@ -239,12 +239,12 @@ impl OpenWriteGroup {
 
     /// Writes the header and zeroes the padding.
     pub fn finish(&self, memory: &mut dyn Memory, nonce: u64, number: u64, durable_end: Lsn) {
-        assert!(self.entry_count > 0, "an empty commit says nothing");
+        assert!(self.entry_count > 0, "an empty write group carries no information");
         let header = WriteGroupHeader {
             nonce,
             number,
             position: self.position,
-            length: u32::try_from(self.len).expect("a commit fits a slot"),
+            length: u32::try_from(self.len).expect("a write group fits a slot"),
             entry_count: self.entry_count,
             lsn_count: self.lsn_count,
             first_lsn: self.first_lsn,

@@ -205,14 +205,16 @@ impl Writer {
     ) {
         assert!(self.has_room(&common.config));
         let Some(write_group) = self.open.take() else { return };
-        let Some(active) = segments.active_mut() else { unreachable!("a commit is in a segment") };
+        let Some(active) = segments.active_mut() else {
+            unreachable!("a write group is in a segment")
+        };
         assert_eq!(write_group.position, active.position);
         invariant!(write_group.number == self.cache.next_number());
         invariant!(
             tail.durable_end <= write_group.first_lsn,
             "no entry is durable before its write"
         );
-        invariant!(write_group.end_lsn() == tail.next_lsn, "the open commit ends the log");
+        invariant!(write_group.end_lsn() == tail.next_lsn, "the open write group ends the log");
 
         // The header records the durable end, which lets recovery distinguish corruption from a torn tail.
         write_group.finish(io.memory, active.nonce, active.write_groups, tail.durable_end);
@@ -222,7 +224,7 @@ impl Writer {
         let position = write_group.position;
         let slot = write_group.slot;
         active.position += disk_bytes as u64;
-        invariant!(active.position <= active.file_bytes, "a commit stays inside its segment");
+        invariant!(active.position <= active.file_bytes, "a write group stays inside its segment");
         active.write_groups += 1;
         common.counters.commits += 1;
         common.counters.bytes_data += write_group.len as u64;
@@ -298,7 +300,7 @@ impl Writer {
         partitions: &mut Partitions,
     ) {
         while let Some(durable) = self.pipeline.pop_durable() {
-            invariant!(tail.durable_end <= durable.end_lsn, "commits become durable in order");
+            invariant!(tail.durable_end <= durable.end_lsn, "write groups become durable in order");
             invariant!(durable.end_lsn <= tail.next_lsn);
 
             common.counters.commits_durable += 1;
@@ -306,7 +308,7 @@ impl Writer {
             tail.durable_end = tail.durable_end.max(durable.end_lsn);
 
             let Some(write_group) = self.cache.get_mut(durable.number) else {
-                unreachable!("a commit stays cached until it is durable");
+                unreachable!("a write group stays cached until it is durable");
             };
             invariant!(!write_group.durable);
             write_group.durable = true;

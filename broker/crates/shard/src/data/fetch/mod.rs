@@ -564,7 +564,7 @@ impl FetchHandler<'_> {
                 let log = self.lanes[partition.lane()].log_mut();
                 // A consumer is now waiting, so the open write group must not linger.
                 log.flush_now();
-                log.watch_write_groups();
+                log.watch_commits();
             }
         }
     }

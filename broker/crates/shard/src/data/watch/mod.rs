@@ -235,7 +235,7 @@ impl WatchHandler<'_> {
             // A consumer is now waiting, so the open write group must not linger.
             let log = self.lanes[state.lane].log_mut();
             log.flush_now();
-            log.watch_write_groups();
+            log.watch_commits();
         }
         if !changes.is_empty() {
             self.send(cx, watcher.shard, WatchMessage::Changed(changes));
