@@ -90,12 +90,12 @@ enum WatchState {
 struct Bounds {
     log_start: i64,
     stable_end: i64,
-    committed_end: i64,
+    high_watermark: i64,
 }
 
 impl Bounds {
     /// Used before the first response and after an error.
-    const UNKNOWN: Self = Self { log_start: -1, stable_end: -1, committed_end: -1 };
+    const UNKNOWN: Self = Self { log_start: -1, stable_end: -1, high_watermark: -1 };
 }
 
 impl From<&FetchRequestPartition> for Position {
@@ -338,7 +338,7 @@ impl Session {
 
 impl Entry {
     fn is_finished(&self, read_committed: bool) -> bool {
-        let end = if read_committed { self.bounds.stable_end } else { self.bounds.committed_end };
+        let end = if read_committed { self.bounds.stable_end } else { self.bounds.high_watermark };
         self.bounds != Bounds::UNKNOWN && self.position.offset >= end
     }
 
@@ -354,7 +354,7 @@ impl Entry {
         let bounds = Bounds {
             log_start: answer.log_start_offset,
             stable_end: answer.last_stable_offset,
-            committed_end: answer.high_watermark,
+            high_watermark: answer.high_watermark,
         };
         std::mem::replace(&mut self.bounds, bounds) != bounds
     }

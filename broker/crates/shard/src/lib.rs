@@ -155,11 +155,11 @@ impl Shard {
     }
 
     /// The commit index of each data lane, as far as this shard knows.
-    pub fn committed_ends(
+    pub fn commit_indexes(
         &self,
     ) -> impl Iterator<Item = (LaneId, corelog_protocol::ids::Lsn)> + '_ {
         let data = self.state.lanes().iter().filter(|lane| lane.id() != LaneId::METADATA);
-        data.map(|lane| (lane.id(), lane.log().committed_end()))
+        data.map(|lane| (lane.id(), lane.log().commit_index()))
     }
 
     /// Whether no request is in flight.

@@ -102,7 +102,7 @@ pub struct Context<'a> {
     pub budget: Budget,
     pub journal: &'a mut Journal,
     /// Offset up to which the journal is committed.
-    pub committed_end: Offset,
+    pub high_watermark: Offset,
 }
 
 impl Context<'_> {

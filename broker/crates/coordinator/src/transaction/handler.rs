@@ -249,7 +249,7 @@ impl IdHandler<'_, '_> {
 
     /// Whether lanes may append for the open transaction: it is durable, and no lane still has the previous one open.
     pub fn is_ready_for_writes(&self) -> bool {
-        self.id.written_end <= self.cx.committed_end && self.id.state.ending.is_none()
+        self.id.written_end <= self.cx.high_watermark && self.id.state.ending.is_none()
     }
 
     fn end(

@@ -62,7 +62,7 @@ pub struct Context<'a> {
     pub metadata: &'a State,
     pub journal: &'a mut Journal,
     /// The coordinator partition's high watermark.
-    pub committed_end: Offset,
+    pub high_watermark: Offset,
     pub random: &'a mut Random,
     pub counts: &'a mut Counts,
     /// The last epoch of a producer id.
@@ -400,7 +400,7 @@ impl Coordinator {
     /// Adds the messages that are due to `out`. Join responses come first, because a lane that got one after a decision
     /// would have to ask again.
     pub fn take_messages(&mut self, cx: &mut Context<'_>, out: &mut Vec<CommitMessage>) {
-        let (now, journal_end) = (cx.now.monotonic, cx.committed_end);
+        let (now, journal_end) = (cx.now.monotonic, cx.high_watermark);
         self.joins.retain(|&(producer_id, lane), join| {
             let producer = ProducerEpoch { id: producer_id, epoch: join.epoch };
             let Some((name, id)) = self
@@ -661,7 +661,7 @@ mod tests {
             now: Now { monotonic: Monotonic(1), wall: Wall(1) },
             metadata: &State::default(),
             journal: &mut Journal::default(),
-            committed_end: Offset(0),
+            high_watermark: Offset(0),
             random: &mut Random::new(1),
             counts: &mut Counts::default(),
             epoch_max: 100,

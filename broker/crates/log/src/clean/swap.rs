@@ -33,7 +33,7 @@ pub struct CleanContext<'a, 'i> {
     pub cut_segments: &'a [u64],
     /// The commit index: entries below this LSN are committed. `None` after a restart, as long as the recovered log
     /// start offsets could still be undone by a log truncation.
-    pub committed_end: Option<Lsn>,
+    pub commit_index: Option<Lsn>,
     /// See [`crate::Log::cleanable_end`].
     pub cleanable_end: Lsn,
     /// Smallest file that is worth reusing, in bytes.

@@ -248,7 +248,7 @@ impl Scan {
         }
 
         let end = match &mut self.goal {
-            Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.committed_end).0,
+            Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.high_watermark).0,
             _ => self.findings.end,
         };
         if self.next.0 >= end {

@@ -34,5 +34,5 @@ pub struct ColdPartition {
 /// True if the batch with this offset is readable, but only from the disk.
 pub fn is_only_on_disk(partition: &Partition, offset: Offset) -> bool {
     partition.cached.front().is_none_or(|oldest| offset < oldest.base)
-        && (partition.disk_start()..partition.committed_end).contains(&offset)
+        && (partition.disk_start()..partition.high_watermark).contains(&offset)
 }

@@ -292,12 +292,12 @@ impl Reads {
         pieces: &mut Vec<Piece>,
     ) -> Read {
         let partition = &cx.partitions.list[at as usize];
-        let Partition { log_start, next_offset, committed_end, ref cached, .. } = *partition;
+        let Partition { log_start, next_offset, high_watermark, ref cached, .. } = *partition;
         let served_end =
-            if is_planted(Bug::UncommittedServed) { next_offset } else { committed_end };
+            if is_planted(Bug::UncommittedServed) { next_offset } else { high_watermark };
 
         if offset < log_start || offset > next_offset {
-            return Read::OutOfRange { log_start, committed_end };
+            return Read::OutOfRange { log_start, high_watermark };
         }
         // The offset may even be above the high watermark: a follower may have served records that are committed, but
         // not yet fsynced here.
@@ -370,7 +370,7 @@ impl Reads {
             let found =
                 partition.cached.partition_point(|entry| entry.time < time || entry.next <= first);
             let found =
-                partition.cached.get(found).filter(|entry| entry.base < partition.committed_end);
+                partition.cached.get(found).filter(|entry| entry.base < partition.high_watermark);
             return Lookup::Found(found.map(|entry| Located {
                 offset: entry.base.max(first),
                 append_time: Some(entry.time),

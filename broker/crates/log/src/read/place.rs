@@ -61,14 +61,14 @@ pub fn locate_want(
     // Compaction leaves gaps in the offsets below the compaction offset. Any other missing offset means corruption.
     let compacted_end = Offset(cx.tail.housekeeping.compacted_end(partition.id));
     let start =
-        skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.committed_end));
+        skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.high_watermark));
     let Stored { segment, offsets, bytes, index_entry_count } =
         locate(cx.segments, partition, start).map_err(|end| start..end)?;
 
     let want = Want {
         partition: partition.id,
         asked,
-        offsets: start..partition.committed_end.min(Offset(offsets.end)),
+        offsets: start..partition.high_watermark.min(Offset(offsets.end)),
         compacted_end,
         bytes_max,
         part_bytes: bytes,
@@ -104,12 +104,12 @@ pub fn index_entries_in_memory<'a>(
 /// # Errors
 /// No segment has the offset. Offsets up to the returned one are lost.
 fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<Stored, Offset> {
-    let mut lost_to = partition.committed_end;
+    let mut lost_to = partition.high_watermark;
     if let Some(active) = segments.active()
         && let Some(part) = active.active_part(partition)
     {
         if part.first_offset <= offset.0 {
-            let offsets = part.first_offset..part.next_offset.max(partition.committed_end.0);
+            let offsets = part.first_offset..part.next_offset.max(partition.high_watermark.0);
             return Ok(Stored {
                 segment: active.into(),
                 offsets,
@@ -195,7 +195,7 @@ pub fn locate_time(
         .chain(active)
         .find(|(_, offsets, time_max)| *time_max >= time && offsets.end > start.0)?;
     let (first, end) =
-        (start.max(Offset(offsets.start)), partition.committed_end.min(Offset(offsets.end)));
+        (start.max(Offset(offsets.start)), partition.high_watermark.min(Offset(offsets.end)));
     (first < end).then(|| {
         (segment, PartitionSelection::new(partition.id, first, end, Question::Time { time, from }))
     })

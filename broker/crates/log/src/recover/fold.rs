@@ -426,7 +426,7 @@ impl LogReplay {
                 partition.next_offset = Offset(partition.next_offset.0.saturating_sub(1));
             }
             partition.next_offset = partition.next_offset.max(partition.log_start);
-            partition.committed_end = partition.next_offset;
+            partition.high_watermark = partition.next_offset;
         }
         self.corrupt_ranges
     }

@@ -76,7 +76,7 @@ struct PartEnd {
 impl Retainer {
     /// Requests a log start offset of at least `start`, capped at the high watermark.
     pub fn request(&mut self, partition: &Partition, start: Offset) {
-        let start = start.min(partition.committed_end);
+        let start = start.min(partition.high_watermark);
         if start > self.start_of(partition) {
             self.wanted.insert(partition.id, start);
         }
@@ -127,7 +127,7 @@ impl Retainer {
         // Sequence of the oldest segment whose footer must be read. `u64::MAX` matches no segment.
         let mut needed = u64::MAX;
         for partition in &mut partitions.list {
-            let has_records = !partition.deleted && partition.log_start < partition.committed_end;
+            let has_records = !partition.deleted && partition.log_start < partition.high_watermark;
             let Some(retention) = partition.retention.filter(|_| has_records) else { continue };
             if let Some(bytes) = retention.bytes {
                 self.expire_by_size(segments, partition, bytes);

@@ -93,7 +93,7 @@ pub struct Partition {
     /// Covers the offsets that are corrupt on the disks, and are therefore read from the remote log.
     pub corrupt: Option<Box<Range<Offset>>>,
     pub next_offset: Offset,
-    pub committed_end: Offset,
+    pub high_watermark: Offset,
     /// Used by recovery: LSN of the last entry found for this partition.
     pub seen_lsn: Lsn,
     /// Stored bytes in all segments.
@@ -118,7 +118,7 @@ impl Partition {
             local_start_announced: Offset(0),
             corrupt: None,
             next_offset: Offset(0),
-            committed_end: Offset(0),
+            high_watermark: Offset(0),
             seen_lsn: Lsn(0),
             bytes: 0,
             cached: VecDeque::new(),
@@ -186,7 +186,7 @@ impl Partition {
         PartitionBounds {
             log_start: self.log_start,
             next_offset: self.next_offset,
-            committed_end: self.committed_end,
+            high_watermark: self.high_watermark,
         }
     }
 }
@@ -290,7 +290,7 @@ impl Partitions {
             // The partition may not really be new: all its entries may have been lost. Start at the floor, so that no
             // offset is used twice (I4).
             partition.next_offset = floor;
-            partition.committed_end = floor;
+            partition.high_watermark = floor;
         }
         partition.retention.replace(retention).is_some_and(|former| former != retention)
     }
@@ -320,13 +320,13 @@ impl Partitions {
         let written = self
             .list
             .iter()
-            .filter(|partition| !partition.deleted && partition.committed_end.0 > 0);
+            .filter(|partition| !partition.deleted && partition.high_watermark.0 > 0);
         written
             .map(|partition| PartitionImage {
                 partition: partition.id.0,
                 deleted: 0,
                 log_start: partition.log_start.0,
-                next_offset: partition.committed_end.0,
+                next_offset: partition.high_watermark.0,
             })
             .collect()
     }

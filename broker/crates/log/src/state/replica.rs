@@ -71,7 +71,7 @@ impl ReplicaState {
         let lsn = Lsn(end.0.saturating_sub(1));
         for (at, partition) in (0..).zip(&mut partitions.list) {
             let next = partition.next_offset;
-            partition.committed_end = partition.log_start.max(partition.local_start);
+            partition.high_watermark = partition.log_start.max(partition.local_start);
             if next > partition.log_start {
                 self.uncommitted.push_back(Uncommitted { lsn, at, next, bytes: WAKES_ALL });
             }
@@ -143,18 +143,18 @@ impl ReplicaState {
     }
 
     /// Every entry below this LSN is committed, and durable here.
-    pub fn committed_end(&self, config: &LogConfig, tail: &Tail) -> Lsn {
+    pub fn commit_index(&self, config: &LogConfig, tail: &Tail) -> Lsn {
         if !config.replicated || is_planted(Bug::UncommittedServed) {
             return tail.durable_end;
         }
         self.committed.min(tail.durable_end)
     }
 
-    /// Like [`Self::committed_end`], but returns `None` until all recovered entries are committed. Recovery applies
+    /// Like [`Self::commit_index`], but returns `None` until all recovered entries are committed. Recovery applies
     /// every log start entry that it finds, including uncommitted ones that may yet be truncated, so the cleaner must
     /// not delete anything before then.
     pub fn certain_end(&self, config: &LogConfig, tail: &Tail) -> Option<Lsn> {
-        Some(self.committed_end(config, tail)).filter(|end| *end >= self.recovered_end)
+        Some(self.commit_index(config, tail)).filter(|end| *end >= self.recovered_end)
     }
 
     /// Whether the decisions in the latest lane checkpoint are final.
@@ -181,7 +181,7 @@ impl ReplicaState {
     pub fn advance_high_watermarks(&mut self, partitions: &mut Partitions, end: Lsn) {
         while let Some(batch) = self.uncommitted.pop_front_if(|batch| batch.lsn < end) {
             let partition = &mut partitions.list[batch.at as usize];
-            partition.committed_end = partition.committed_end.max(batch.next);
+            partition.high_watermark = partition.high_watermark.max(batch.next);
             self.note_newly_committed(partition.id, batch.bytes);
         }
     }

@@ -60,7 +60,7 @@ impl PendingStarts {
             for (id, start) in starts {
                 let partition = partitions.ensure(id);
                 partition.log_start = partition.log_start.max(start);
-                partition.committed_end = partition.committed_end.max(start);
+                partition.high_watermark = partition.high_watermark.max(start);
                 common.counters.log_starts_moved += 1;
                 // Wake the waiting consumers, because their offsets may be out of range now.
                 replica.note_newly_committed(id, WAKES_ALL);
@@ -105,7 +105,8 @@ impl PendingStarts {
         }
         for partition in &mut partitions.list {
             partition.local_start = partition.local_start.max(partition.local_start_announced);
-            partition.committed_end = partition.committed_end.max(partition.local_start_announced);
+            partition.high_watermark =
+                partition.high_watermark.max(partition.local_start_announced);
         }
         true
     }
@@ -133,7 +134,7 @@ pub fn adopt_committed(partitions: &mut Partitions, body: &[u8]) {
             let Some(at) = partitions.find(id) else { continue };
             let partition = &mut partitions.list[at as usize];
             // The follower may be so far behind that the leader's start is beyond its last record.
-            let start = start.min(partition.committed_end);
+            let start = start.min(partition.high_watermark);
             let own = start_of(partition);
             *own = start.max(*own);
         }

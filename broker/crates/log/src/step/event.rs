@@ -134,7 +134,7 @@ pub enum Read {
     AtEnd,
     OutOfRange {
         log_start: Offset,
-        committed_end: Offset,
+        high_watermark: Offset,
     },
     /// The offsets from `from` up to but excluding `to` are unreadable on this replica. The reader may continue at
     /// `to`.
@@ -204,7 +204,7 @@ pub struct PartitionBounds {
     /// Offset of the next record.
     pub next_offset: Offset,
     /// The high watermark: consumers read offsets below it.
-    pub committed_end: Offset,
+    pub high_watermark: Offset,
 }
 
 /// Stored bytes of a partition's batches on this replica. The values are estimates if a segment has only partly

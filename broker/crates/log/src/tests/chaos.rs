@@ -83,7 +83,7 @@ fn verify(rig: &mut Rig, expected: &Expected, seed: u64) {
                 "seed {seed}: offset {offset} of {partition} in {bounds:?}"
             );
         }
-        let dense = bounds.log_start.0..bounds.committed_end.0;
+        let dense = bounds.log_start.0..bounds.high_watermark.0;
         assert!(found.keys().copied().eq(dense), "seed {seed}: offsets are not dense");
     }
 }

@@ -38,7 +38,7 @@ fn append_is_durable_only_after_write_and_flush() {
     assert_eq!(through, appended.lsn);
     assert_eq!(write_submitted_at, Monotonic(40));
     assert_eq!((write_done_at, flush_done_at), (Monotonic(50), Monotonic(70)));
-    assert_eq!(rig.log.partition(P).unwrap().committed_end, Offset(1));
+    assert_eq!(rig.log.partition(P).unwrap().high_watermark, Offset(1));
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn appends_gather_in_one_write_group_while_another_is_in_flight() {
     assert!(rig.log.wants_turn());
     rig.run();
     assert_eq!(rig.log.counters().commits, commits + 1);
-    assert_eq!(rig.log.partition(Q).unwrap().committed_end, Offset(20));
+    assert_eq!(rig.log.partition(Q).unwrap().high_watermark, Offset(20));
 }
 
 #[test]

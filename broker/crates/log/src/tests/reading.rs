@@ -42,7 +42,7 @@ fn all_records_are_read_from_cache_and_from_disk() {
 fn reads_stay_between_log_start_and_high_watermark() {
     let mut rig = filled(0);
     assert_eq!(rig.read(P, 60, 1), Err(Read::AtEnd));
-    let out = Read::OutOfRange { log_start: Offset(0), committed_end: Offset(60) };
+    let out = Read::OutOfRange { log_start: Offset(0), high_watermark: Offset(60) };
     assert_eq!(rig.read(P, 61, 1), Err(out));
     assert_eq!(rig.read(P, u64::MAX, 1), Err(out));
     assert_eq!(rig.read(super::rig::PartitionId(9), 0, 1), Err(Read::UnknownPartition));
@@ -218,7 +218,7 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
                 rig.complete(is_write);
             }
         }
-        let committed = rig.log.partition(P).unwrap().committed_end;
+        let committed = rig.log.partition(P).unwrap().high_watermark;
         assert_eq!(committed, Offset(u64::from(durable)));
         // Some of the in-flight write groups are in the sealed segment.
         if rolls == [0, 0, 1] {

@@ -132,22 +132,22 @@ fn followers_log_holds_its_leaders_entries_byte_for_byte() {
     follow(&mut follower, &mut leader, 20_000);
     assert_eq!(follower.log.readable_end(), leader.log.readable_end());
     assert_eq!(follower.log.epoch_list(), leader.log.epoch_list());
-    assert_eq!(follower.log.partition(P).unwrap().committed_end, Offset(0));
+    assert_eq!(follower.log.partition(P).unwrap().high_watermark, Offset(0));
     for rig in [&mut leader, &mut follower] {
         rig.log.set_committed(Lsn(11));
-        assert_eq!(rig.log.partition(P).unwrap().committed_end, Offset(10));
+        assert_eq!(rig.log.partition(P).unwrap().high_watermark, Offset(10));
         assert_eq!(rig.read_all(P, 0).0.len(), 10);
         rig.log.set_committed(Lsn(1 << 40));
         let (found, lost) = rig.read_all(P, 0);
         assert_eq!((found.len(), lost), (60, vec![]));
         assert!(found.iter().all(|(offset, bytes)| *bytes == body(*offset as u32, 3_000)));
-        assert_eq!(rig.log.committed_end(), rig.log.durable_end());
+        assert_eq!(rig.log.commit_index(), rig.log.durable_end());
     }
     let mut follower = dormant(follower.shut_down());
     assert_eq!(follower.log.readable_end(), leader.log.readable_end());
-    assert_eq!(follower.log.partition(P).unwrap().committed_end, Offset(0));
+    assert_eq!(follower.log.partition(P).unwrap().high_watermark, Offset(0));
     follower.log.set_committed(Lsn(60));
-    assert_eq!(follower.log.partition(P).unwrap().committed_end, Offset(0));
+    assert_eq!(follower.log.partition(P).unwrap().high_watermark, Offset(0));
     follower.log.set_committed(Lsn(61));
     assert_eq!(follower.read_all(P, 0).0.len(), 60);
     follower.stop();

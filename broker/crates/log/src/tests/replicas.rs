@@ -169,7 +169,7 @@ impl World {
             };
             let batches = self.committed.iter().filter(is_batch).count() as u64;
             let bounds = log.partition(partition).unwrap();
-            assert_eq!(bounds.committed_end, Offset(batches), "seed {}", self.seed);
+            assert_eq!(bounds.high_watermark, Offset(batches), "seed {}", self.seed);
         }
         self.seen.read += 1;
     }

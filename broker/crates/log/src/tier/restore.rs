@@ -161,7 +161,7 @@ impl LaneRestore {
             let end = Offset(partition.next_offset);
             (
                 PartitionId(partition.partition),
-                PartitionBounds { log_start, next_offset: end, committed_end: end },
+                PartitionBounds { log_start, next_offset: end, high_watermark: end },
             )
         })
     }

@@ -50,7 +50,7 @@ impl<'a> LogView<'a> {
         if is_planted(Bug::UploadsUncommitted) {
             return self.tail.durable_end;
         }
-        self.replica.committed_end(config, self.tail)
+        self.replica.commit_index(config, self.tail)
     }
 
     /// Estimates the size in bytes of the entries that are not uploaded, assuming that all entries in a segment are the

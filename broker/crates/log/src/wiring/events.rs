@@ -103,7 +103,7 @@ impl Log {
 
     /// Applies everything that takes effect when its entry is committed.
     pub(super) fn advance_committed(&mut self) {
-        let end = self.committed_end();
+        let end = self.commit_index();
         let Self { common, replica, partitions, starts, .. } = self;
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);

@@ -67,7 +67,7 @@ impl Log {
         io: &'a mut Io<'i>,
     ) -> (&'a mut Cleaner, CleanContext<'a, 'i>) {
         let cx = CleanContext {
-            committed_end: self.replica.certain_end(&self.common.config, &self.tail),
+            commit_index: self.replica.certain_end(&self.common.config, &self.tail),
             cleanable_end: self.cleanable_end(),
             reusable_bytes: self.segment_sizes().min(),
             io,

@@ -44,8 +44,8 @@ impl Log {
     }
 
     /// Every entry below this LSN is committed, and durable here.
-    pub fn committed_end(&self) -> Lsn {
-        self.replica.committed_end(&self.common.config, &self.tail)
+    pub fn commit_index(&self) -> Lsn {
+        self.replica.commit_index(&self.common.config, &self.tail)
     }
 
     /// Number of entries that are not committed yet.

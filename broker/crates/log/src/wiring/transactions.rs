@@ -24,16 +24,16 @@ impl Log {
         &self.tail.transactions
     }
 
-    /// The last stable offset of a partition whose high watermark is `committed_end`.
+    /// The last stable offset of a partition whose high watermark is `high_watermark`.
     #[inline]
-    pub fn stable_end(&self, partition: PartitionId, committed_end: Offset) -> Offset {
+    pub fn stable_end(&self, partition: PartitionId, high_watermark: Offset) -> Offset {
         let transactions = &self.tail.transactions;
         if transactions.are_all_stable() {
-            return committed_end;
+            return high_watermark;
         }
         let known = self.partitions.get(partition);
-        known.map_or(committed_end, |partition| {
-            transactions.stable_end(partition).min(committed_end)
+        known.map_or(high_watermark, |partition| {
+            transactions.stable_end(partition).min(high_watermark)
         })
     }
 

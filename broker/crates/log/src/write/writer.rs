@@ -323,7 +323,7 @@ impl Writer {
             if !common.config.replicated {
                 for end in &write_group.partition_ends {
                     let partition = &mut partitions.list[end.at as usize];
-                    partition.committed_end = partition.committed_end.max(end.next);
+                    partition.high_watermark = partition.high_watermark.max(end.next);
                 }
             }
 

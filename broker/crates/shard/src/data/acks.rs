@@ -60,7 +60,7 @@ impl ProduceHandler<'_> {
     ) {
         let level = new.produce.durability;
         let log = self.lanes[lane].log_mut();
-        let is_committed = known.lsn < log.committed_end();
+        let is_committed = known.lsn < log.commit_index();
         if level.is_durable() && !is_committed {
             log.flush_now();
         }
@@ -174,7 +174,7 @@ impl ProduceHandler<'_> {
 
     /// Called on a replicated lane when more entries may be locally durable, in the memory of a quorum, or committed.
     pub(crate) fn on_replication_progress(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
-        if let Some(through) = self.lanes[lane].log().committed_end().0.checked_sub(1) {
+        if let Some(through) = self.lanes[lane].log().commit_index().0.checked_sub(1) {
             self.on_committed(cx, lane, Lsn(through));
         }
         if self.lanes[lane].pending().is_empty() {

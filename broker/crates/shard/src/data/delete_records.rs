@@ -87,7 +87,7 @@ impl DeletionHandler<'_> {
         }
         lane.log().check_open().map_err(append_refusal)?;
         if request.before
-            > lane.log().partition(request.partition).ok_or(UNKNOWN_PARTITION)?.committed_end
+            > lane.log().partition(request.partition).ok_or(UNKNOWN_PARTITION)?.high_watermark
         {
             let message = "the offset is beyond the end of the partition; nothing was deleted";
             return Err(Refusal::new(ErrorCode::OffsetOutOfRange, message));

@@ -360,14 +360,14 @@ impl Searching {
             partition,
             error: None,
             log_start: bounds.log_start,
-            committed_end: bounds.committed_end,
-            stable_end: lane.log().stable_end(partition, bounds.committed_end),
+            committed_end: bounds.high_watermark,
+            stable_end: lane.log().stable_end(partition, bounds.high_watermark),
             offset_at,
             age_ms: None,
             timestamp: None,
         };
         let by_timestamp = |timestamp_min, wants_highest| {
-            let offsets = start.max(bounds.log_start)..bounds.committed_end;
+            let offsets = start.max(bounds.log_start)..bounds.high_watermark;
             let filter = TimestampFilter { partition, offsets, timestamp_min, wants_highest };
             Search::Timestamp(TimestampSearch::new(filter))
         };
@@ -380,7 +380,7 @@ impl Searching {
             Some(OffsetSearch::Timestamp(time)) => by_timestamp(time, false),
             Some(OffsetSearch::Backlog) => {
                 let start = start.max(bounds.log_start);
-                let is_far = bounds.committed_end.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
+                let is_far = bounds.high_watermark.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
                 if is_far && lane.log().is_in_bucket((partition, 0), start) {
                     // Monitoring tools ask often, and must neither wait for the bucket nor incur bucket request costs.
                     answer.offset_at = Some(start);

@@ -85,8 +85,8 @@ impl<T> HeldReplies<T> {
 }
 
 impl<T> HeldReply<T> {
-    pub fn is_committed(&self, committed_end: Offset) -> bool {
-        self.journal_end <= committed_end
+    pub fn is_committed(&self, high_watermark: Offset) -> bool {
+        self.journal_end <= high_watermark
     }
 
     pub fn is_overdue(&self, now: Monotonic) -> bool {

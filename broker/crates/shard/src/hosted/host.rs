@@ -51,7 +51,7 @@ pub trait StateMachine: Default {
         &mut self,
         cx: &mut Cx<'_>,
         reply: Self::Reply,
-        committed_end: Offset,
+        high_watermark: Offset,
     ) -> Reply;
 
     /// Called when the caller will never get this reply, because its commit is overdue or the connection has closed.
@@ -174,9 +174,9 @@ impl<M: StateMachine> Host<M> {
 
     /// Sends the replies that are committed, and fails those that have waited too long.
     pub fn send_replies(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &Lane) {
-        let committed_end = self.committed_end(lane);
+        let high_watermark = self.high_watermark(lane);
         while let Some(oldest) = self.replies.oldest() {
-            let is_committed = oldest.is_committed(committed_end);
+            let is_committed = oldest.is_committed(high_watermark);
             if !is_committed && !oldest.is_overdue(cx.now.monotonic) {
                 break;
             }
@@ -184,7 +184,7 @@ impl<M: StateMachine> Host<M> {
             let caller = held.recipient.caller;
             if is_committed && connections.is_reachable(caller) {
                 let result =
-                    held.result.map(|reply| self.machine.on_reply_sent(cx, reply, committed_end));
+                    held.result.map(|reply| self.machine.on_reply_sent(cx, reply, high_watermark));
                 connections.reply(cx, caller, result);
             } else {
                 self.fail_reply(cx, connections, held);
@@ -194,7 +194,7 @@ impl<M: StateMachine> Host<M> {
 
     fn advance_snapshot(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         if let Snapshot::Committing(offsets) = &self.snapshot
-            && offsets.end <= self.committed_end(lane)
+            && offsets.end <= self.high_watermark(lane)
         {
             lane.log_mut().delete_before(self.partition, offsets.start);
             *M::snapshot_counter(cx.counters) += 1;
@@ -282,8 +282,8 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// High watermark of the partition that stores the state.
-    pub fn committed_end(&self, lane: &Lane) -> Offset {
-        lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.committed_end)
+    pub fn high_watermark(&self, lane: &Lane) -> Offset {
+        lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.high_watermark)
     }
 
     /// The offset after the last record that the log has accepted.

@@ -337,13 +337,13 @@ impl CoordinatorsHandler<'_> {
     ) -> Option<R> {
         let Coordinators { coordinator_partitions, counts, .. } = &mut *self.coordinators;
         let host = &mut coordinator_partitions.get_mut(&partition)?.host;
-        let committed_end = host.committed_end(&self.lanes[host.leadership().lane]);
+        let high_watermark = host.high_watermark(&self.lanes[host.leadership().lane]);
         let Serving { machine, journal, .. } = host.serving()?;
         let mut context = Context {
             now: cx.now,
             metadata: cx.view.state(),
             journal,
-            committed_end,
+            high_watermark,
             random: cx.random,
             counts,
             epoch_max: cx.config.transactions.epoch_max,
@@ -433,8 +433,8 @@ impl CoordinatorsHandler<'_> {
 
         // Only a commit, a tick or a request (which clears `seen_end`) can unblock parked requests and messages.
         let lane = coordinator_partition.host.leadership().lane;
-        let committed_end = Some(coordinator_partition.host.committed_end(&self.lanes[lane]));
-        if std::mem::replace(&mut coordinator_partition.seen_end, committed_end) != committed_end
+        let high_watermark = Some(coordinator_partition.host.high_watermark(&self.lanes[lane]));
+        if std::mem::replace(&mut coordinator_partition.seen_end, high_watermark) != high_watermark
             || is_tick
         {
             // Timeouts and expiry wait while the log refuses appends.

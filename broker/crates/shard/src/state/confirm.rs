@@ -181,7 +181,7 @@ impl ShardState {
         let led_if_beyond_end = |wanted: &FetchPartition| {
             let lane = led(wanted.partition)?;
             let bounds = self.lanes[lane].log().partition(wanted.partition)?;
-            (wanted.offset > bounds.committed_end).then_some(lane)
+            (wanted.offset > bounds.high_watermark).then_some(lane)
         };
         let mut lanes: Vec<LaneIndex> = match request {
             Request::Fetch(fetch, _) => {

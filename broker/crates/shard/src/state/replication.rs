@@ -277,9 +277,9 @@ impl ShardState {
     /// Wakes the long polls on this follower when more committed entries become readable.
     fn on_more_committed(&mut self, lane: LaneIndex) {
         let target = &mut self.lanes[lane];
-        let committed_end = target.log().committed_end();
+        let commit_index = target.log().commit_index();
         let Some(replica) = target.replica_mut() else { return };
-        replica.on_readable(committed_end);
+        replica.on_readable(commit_index);
         for (partition, bytes) in target.log_mut().take_newly_committed() {
             self.fetches.wake_waiters(&mut self.partitions, partition, bytes);
         }

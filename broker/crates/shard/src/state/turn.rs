@@ -101,7 +101,7 @@ impl ShardState {
             // A follower's part is done once its own fsync completes.
             let log = self.lanes[commit.lane].log();
             let is_leader = commit.producer.is_some();
-            commit.end <= if is_leader { log.committed_end() } else { log.durable_end() }
+            commit.end <= if is_leader { log.commit_index() } else { log.durable_end() }
         });
         if demand == Demand::Slice
             && let Some(pause_end) = pause_end

@@ -347,7 +347,7 @@ impl<D: Device> Rig<D> {
     pub fn check_visible(&mut self, partition: PartitionId) -> Checked<()> {
         let Some(bounds) = self.log.partition(partition) else { return Ok(()) };
         let newest = Offset(bounds.next_offset.0.saturating_sub(1)).max(bounds.log_start);
-        for offset in [bounds.log_start, bounds.committed_end, newest] {
+        for offset in [bounds.log_start, bounds.high_watermark, newest] {
             let (answer, bytes) = self.read(partition, offset, 64 << 10)?;
             if matches!(answer, Read::Ready { .. }) {
                 let durable_end = self.log.durable_end();
@@ -377,7 +377,7 @@ impl<D: Device> Rig<D> {
         let mut found = Vec::new();
         let Some(bounds) = self.log.partition(partition) else { return Ok(found) };
         let mut offset = bounds.log_start;
-        while offset < bounds.committed_end {
+        while offset < bounds.high_watermark {
             let (answer, bytes) = self.read(partition, offset, 32 << 10)?;
             let before = offset;
             match answer {

@@ -105,7 +105,7 @@ impl Surveyor {
         let report = rig.recover()?;
         let behind = |rig: &Rig<CowDisk>| {
             let bounds = self.partitions.iter().filter_map(|id| rig.log.partition(*id));
-            bounds.into_iter().any(|bounds| bounds.committed_end < bounds.next_offset)
+            bounds.into_iter().any(|bounds| bounds.high_watermark < bounds.next_offset)
         };
         rig.run("commit after recovery", |rig| !behind(rig))?;
         let survey = self.read(&mut rig, report)?;

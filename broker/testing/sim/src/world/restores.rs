@@ -30,7 +30,7 @@ const SAMPLES_MAX: usize = 4;
 const SETTLING: Nanos = Nanos::from_secs(2);
 
 const EMPTY: PartitionBounds =
-    PartitionBounds { log_start: Offset(0), next_offset: Offset(0), committed_end: Offset(0) };
+    PartitionBounds { log_start: Offset(0), next_offset: Offset(0), high_watermark: Offset(0) };
 
 /// The high watermark of each partition.
 type Ends = BTreeMap<u32, u64>;

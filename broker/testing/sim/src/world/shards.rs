@@ -80,7 +80,7 @@ impl World {
         let Checks { commits, disks, .. } = &mut self.checks;
         let checked = checked.and_then(|()| {
             sim.shard
-                .committed_ends()
+                .commit_indexes()
                 .filter(|_| !disks.is_damaged)
                 .try_for_each(|(lane, end)| commits.claim(lane.0, end.0, disks, "a log"))
         });

@@ -56,7 +56,7 @@ impl Surroundings {
             partition: PartitionId(1),
             budget,
             journal: &mut self.journal,
-            committed_end: Offset(0),
+            high_watermark: Offset(0),
         }
     }
 }

@@ -171,9 +171,9 @@ impl Transactions {
 
     /// The last stable offset: the first record of a transaction without a committed marker, or else the high watermark.
     pub(crate) fn stable_end(&self, partition: &Partition) -> Offset {
-        let of_partition = (partition.id, Offset(0))..(partition.id, partition.committed_end);
+        let of_partition = (partition.id, Offset(0))..(partition.id, partition.high_watermark);
         let Some((_, first)) = self.unstable.range(of_partition).next() else {
-            return partition.committed_end;
+            return partition.high_watermark;
         };
         // `advance` adds 0 unless the bug is planted. Retention may have moved the log start offset past `first`.
         first.advance(is_planted(Bug::StableOffsetTooHigh).into()).max(partition.log_start)

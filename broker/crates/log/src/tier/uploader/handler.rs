@@ -315,7 +315,7 @@ impl UploadHandler<'_> {
     }
 
     fn await_commit(&mut self, now: Monotonic, lsn: Lsn, point: Option<LanePoint>) -> Stage {
-        if lsn >= self.log.replica.committed_end(&self.common.config, self.log.tail) {
+        if lsn >= self.log.replica.commit_index(&self.common.config, self.log.tail) {
             return Stage::Committing(lsn, point);
         }
         if let Some(point) = point {

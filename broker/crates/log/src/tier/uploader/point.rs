@@ -134,8 +134,8 @@ impl RestorePoint {
         has_waited
     }
 
-    pub fn is_upload_due(&self, committed_end: Lsn) -> bool {
-        matches!(&self.step, Step::Released(cut, _) if cut.end <= committed_end)
+    pub fn is_upload_due(&self, commit_index: Lsn) -> bool {
+        matches!(&self.step, Step::Released(cut, _) if cut.end <= commit_index)
     }
 
     /// Returns the goal of the upload, and the LSN at which it ends.

@@ -25,8 +25,8 @@ pub fn select(
     first: usize,
     bytes: u32,
 ) -> (u32, Vec<AbortedRange>) {
-    let stable_end = log.stable_end(partition, bounds.committed_end);
-    if stable_end == bounds.committed_end && !log.has_aborted(partition) {
+    let stable_end = log.stable_end(partition, bounds.high_watermark);
+    if stable_end == bounds.high_watermark && !log.has_aborted(partition) {
         return (bytes, Vec::new());
     }
 

@@ -266,14 +266,14 @@ impl FetchHandler<'_> {
         local.set_log_index(log_index);
 
         if job.has_closer_follower(cx, &self.lanes[lane], wanted.partition)
-            && (bounds.log_start..=bounds.committed_end).contains(&wanted.offset)
+            && (bounds.log_start..=bounds.high_watermark).contains(&wanted.offset)
         {
             return Some(ReadPlan::Redirect(bounds));
         }
 
         // The client may already have read further from the leader than this lagging follower has.
         let is_beyond_follower =
-            job.read_role == ReadRole::Follower && wanted.offset > bounds.committed_end;
+            job.read_role == ReadRole::Follower && wanted.offset > bounds.high_watermark;
 
         // The control part shares the frame with the records, so reserve its space first.
         let control = CONTROL_BYTES
@@ -282,8 +282,8 @@ impl FetchHandler<'_> {
         let reply_bytes_max =
             (job.fetch.bytes_max as usize).min(job.reply_bytes_max(cx).saturating_sub(control));
         let room_in_reply = reply_bytes_max.saturating_sub(job.bytes);
-        let unstable = self.lanes[lane].log().stable_end(wanted.partition, bounds.committed_end)
-            ..bounds.committed_end;
+        let unstable = self.lanes[lane].log().stable_end(wanted.partition, bounds.high_watermark)
+            ..bounds.high_watermark;
         if is_beyond_follower
             || job.fetch.read_committed && unstable.contains(&wanted.offset)
             || job.is_full
@@ -293,7 +293,7 @@ impl FetchHandler<'_> {
         }
 
         let mut bytes_max = wanted.bytes_max.clamp(1, room_in_reply.max(1) as u32);
-        if wanted.offset < bounds.committed_end {
+        if wanted.offset < bounds.high_watermark {
             let (log, partition) = (self.lanes[lane].log(), (wanted.partition, log_index));
             let is_cold = || log.cold_source(partition, wanted.offset).is_some();
             let room = job.room_for_read(cx, is_cold);
@@ -481,17 +481,18 @@ impl FetchHandler<'_> {
         corrupt: Option<Range<Offset>>,
     ) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
-        let (log_start, committed_end) =
-            bounds.map_or_else(|_| Default::default(), |b| (b.log_start, b.committed_end));
+        let (log_start, high_watermark) =
+            bounds.map_or_else(|_| Default::default(), |b| (b.log_start, b.high_watermark));
         job.has_error |= bounds.is_err();
         let error = bounds.err();
         let log = self.partitions.get(partition).map(|local| self.lanes[local.lane()].log());
-        let stable_end = log.map_or(committed_end, |log| log.stable_end(partition, committed_end));
+        let stable_end =
+            log.map_or(high_watermark, |log| log.stable_end(partition, high_watermark));
         job.found.push(FetchedPartition {
             partition,
             error,
             log_start,
-            committed_end,
+            committed_end: high_watermark,
             stable_end,
             aborted: Vec::new(),
             bytes,
@@ -519,7 +520,7 @@ impl FetchHandler<'_> {
                 let lane = self.partitions.get(found.partition).map(|local| local.lane());
                 let log = lane.map(|lane| self.lanes[lane].log());
                 let bounds = log.and_then(|log| log.partition(found.partition));
-                bounds.is_none_or(|bounds| bounds.committed_end != found.committed_end)
+                bounds.is_none_or(|bounds| bounds.high_watermark != found.committed_end)
             });
 
         // A long poll holds no records, which would pin their buffers. The next pass reads them again.

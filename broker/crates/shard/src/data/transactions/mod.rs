@@ -349,8 +349,8 @@ impl ParticipantHandler<'_> {
 
         // Replies are held in log order. An overdue confirmation is dropped, because the coordinator resends its
         // decision.
-        let committed_end = self.lanes[lane].log().committed_end();
-        let is_committed = |held: &Held| held.end <= committed_end;
+        let high_watermark = self.lanes[lane].log().commit_index();
+        let is_committed = |held: &Held| held.end <= high_watermark;
         while let Some(held) = participant
             .held
             .pop_front_if(|held| is_committed(held) || held.until <= cx.now.monotonic)

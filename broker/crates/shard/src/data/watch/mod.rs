@@ -280,8 +280,8 @@ impl WatchHandler<'_> {
             lane: local.lane(),
             role,
             log_start: bounds.log_start,
-            stable_end: lane.log().stable_end(partition, bounds.committed_end),
-            committed_end: bounds.committed_end,
+            stable_end: lane.log().stable_end(partition, bounds.high_watermark),
+            high_watermark: bounds.high_watermark,
         })
     }
 }

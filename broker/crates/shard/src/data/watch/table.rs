@@ -39,15 +39,15 @@ pub(super) struct ReadState {
     pub role: ReadRole,
     pub log_start: Offset,
     pub stable_end: Offset,
-    pub committed_end: Offset,
+    pub high_watermark: Offset,
 }
 
 impl ReadState {
     /// Whether a fetch at this offset would get neither records nor an error.
     pub fn is_at_end(&self, watch: &Watch, offset: Offset) -> bool {
-        let end = if watch.read_committed { self.stable_end } else { self.committed_end };
+        let end = if watch.read_committed { self.stable_end } else { self.high_watermark };
         match self.role {
-            ReadRole::Leader => (end..=self.committed_end).contains(&offset),
+            ReadRole::Leader => (end..=self.high_watermark).contains(&offset),
             // The offset may be beyond this follower's end, because the client may have read further from the leader.
             ReadRole::Follower => watch.any_replica && offset >= end,
         }

@@ -216,7 +216,7 @@ impl HostedPartition {
 
     /// Returns `None` during the replay.
     fn handler(&mut self, cx: &Cx<'_>, lane: &Lane) -> Option<PartitionQueuesHandler<'_>> {
-        let (partition, committed_end) = (self.next_run.partition, self.host.committed_end(lane));
+        let (partition, high_watermark) = (self.next_run.partition, self.host.high_watermark(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
         let bounds = lane.log().partition(partition);
         let context = Context {
@@ -224,12 +224,12 @@ impl HostedPartition {
             partition,
             readable: bounds
                 .map(|bounds| {
-                    bounds.log_start..lane.log().stable_end(partition, bounds.committed_end)
+                    bounds.log_start..lane.log().stable_end(partition, bounds.high_watermark)
                 })
                 .unwrap_or_default(),
             budget: usage::budget(cx.config.memory_bytes),
             journal,
-            committed_end,
+            high_watermark,
         };
         Some(PartitionQueuesHandler { state: machine, context, appender, replies })
     }

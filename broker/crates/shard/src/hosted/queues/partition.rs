@@ -258,7 +258,7 @@ impl StateMachine for PartitionQueues {
         &mut self,
         cx: &mut Cx<'_>,
         reply: PendingReply,
-        committed_end: Offset,
+        high_watermark: Offset,
     ) -> Reply {
         let (name, grant, refused, more, arrived_at) = match reply {
             PendingReply::Lease { queue, grant, refused, has_more, arrived_at } => {
@@ -282,7 +282,7 @@ impl StateMachine for PartitionQueues {
             is_isolated: grant.is_isolated,
             records: grant.records,
             more,
-            committed_end: committed_end.0,
+            committed_end: high_watermark.0,
             waited_ms: (cx.now.monotonic - arrived_at).as_millis().try_into().unwrap_or(u32::MAX),
             ..QueueFetchReply::default()
         };
@@ -482,7 +482,7 @@ impl PartitionQueuesHandler<'_> {
         let partition = self.context.partition;
         let topic = cx.view.state().topic_of(partition);
         let topic = topic.filter(|topic| topic.index_of(partition) == Some(0))?;
-        let is_committed = self.context.journal.end() <= self.context.committed_end;
+        let is_committed = self.context.journal.end() <= self.context.high_watermark;
         key_order.next_change(topic, is_ordered, is_committed, cx.now.monotonic)
     }
 

@@ -196,7 +196,7 @@ impl PartitionQueuesHandler<'_> {
             return Ok(Err(UNKNOWN_QUEUE));
         };
         // The reply tells the worker that the queue exists, so it is held until all creations are committed.
-        if self.state.queues_changed_end > self.context.committed_end {
+        if self.state.queues_changed_end > self.context.high_watermark {
             return Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply::default()))));
         }
         if let Some(charge) = charges::admit_watch(cx, subject) {

@@ -181,7 +181,7 @@ impl PartitionQueuesHandler<'_> {
         }
 
         // A deletion that is not committed may be undone by the next leader.
-        let is_committed = *queues_changed_end <= self.context.committed_end;
+        let is_committed = *queues_changed_end <= self.context.high_watermark;
         (is_first && is_committed).then(|| storage.next_change(cx, topic, &names, digest)).flatten()
     }
 }

@@ -180,7 +180,7 @@ impl Lane {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =
             missing.misses.iter().filter(|miss| miss.had_it).map(|miss| miss.broker).collect();
-        let was_committed = missing.lsn < self.log.committed_end() || self.is_quorum(cx, &had_it);
+        let was_committed = missing.lsn < self.log.commit_index() || self.is_quorum(cx, &had_it);
         if was_committed && !missing.has_other_version {
             self.mark_entry_lost(cx, &missing);
         } else {

@@ -304,7 +304,7 @@ fn follower_with_a_gap_serves_nothing_until_it_has_the_entries_that_justify_it()
     cluster.pass(Nanos::from_secs(1));
     assert_eq!(read(&mut cluster, 1, (partition, 0)), Ok(vec![0]));
     let epoch = cluster.shard(1).view().lane(LANE).expect("a lane").epoch;
-    let (_, first) = cluster.shard(1).committed_ends().find(|it| it.0 == LANE).expect("a replica");
+    let (_, first) = cluster.shard(1).commit_indexes().find(|it| it.0 == LANE).expect("a replica");
     let append = Append {
         first,
         committed: first.advance(9),

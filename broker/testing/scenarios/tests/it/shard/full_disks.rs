@@ -97,7 +97,7 @@ fn check_full_follower_is_freed(meanwhile: impl FnOnce(&mut Cluster, usize)) {
     cluster.world(full).disk_bytes_max = 12 << 20;
     fill(&mut cluster, partitions[0], 0..600);
     let committed = |cluster: &Cluster, at: usize| {
-        cluster.shard(at).committed_ends().map(|(_, end)| end.0).sum::<u64>()
+        cluster.shard(at).commit_indexes().map(|(_, end)| end.0).sum::<u64>()
     };
     let end = committed(&cluster, (full + 1) % 3);
     assert!(committed(&cluster, full) + 100 < end);

@@ -136,7 +136,7 @@ impl Scene {
     /// The version of the metadata, and the ends of all logs.
     fn stored(&self) -> (u64, Vec<Lsn>) {
         let shards = self.world.nodes.iter().map(|node| &node.shard);
-        let ends = shards.flat_map(|shard| shard.committed_ends().map(|(_, end)| end));
+        let ends = shards.flat_map(|shard| shard.commit_indexes().map(|(_, end)| end));
         (self.world.nodes[0].shard.view().version(), ends.collect())
     }
 }
