@@ -1,5 +1,5 @@
 //! Reads below a partition's local start offset, where the records exist only in the bucket. `read_ahead` loads batches, and
-//! `search` does lookups by time. The objects themselves are defined in the `history` crate.
+//! `search` does lookups by time. The objects themselves are defined in the `remote-log` crate.
 
 mod read_ahead;
 mod search;
