@@ -246,9 +246,10 @@ fn failed_directory_is_reported_until_the_restart() {
 
 const MARK: &[u8] = b"this record will be corrupt";
 
-/// Writes the marked record at offset 1, and seals its segment.
-fn write_mark(client: &Client) {
-    for value in [MARK].into_iter().chain([&[7; 200_000][..]; 12]) {
+/// Writes the marked record at offset 1, followed by 12 records of this size. 200 kB each are enough to seal its segment.
+fn write_mark(client: &Client, filler_bytes: usize) {
+    let filler = vec![7; filler_bytes];
+    for value in [MARK].into_iter().chain([&filler[..]; 12]) {
         client
             .producer()
             .send(&Record::to("orders").partition(0).value(value))
@@ -272,7 +273,7 @@ fn corrupt_mark(broker: &Broker) -> usize {
     files.filter_map(corrupt).count()
 }
 
-/// Corrupts the first `count` brokers during a restart, which empties their caches and starts a scrub.
+/// Corrupts the first `count` brokers during a restart, which empties their caches.
 fn restart_corrupt(brokers: &mut [Broker], count: usize) {
     brokers[..count].iter_mut().for_each(Broker::kill);
     brokers[..count].iter().for_each(|it| assert_eq!(corrupt_mark(it), 1));
@@ -284,7 +285,8 @@ fn corruption_of_one_replica_is_reported_as_a_repair() {
     // Use a separate browser, because the problem could clear while waiting for the shared one.
     let browser = Arc::new(Mutex::new(Browser::start()));
     let (mut operator, mut brokers) = (Operator { browser, seen: Vec::new() }, prepared::<3>());
-    write_mark(&start(&mut brokers));
+    // The record stays in the active segment, where recovery checks it. The scrub could take days to reach it.
+    write_mark(&start(&mut brokers), 100);
     restart_corrupt(&mut brokers, 1);
     operator.sees(
         &brokers[1],
@@ -308,7 +310,7 @@ fn corruption_on_a_single_broker_is_reported_as_a_loss_until_the_trim() {
 fn lose_and_trim<const N: usize>() {
     let (mut operator, mut brokers) = (Operator::new(), prepared::<N>());
     let client = start(&mut brokers);
-    write_mark(&client);
+    write_mark(&client, 200_000);
     restart_corrupt(&mut brokers, N);
     let mut consumer = client.consumer();
     consumer.assign("orders", 0, Position::Offset(Offset(1)));
