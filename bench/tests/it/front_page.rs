@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use corelog_rig::latency::median;
 use regex_lite::Regex;
 use serde_json::Value;
 
@@ -178,8 +179,58 @@ fn facts() -> Vec<String> {
         format!("{} cores of an {}", host["cores"], host["processor"].as_str().unwrap()),
         // `broker/testing/install/readme` connects to Kafka's port, and finds the console's address in the broker's log.
         format!("ports {} and 9092", defaults.listen.port()),
+        "port 9092".to_owned(),
+        format!("another {} ms to detect", defaults.cluster.detect_ms),
         "<http://127.0.0.1:9420/>".to_owned(),
         found("broker/docs/operating/monitoring.md", r"(ssh -L \S+)"),
+    ]
+}
+
+/// The median over the stored rounds of one side.
+fn stored_median(load: &str, side: &str, figure: &str) -> f64 {
+    let result = stored(load);
+    let side = result["sides"].as_array().unwrap().iter().find(|it| it["name"] == side).unwrap();
+    let rounds = side["rounds"].as_array().unwrap();
+    median(rounds.iter().map(|round| round[figure].as_f64().unwrap()).collect())
+}
+
+/// The README's measured figures, in its words.
+fn measurements() -> Vec<String> {
+    let [native, redis, kafka_fsync, kafka] =
+        ["Corelog, native port", "Redis Streams", "Kafka, flushing", "Kafka, as configured"];
+    let p50 = |load, side| stored_median(load, side, "p50_ns") / 1e6;
+    let p99 = |load, side| stored_median(load, side, "p99_ns") / 1e6;
+    let backlog = |side| stored_median("cold-backlog", side, "backlog_per_second");
+    let scenario = &stored("rate-1000")["scenario"];
+
+    let report = read("bench/results/failover/report.html");
+    let pause = Regex::new(r"records waited up to ([\d.]+) ms").unwrap();
+    let pauses_ms: Vec<f64> =
+        pause.captures_iter(&report).map(|found| found[1].parse().unwrap()).collect();
+    assert_eq!(pauses_ms.len(), 11);
+
+    vec![
+        format!(
+            "at 1,000 records/s, the median acknowledgment takes **{:.2} ms with fsync**. \
+             Kafka takes {:.2} ms without fsync, and {:.0} ms with it",
+            p50("rate-1000", native),
+            p50("rate-1000", kafka),
+            p50("rate-1000", kafka_fsync),
+        ),
+        format!("one broker and {} partitions", scenario["topics"]["partitions"]),
+        format!("pause for about {:.2} s", median(pauses_ms) / 1e3),
+        format!("{:.1} times as fast", backlog(kafka) / backlog(native)),
+        format!(
+            "At 16,000 records/s, Redis with fsync has a p99 of {:.1} ms, and Corelog {:.0} ms",
+            p99("rate-16000", redis),
+            p99("rate-16000", native),
+        ),
+        format!(
+            "The median is {:.2} ms, compared with {:.2} ms for Kafka without fsync, and {:.2} ms with it",
+            p50("latency", native),
+            p50("latency", kafka),
+            p50("latency", kafka_fsync),
+        ),
     ]
 }
 
@@ -188,7 +239,7 @@ fn every_figure_of_the_first_pages_has_a_source() {
     let text = FIRST_PAGES.map(|page| prose(Path::new(page))).concat();
     let markup = Regex::new(r"\]\([^)]*\)|<img [^>]*>").unwrap();
     let mut text = markup.replace_all(&text, "]").into_owned();
-    for expected in facts() {
+    for expected in facts().into_iter().chain(measurements()) {
         assert!(text.contains(&expected), "the first pages lack:\n{expected}");
         text = text.replace(&expected, "");
     }
