@@ -295,8 +295,8 @@ impl OffsetsHandler<'_> {
                 continue;
             }
             let admitted = match searching.awaits_result {
-                true => Ok(self.connections.metering().continue_read(cx, job.caller)),
-                false => self.connections.metering().admit_read(cx, job.caller),
+                true => Ok(self.connections.metering().continue_read(cx, job.caller, None)),
+                false => self.connections.metering().admit_read(cx, job.caller, None),
             };
             let requester = match admitted {
                 Ok(requester) => requester,

@@ -111,7 +111,7 @@ impl FetchJob {
             && self.dialect.sub_fetch() == SubFetchKind::First
             && (log.take_miss(id, offset) || self.cold.attempts >= ATTEMPTS_MAX);
         if needs_own_read {
-            let requester = connections.metering().continue_read(cx, self.caller);
+            let requester = connections.metering().continue_read(cx, self.caller, None);
             let read = |lane: &mut Lane| {
                 lane.log_mut().read(&mut cx.io(), partition, offset, bytes_max, &mut self.pieces)
             };
@@ -165,7 +165,7 @@ impl FetchHandler<'_> {
         }
 
         let job = self.fetches.jobs.get_mut(id)?;
-        let admitted = self.connections.metering().admit_read(cx, job.caller);
+        let admitted = self.connections.metering().admit_read(cx, job.caller, None);
         let loads = start_loads(cx, self.lanes, job, &cold_lanes, admitted.as_ref().ok());
         if job.has_answer(cx, &cold_lanes) {
             return Some(PassEnd::Answer);

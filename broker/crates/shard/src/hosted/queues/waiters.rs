@@ -164,20 +164,21 @@ impl Waiters {
         queue: &Queue,
         is_cold: bool,
     ) -> Option<Requester> {
-        // If no client is connected, the read is for dead letters, and no quota applies.
-        let present = self.reader.as_ref().filter(|(_, requester)| !requester.has_left());
+        // With no client connected, the queue reads only the jobs that become dead letters, once each, and no quota
+        // applies. A pending bucket read is still charged to the client that started it.
+        let present = self.reader.as_ref().filter(|_| self.has_reader());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
 
         // Without workers, the queue's owner pays. The console and the metrics describe every queue and have no quota,
         // so otherwise anyone who can create a queue could have its backlog read for free.
         let sponsor = (!self.interest(cx.now.monotonic).has_workers).then(|| queue.owner());
         if !is_cold {
-            return Some(connections.metering().continue_read_for(cx, reader, sponsor));
+            return Some(connections.metering().continue_read(cx, reader, sponsor));
         }
 
         // A worker that is over its quota must not stall the others, so any waiting worker may pay for the read.
         let mut callers = [reader].into_iter().chain(self.fetches.iter().map(|fetch| fetch.caller));
-        callers.find_map(|caller| connections.metering().admit_read_for(cx, caller, sponsor).ok())
+        callers.find_map(|caller| connections.metering().admit_read(cx, caller, sponsor).ok())
     }
 
     pub fn add_description(&mut self, description: Description) {

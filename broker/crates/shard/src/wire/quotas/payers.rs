@@ -25,21 +25,12 @@ impl Payers {
         user: Option<&Principal>,
         client_id: &str,
     ) -> Self {
-        let table = cx.view.access();
-        if !table.has_quotas() {
+        if !cx.view.access().has_quotas() {
             return Self::default();
         }
 
-        let candidates = QuotaEntity::candidates(user, Some(client_id));
         let mut payer_of = |kind| {
-            let found = candidates.iter().find(|entity| table.limit_of(entity, kind).is_some())?;
-            // If the quota is a default, substitute the client's own user and client id, so that each gets a separate
-            // allowance.
-            let user = found.user().and(user).cloned();
-            let entity = match found.client_id() {
-                Some(_) => QuotaEntity::Client { user, id: client_id.into() },
-                None => QuotaEntity::User(user?),
-            };
+            let entity = paying_entity(cx, user, client_id, kind)?;
             Some(allowances.acquire(cx, &entity))
         };
         let rates = Rate::ALL.map(|rate| payer_of(rate.kind()));
@@ -75,6 +66,24 @@ impl Payers {
     pub fn balance<'a>(&self, allowances: &'a Allowances) -> Balance<'a> {
         Balance(self.rates.map(|id| Some(allowances.get(id?))))
     }
+}
+
+/// The entity whose allowance a client is charged to for one kind of quota. Returns `None` if no quota applies.
+pub(super) fn paying_entity(
+    cx: &Cx<'_>,
+    user: Option<&Principal>,
+    client_id: &str,
+    kind: QuotaKind,
+) -> Option<QuotaEntity> {
+    let has_limit = |entity: &QuotaEntity| cx.view.access().limit_of(entity, kind).is_some();
+    let found = QuotaEntity::candidates(user, Some(client_id)).into_iter().find(has_limit)?;
+
+    // If the quota is a default, substitute the client's own user and client id, so that each gets a separate allowance.
+    let user = found.user().and(user).cloned();
+    Some(match found.client_id() {
+        Some(_) => QuotaEntity::Client { user, id: client_id.into() },
+        None => QuotaEntity::User(user?),
+    })
 }
 
 /// The limits and debts of one session, by [`Rate`].

@@ -19,6 +19,7 @@ use corelog_protocol::ids::ShardId;
 
 use super::Metering;
 use super::allowances::Rate;
+use super::payers::paying_entity;
 use crate::Cx;
 
 /// A client's connection, on any shard of this broker.
@@ -61,60 +62,49 @@ impl ReaderId {
     }
 }
 
-/// The entity whose quota limits the reads of a user, if it has such a quota for all its client ids.
-fn read_payer_of_user(cx: &Cx<'_>, user: &Subject) -> Option<QuotaEntity> {
-    let Subject::User { principal, .. } = user else { return None };
-    let has_limit = |entity| cx.view.access().limit_of(entity, QuotaKind::BytesOut).is_some();
-    let is_limited = QuotaEntity::candidates(Some(principal), None).iter().any(has_limit);
-    is_limited.then(|| QuotaEntity::User(principal.clone()))
-}
-
 impl Metering<'_> {
-    /// Returns the requester under which a caller may read the disk or the bucket now.
+    /// Returns the requester under which a caller may read the disk or the bucket now. If no quota limits the caller,
+    /// the read is charged to `sponsor`.
     ///
     /// # Errors
     /// The client has read more than its quota. The error is the time at which that debt is paid.
-    pub fn admit_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Result<Requester, Monotonic> {
-        self.admit_read_for(cx, caller, None)
-    }
-
-    /// Like [`Self::admit_read`], but the user `sponsor` pays if no quota limits the caller.
-    pub fn admit_read_for(
+    pub fn admit_read(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         sponsor: Option<&Subject>,
     ) -> Result<Requester, Monotonic> {
-        if let Some(entity) = self.payer_of(cx, caller, sponsor) {
+        let payer = self.payer_of(cx, caller, sponsor);
+        if let Some(entity) = &payer {
             self.charge_reads(cx);
             let allowances = &mut self.quotas.allowances;
-            let id = allowances.open(cx, &entity);
+            let id = allowances.open(cx, entity);
             let paid_at = allowances.get(id).paid_at(Rate::BytesRead);
             if paid_at > cx.now.monotonic {
                 cx.counters.quota_pauses += 1;
                 return Err(paid_at);
             }
         }
-        Ok(self.continue_read_for(cx, caller, sponsor))
+        Ok(self.requester(cx, caller, payer))
     }
 
     /// Returns the requester for the step that completes an admitted read, such as collecting the result of its load.
     ///
     /// The load itself may have put the client into debt. If this step waited until the debt was paid, the result would
     /// expire, and the client would pay for the same load again and again.
-    pub fn continue_read(&mut self, cx: &mut Cx<'_>, caller: Caller) -> Requester {
-        self.continue_read_for(cx, caller, None)
-    }
-
-    /// Like [`Self::continue_read`], but the user `sponsor` pays if no quota limits the caller.
-    pub fn continue_read_for(
+    pub fn continue_read(
         &mut self,
-        cx: &mut Cx<'_>,
+        cx: &Cx<'_>,
         caller: Caller,
         sponsor: Option<&Subject>,
     ) -> Requester {
+        let payer = self.payer_of(cx, caller, sponsor);
+        self.requester(cx, caller, payer)
+    }
+
+    fn requester(&mut self, cx: &Cx<'_>, caller: Caller, payer: Option<QuotaEntity>) -> Requester {
         let Some(reader) = ReaderId::of(cx, caller) else { return Requester::default() };
-        let read_bytes = self.payer_of(cx, caller, sponsor).map(|entity| {
+        let read_bytes = payer.map(|entity| {
             let allowances = &mut self.quotas.allowances;
             let id = allowances.open(cx, &entity);
             let uncharged = self.quotas.readers.uncharged_bytes.entry(id).or_insert_with(|| {
@@ -136,7 +126,11 @@ impl Metering<'_> {
             Some(conn) => self.read_payer(conn),
             None => self.quotas.readers.remote_payers.get(&ReaderId::of(cx, caller)?).cloned(),
         };
-        own.or_else(|| read_payer_of_user(cx, sponsor?))
+        own.or_else(|| {
+            // The sponsor has no connection, so it is charged like one of its clients that sends no client id.
+            let Subject::User { principal, .. } = sponsor? else { return None };
+            paying_entity(cx, Some(principal), "", QuotaKind::BytesOut)
+        })
     }
 
     /// Returns a requester that pays nothing, and only reports when the client of this open request has disconnected.

@@ -9,7 +9,7 @@ use corelog_base::io::time::Nanos;
 use corelog_kafka::message::{
     ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic, encode_request,
 };
-use corelog_protocol::access::{Operation, Pattern, QuotaKind, ResourceKind, Rule};
+use corelog_protocol::access::{Operation, Pattern, Quota, QuotaEntity, QuotaKind, ResourceKind, Rule};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
@@ -281,9 +281,19 @@ fn scan_for_the_description_of_a_queue_counts_against_the_quota_and_ends_with_it
 
 #[test]
 fn scan_for_an_observer_without_a_quota_counts_against_the_owner_of_the_queue() {
+    check_scan_for_an_observer(shop().into());
+}
+
+#[test]
+fn scan_for_an_observer_counts_against_an_owner_whose_quota_is_per_client_id() {
+    check_scan_for_an_observer(QuotaEntity::Client { user: Some(shop()), id: "*".into() });
+}
+
+fn check_scan_for_an_observer(entity: QuotaEntity) {
     for (source, shard) in CASES {
         let mut backlog = Backlog::new(source);
-        backlog.world.change_access(&[set(QuotaKind::BytesOut, BYTES_OUT)]);
+        let quota = Quota { entity: entity.clone(), kind: QuotaKind::BytesOut, limit: BYTES_OUT };
+        backlog.world.change_access(&[AccessEdit::SetQuota(quota)]);
         let owner = log_in(&mut backlog.world, shard).unwrap();
         let bytes_before = backlog.read_bytes();
         backlog.create_queue(owner);
