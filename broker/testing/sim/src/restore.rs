@@ -14,7 +14,7 @@ struct Disk(Files);
 
 impl Output for Disk {
     fn write(&mut self, directory: DirectoryId, file: RestoredFile) -> Result<(), String> {
-        self.0.insert(DiskPath { directory, path: file.path }, file.content);
+        self.0.insert(DiskPath { directory, relative: file.path }, file.content);
         Ok(())
     }
 }

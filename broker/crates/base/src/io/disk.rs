@@ -23,7 +23,7 @@ pub struct DirectoryId(pub u16);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DiskPath {
     pub directory: DirectoryId,
-    pub path: Box<str>,
+    pub relative: Box<str>,
 }
 
 /// Collects the I/O requests of one step of a shard.
@@ -51,14 +51,14 @@ impl DiskQueue for VecDeque<(OpId, DiskRequest)> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskRequest {
     /// Creates a folder with its parents, and makes their directory entries durable.
-    MakeFolder { place: DiskPath },
+    MakeFolder { path: DiskPath },
     /// Lists the files of a folder, sorted by name. A folder that does not exist is empty.
-    List { place: DiskPath },
+    List { path: DiskPath },
     /// Opens an existing file for direct reads and writes.
-    Open { file: FileId, place: DiskPath },
+    Open { file: FileId, path: DiskPath },
     /// Creates a file of `bytes` with space reserved (reads as zeros, extents unwritten).
     /// Fails with `Exists` if there is one. Not durable until `Flush` and `SyncFolder`.
-    Create { file: FileId, place: DiskPath, bytes: u64 },
+    Create { file: FileId, path: DiskPath, bytes: u64 },
     /// Reads `len` bytes at `position` into the start of the slot.
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
     /// Writes the first `len` bytes of the slot at `position`.
@@ -68,13 +68,13 @@ pub enum DiskRequest {
     /// `fdatasync`. Covers the writes whose completion was reported before this request was submitted.
     Flush { file: FileId },
     /// Makes the creations, renames and removals in a folder durable.
-    SyncFolder { place: DiskPath },
+    SyncFolder { path: DiskPath },
     /// Renames an open file within its data directory. Replaces an existing file of the new name.
     Rename { file: FileId, to: DiskPath },
     /// Closes a file, which must have no requests in flight.
     Close { file: FileId },
     /// Removes a file by name. A missing file is not an error.
-    Remove { place: DiskPath },
+    Remove { path: DiskPath },
     /// Returns the free space of the data directory.
     Space { directory: DirectoryId },
 }

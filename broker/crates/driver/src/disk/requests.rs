@@ -143,17 +143,16 @@ impl Disks {
         let of = |file| self.files.get(file).map(|open| open.path.clone()).unwrap_or_default();
         let (action, path) = match request {
             DiskRequest::Read { file, .. } => ("read", of(file)),
-            DiskRequest::Open { place, .. } | DiskRequest::List { place } => {
-                ("open", self.path(place))
+            DiskRequest::Open { path: disk_path, .. } | DiskRequest::List { path: disk_path } => {
+                ("open", self.path(disk_path))
             }
             DiskRequest::Write { file, .. } | DiskRequest::Zero { file, .. } => ("write", of(file)),
             DiskRequest::Flush { file } | DiskRequest::Close { file } => ("flush", of(file)),
-            DiskRequest::SyncFolder { place } => ("flush", self.path(place)),
-            DiskRequest::Create { place, .. } | DiskRequest::MakeFolder { place } => {
-                ("create", self.path(place))
-            }
+            DiskRequest::SyncFolder { path: disk_path } => ("flush", self.path(disk_path)),
+            DiskRequest::Create { path: disk_path, .. }
+            | DiskRequest::MakeFolder { path: disk_path } => ("create", self.path(disk_path)),
             DiskRequest::Rename { file, .. } => ("rename", of(file)),
-            DiskRequest::Remove { place } => ("remove", self.path(place)),
+            DiskRequest::Remove { path: disk_path } => ("remove", self.path(disk_path)),
             DiskRequest::Space { directory } => ("measure", self.directory(*directory)),
         };
         if let Some(left_out) = self.failure_log.pass(clock::monotonic()) {
@@ -172,10 +171,10 @@ impl Disks {
     }
 
     /// Called when an open file has been given this path.
-    pub fn on_named(&mut self, file: FileId, place: &DiskPath, bytes: u64) {
+    pub fn on_named(&mut self, file: FileId, disk_path: &DiskPath, bytes: u64) {
         let Some(open) = self.files.get(&file) else { return };
         let (path, inode) = (open.path.clone(), open.direct.inode());
-        self.named.insert(file, NamedFile { path, directory: place.directory, inode, bytes });
+        self.named.insert(file, NamedFile { path, directory: disk_path.directory, inode, bytes });
     }
 
     /// Called before the shard closes or renames this file. Returns its size.
@@ -228,7 +227,7 @@ impl Disks {
         self.directories.path(id).to_owned()
     }
 
-    pub fn path(&self, place: &DiskPath) -> PathBuf {
-        self.directories.path(place.directory).join(&*place.path)
+    pub fn path(&self, disk_path: &DiskPath) -> PathBuf {
+        self.directories.path(disk_path.directory).join(&*disk_path.relative)
     }
 }

@@ -76,16 +76,20 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
             read(core, file, position, slot, len as usize).await
         }
         DiskRequest::Zero { file, position, len } => zero(core, file, position, len as usize).await,
-        DiskRequest::Open { file, place } => {
-            let path = core.with(|inner| inner.disks.path(&place));
+        DiskRequest::Open { file, path: disk_path } => {
+            let path = core.with(|inner| inner.disks.path(&disk_path));
             let direct = open(core, &path, false).await?;
             let bytes = direct.size().await.map_err(disk_error)?;
-            insert_file(core, file, OpenFile::new(direct, path, PacedFile::new(place.directory)));
-            core.with(|inner| inner.disks.on_named(file, &place, bytes));
+            insert_file(
+                core,
+                file,
+                OpenFile::new(direct, path, PacedFile::new(disk_path.directory)),
+            );
+            core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Opened { bytes })
         }
-        DiskRequest::Create { file, place, bytes } => {
-            let path = core.with(|inner| inner.disks.path(&place));
+        DiskRequest::Create { file, path: disk_path, bytes } => {
+            let path = core.with(|inner| inner.disks.path(&disk_path));
             let direct = open(core, &path, true).await?;
             if let Err(error) = direct.allocate(bytes).await {
                 let error = disk_error(error);
@@ -93,8 +97,12 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            insert_file(core, file, OpenFile::new(direct, path, PacedFile::new(place.directory)));
-            core.with(|inner| inner.disks.on_named(file, &place, bytes));
+            insert_file(
+                core,
+                file,
+                OpenFile::new(direct, path, PacedFile::new(disk_path.directory)),
+            );
+            core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Done)
         }
         DiskRequest::Rename { file, to } => {
@@ -109,26 +117,26 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
             Ok(DiskDone::Done)
         }
         DiskRequest::Close { file } => close(core, file).await,
-        DiskRequest::Remove { place } => {
-            let path = core.with(|inner| inner.disks.path(&place));
+        DiskRequest::Remove { path: disk_path } => {
+            let path = core.with(|inner| inner.disks.path(&disk_path));
             let reclaimer = core.with(|inner| inner.disks.reclaimer.clone());
             core.with(|inner| inner.disks.forget_path(&path));
             blocking(move || reclaimer.remove(&path)).await?;
             Ok(DiskDone::Done)
         }
-        DiskRequest::MakeFolder { place } => {
-            let root = core.with(|inner| inner.disks.directory(place.directory));
-            blocking(move || make_folder(&root, &place.path)).await?;
+        DiskRequest::MakeFolder { path: disk_path } => {
+            let root = core.with(|inner| inner.disks.directory(disk_path.directory));
+            blocking(move || make_folder(&root, &disk_path.relative)).await?;
             Ok(DiskDone::Done)
         }
-        DiskRequest::SyncFolder { place } => {
-            let path = core.with(|inner| inner.disks.path(&place));
+        DiskRequest::SyncFolder { path: disk_path } => {
+            let path = core.with(|inner| inner.disks.path(&disk_path));
             let folder = open_folder(core, &path).await?;
             blocking(move || folder.sync_all()).await?;
             Ok(DiskDone::Done)
         }
-        DiskRequest::List { place } => {
-            let path = core.with(|inner| inner.disks.path(&place));
+        DiskRequest::List { path: disk_path } => {
+            let path = core.with(|inner| inner.disks.path(&disk_path));
             Ok(DiskDone::Listed { files: blocking(move || list(&path)).await? })
         }
         DiskRequest::Space { directory } => {

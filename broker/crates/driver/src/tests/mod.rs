@@ -74,8 +74,8 @@ const FILE_BYTES: u64 = 4 << 20;
 /// Larger than a single I/O, and not a multiple of the I/O size.
 const WRITE_BYTES: usize = (2 << 20) + 4096;
 
-fn place(path: &str) -> DiskPath {
-    DiskPath { directory: DirectoryId(0), path: path.into() }
+fn disk_path(path: &str) -> DiskPath {
+    DiskPath { directory: DirectoryId(0), relative: path.into() }
 }
 
 impl TestMachine {
@@ -193,17 +193,17 @@ impl TestMachine {
             assert_eq!(done, DiskDone::Done, "before stage {}", tour.stage);
         }
         let request = match tour.stage {
-            0 => DiskRequest::MakeFolder { place: place("lanes/1") },
-            1 => DiskRequest::Open { file: FILE, place: place("lanes/1/none") },
+            0 => DiskRequest::MakeFolder { path: disk_path("lanes/1") },
+            1 => DiskRequest::Open { file: FILE, path: disk_path("lanes/1/none") },
             2 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Missing));
-                DiskRequest::Create { file: FILE, place: place(path), bytes: FILE_BYTES }
+                DiskRequest::Create { file: FILE, path: disk_path(path), bytes: FILE_BYTES }
             }
-            3 => DiskRequest::Create { file: FileId(8), place: place(path), bytes: FILE_BYTES },
+            3 => DiskRequest::Create { file: FileId(8), path: disk_path(path), bytes: FILE_BYTES },
             4 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Exists));
                 let bytes = 1 << 60;
-                DiskRequest::Create { file: FileId(9), place: place("lanes/1/huge"), bytes }
+                DiskRequest::Create { file: FileId(9), path: disk_path("lanes/1/huge"), bytes }
             }
             5 => {
                 // ext4 returns EFBIG beyond 16 TiB; a full disk returns ENOSPC.
@@ -239,28 +239,28 @@ impl TestMachine {
             10 => {
                 assert_eq!(done, DiskDone::Failed(DiskError::Io));
                 memory.release(tour.slot.take().expect("read"));
-                DiskRequest::Rename { file: FILE, to: place("lanes/1/b.seg") }
+                DiskRequest::Rename { file: FILE, to: disk_path("lanes/1/b.seg") }
             }
-            11 => DiskRequest::SyncFolder { place: place("lanes/1") },
-            12 => DiskRequest::List { place: place("lanes/1") },
+            11 => DiskRequest::SyncFolder { path: disk_path("lanes/1") },
+            12 => DiskRequest::List { path: disk_path("lanes/1") },
             13 => {
                 let DiskDone::Listed { files } = done else { panic!("{done:?}") };
                 let names: Vec<_> = files.iter().map(|file| (&*file.name, file.bytes)).collect();
                 assert_eq!(names, [("b.seg", FILE_BYTES)]);
-                DiskRequest::List { place: place("no/such/folder") }
+                DiskRequest::List { path: disk_path("no/such/folder") }
             }
             14 => {
                 assert_eq!(done, DiskDone::Listed { files: Vec::new() });
                 DiskRequest::Close { file: FILE }
             }
-            15 => DiskRequest::Open { file: FILE, place: place("lanes/1/b.seg") },
+            15 => DiskRequest::Open { file: FILE, path: disk_path("lanes/1/b.seg") },
             16 => {
                 assert_eq!(done, DiskDone::Opened { bytes: FILE_BYTES });
                 DiskRequest::Close { file: FILE }
             }
-            17 => DiskRequest::Remove { place: place("lanes/1/b.seg") },
+            17 => DiskRequest::Remove { path: disk_path("lanes/1/b.seg") },
             // Removing a missing file is not an error.
-            18 => DiskRequest::Remove { place: place("lanes/1/b.seg") },
+            18 => DiskRequest::Remove { path: disk_path("lanes/1/b.seg") },
             19 => DiskRequest::Space { directory: DirectoryId(0) },
             20 => {
                 let DiskDone::Space { free_bytes } = done else { panic!("{done:?}") };

@@ -383,16 +383,16 @@ impl Cleaner {
         let LogConfig { directory, lane, .. } = common.config;
         match step {
             Purpose::CloseSpare(sequence) => {
-                let place = name::preparation(directory, lane, sequence);
-                common.request(io, Purpose::RemoveSpare, DiskRequest::Remove { place });
+                let path = name::preparation(directory, lane, sequence);
+                common.request(io, Purpose::RemoveSpare, DiskRequest::Remove { path });
             }
             // Outside an erasure, it does not matter whether the removal succeeded or is durable. An erasure needs
             // both, so that a power failure cannot bring the file back after the erasure has finished.
             _ if self.erasure.is_none() => {}
             _ if has_failed => common.fail(LogFailure::Write),
             Purpose::RemoveSpare => {
-                let place = name::folder(directory, lane);
-                common.request(io, Purpose::SyncSpareRemoval, DiskRequest::SyncFolder { place });
+                let path = name::folder(directory, lane);
+                common.request(io, Purpose::SyncSpareRemoval, DiskRequest::SyncFolder { path });
             }
             _ => {}
         }

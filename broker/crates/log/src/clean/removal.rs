@@ -83,10 +83,10 @@ impl Removals {
                 DiskRequest::Rename { file, to: name::preparation(directory, lane, sequence) }
             }
             Step::Removing => {
-                DiskRequest::Remove { place: name::segment(directory, lane, sequence) }
+                DiskRequest::Remove { path: name::segment(directory, lane, sequence) }
             }
             Step::SyncingBefore | Step::Syncing => {
-                DiskRequest::SyncFolder { place: name::folder(directory, lane) }
+                DiskRequest::SyncFolder { path: name::folder(directory, lane) }
             }
         };
         self.step = Some(step);

@@ -249,17 +249,17 @@ impl Rewrite {
                 footer_read
             }
             Stage::Create => {
-                Some(DiskRequest::Create { file, place: temporary(), bytes: self.run.file_bytes })
+                Some(DiskRequest::Create { file, path: temporary(), bytes: self.run.file_bytes })
             }
             Stage::Copy => self.copy(cx),
             Stage::Rename => {
                 Some(DiskRequest::Rename { file, to: name::segment(directory, lane, sequence) })
             }
             Stage::SyncName => {
-                Some(DiskRequest::SyncFolder { place: name::folder(directory, lane) })
+                Some(DiskRequest::SyncFolder { path: name::folder(directory, lane) })
             }
             Stage::DiscardClose => Some(DiskRequest::Close { file }),
-            Stage::DiscardRemove => Some(DiskRequest::Remove { place: temporary() }),
+            Stage::DiscardRemove => Some(DiskRequest::Remove { path: temporary() }),
             Stage::Done | Stage::Discarded => None,
         }
     }

@@ -60,7 +60,7 @@ impl<'i> CleanContext<'_, 'i> {
         let sealed = self.segments.remove_sealed(at);
         self.manifest.on_segments_changed();
         self.damage.forget_segment(self.io.memory, &sealed);
-        self.reads.forget_places(self.io.memory, sealed.sequence);
+        self.reads.forget_positions(self.io.memory, sealed.sequence);
         self.compactor.on_cleaned(&sealed);
         sealed.parts.iter().for_each(|part| self.partitions.drop_part(part));
         sealed

@@ -115,16 +115,13 @@ impl DiskCopy {
         // the current one.
         copy.manifest.promised = epoch;
         copy.manifest.accepted = epoch;
-        let create = DiskRequest::Create {
-            file,
-            place: name::manifest(to, lane),
-            bytes: BLOCK_BYTES as u64,
-        };
+        let create =
+            DiskRequest::Create { file, path: name::manifest(to, lane), bytes: BLOCK_BYTES as u64 };
         copy.plan([
-            DiskRequest::MakeFolder { place: name::manifests(to) },
+            DiskRequest::MakeFolder { path: name::manifests(to) },
             create,
-            DiskRequest::SyncFolder { place: name::manifests(to) },
-            DiskRequest::MakeFolder { place: name::folder(to, lane) },
+            DiskRequest::SyncFolder { path: name::manifests(to) },
+            DiskRequest::MakeFolder { path: name::folder(to, lane) },
         ]);
         copy
     }
@@ -216,8 +213,8 @@ impl DiskCopy {
                 let lane = common.config.lane;
                 let file = io.ops.next_file(common.config.owner);
                 self.plan([
-                    DiskRequest::SyncFolder { place: name::folder(self.to, lane) },
-                    DiskRequest::Open { file, place: name::manifest(self.to, lane) },
+                    DiskRequest::SyncFolder { path: name::folder(self.to, lane) },
+                    DiskRequest::Open { file, path: name::manifest(self.to, lane) },
                 ]);
             }
             // The last planned write was a manifest, and it is durable now, so the copy is complete. For `Abandoning`,
@@ -231,7 +228,7 @@ impl DiskCopy {
         self.script.extend(requests.into_iter().rev());
     }
 
-    fn place(&self, common: &Common, sequence: u64) -> DiskPath {
+    fn path(&self, common: &Common, sequence: u64) -> DiskPath {
         name::segment(self.to, common.config.lane, sequence)
     }
 
@@ -289,10 +286,10 @@ impl DiskCopy {
                 self.give(common, io, DiskRequest::Write { file, position, slot, len });
             }
             (DiskRequest::Read { slot, .. }, _) => io.memory.release(slot),
-            (DiskRequest::Create { file, place, .. } | DiskRequest::Open { file, place }, _)
+            (DiskRequest::Create { file, path, .. } | DiskRequest::Open { file, path }, _)
                 if !has_failed =>
             {
-                let file_name = place.path.rsplit('/').next().unwrap_or_default();
+                let file_name = path.relative.rsplit('/').next().unwrap_or_default();
                 match name::parse(file_name) {
                     name::Name::Segment(sequence) => self.open = Some((file, Some(sequence))),
                     _ => self.write_manifest(common, io, file),
@@ -354,20 +351,20 @@ impl DiskCopy {
             // The cleaner has dropped or rewritten the segment.
             (None, Some(sequence), _) => {
                 self.targets.remove(&sequence);
-                self.plan([DiskRequest::Remove { place: self.place(common, sequence) }]);
+                self.plan([DiskRequest::Remove { path: self.path(common, sequence) }]);
             }
             (None, None, Some(&Source { sequence, nonce, file_bytes: bytes, .. })) => {
                 let file = io.ops.next_file(common.config.owner);
-                let place = self.place(common, sequence);
+                let path = self.path(common, sequence);
                 if let Entry::Vacant(missing) = self.targets.entry(sequence) {
                     missing.insert(Target { nonce, end: 0 });
                     self.needed_bytes = bytes;
                     self.plan([
                         DiskRequest::Space { directory: self.to },
-                        DiskRequest::Create { file, place, bytes },
+                        DiskRequest::Create { file, path, bytes },
                     ]);
                 } else {
-                    self.plan([DiskRequest::Open { file, place }]);
+                    self.plan([DiskRequest::Open { file, path }]);
                 }
             }
             (None, None, None) => return false,

@@ -27,29 +27,29 @@ pub fn parse(name: &str) -> Name {
 }
 
 pub fn folder(directory: DirectoryId, lane: LaneId) -> DiskPath {
-    DiskPath { directory, path: format!("lanes/{lane}").into() }
+    DiskPath { directory, relative: format!("lanes/{lane}").into() }
 }
 
 pub fn segment(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskPath {
-    DiskPath { directory, path: format!("lanes/{lane}/{sequence:020}.seg").into() }
+    DiskPath { directory, relative: format!("lanes/{lane}/{sequence:020}.seg").into() }
 }
 
 pub fn preparation(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskPath {
-    DiskPath { directory, path: format!("lanes/{lane}/{sequence:020}.new").into() }
+    DiskPath { directory, relative: format!("lanes/{lane}/{sequence:020}.new").into() }
 }
 
 /// The new name for a file that was named like a segment but has no header of this log. The log never touches it again.
 pub fn unusable(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskPath {
-    DiskPath { directory, path: format!("lanes/{lane}/{sequence:020}.unusable").into() }
+    DiskPath { directory, relative: format!("lanes/{lane}/{sequence:020}.unusable").into() }
 }
 
 /// The folder with the manifests of all lanes in a data directory.
 pub fn manifests(directory: DirectoryId) -> DiskPath {
-    DiskPath { directory, path: "manifests".into() }
+    DiskPath { directory, relative: "manifests".into() }
 }
 
 pub fn manifest(directory: DirectoryId, lane: LaneId) -> DiskPath {
-    DiskPath { directory, path: format!("manifests/{lane}.manifest").into() }
+    DiskPath { directory, relative: format!("manifests/{lane}.manifest").into() }
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
         ] {
             assert_eq!(parse(other), Name::Other, "{other}");
         }
-        let place = segment(DirectoryId(0), LaneId(4), 17);
-        assert_eq!(&*place.path, "lanes/4/00000000000000000017.seg");
+        let path = segment(DirectoryId(0), LaneId(4), 17);
+        assert_eq!(&*path.relative, "lanes/4/00000000000000000017.seg");
     }
 }

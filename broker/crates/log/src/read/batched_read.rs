@@ -15,9 +15,9 @@ use corelog_base::io::memory::Piece;
 
 use super::cursor::{FilePart, READ_BYTES_MAX};
 use super::filter::{BatchFilter, Batches, Halt, Output};
+use super::locate::{ReadableSegment, index_entries_in_memory};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
-use super::place::{ReadableSegment, index_entries_in_memory};
 use super::plan::{Limits, Plan, Stop, Want};
 use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
 use crate::format::blocks;

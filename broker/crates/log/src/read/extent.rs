@@ -6,7 +6,7 @@ use std::ops::Range;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::place::locate_want;
+use super::locate::locate_want;
 use super::{ReadContext, Reads};
 use crate::format::blocks;
 use crate::state::partitions::Partition;

@@ -11,12 +11,12 @@ use corelog_protocol::ids::Lsn;
 
 use super::cursor::{FilePart, Progress, READ_BYTES_MAX, SegmentCursor, Selection};
 use super::entries::Scope;
-use super::page_cache::blocks_of;
-use super::partition::{Finding, Question};
-use super::place::{
+use super::locate::{
     ReadableSegment, entry_in_index, index_entry_in_active, index_entry_in_page, locate_time,
     page_for,
 };
+use super::page_cache::blocks_of;
+use super::partition::{Finding, Question};
 use super::{
     IndexSearch, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
     release_all,

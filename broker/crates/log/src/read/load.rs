@@ -9,7 +9,7 @@
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::batched_read::BatchedReadResult;
-use super::place::{ReadableSegment, locate_want};
+use super::locate::{ReadableSegment, locate_want};
 use super::plan::{Limits, Stop, TOGETHER_BYTES, Want};
 use super::read_ahead::{ReadAheadCache, Stock};
 use super::{ReadContext, is_only_on_disk};

@@ -27,9 +27,9 @@ mod job;
 mod large;
 mod load;
 mod loads;
+mod locate;
 mod page_cache;
 mod partition;
-mod place;
 mod plan;
 mod read_ahead;
 mod seek;
@@ -50,9 +50,9 @@ use entries::EntrySelection;
 pub use entries::Scope;
 use extent::BatchPosition;
 use load::Load;
+use locate::{ReadableSegment, locate_time, locate_want, segment_with};
 use page_cache::PageCache;
 use partition::PartitionSelection;
-use place::{ReadableSegment, locate_time, locate_want, segment_with};
 use plan::Limits;
 use read_ahead::ReadAheadCache;
 pub use timestamps::TimestampFilter;
@@ -258,7 +258,7 @@ impl Reads {
 
     /// Forgets everything cached from this segment, because it was removed from the log or a repair may have moved its
     /// entries.
-    pub fn forget_places(&mut self, memory: &mut dyn Memory, sequence: u64) {
+    pub fn forget_positions(&mut self, memory: &mut dyn Memory, sequence: u64) {
         self.read_ahead.forget_segments(memory, sequence..=sequence);
         self.pages.remove_pages(memory, sequence, 0..usize::MAX);
         self.lane_read_ends.retain(|end| end.sequence != sequence);

@@ -149,7 +149,7 @@ impl ReadAheadCache {
             let start = batches.want.asked;
             if batches.bytes == 0 {
                 self.add_miss(key.partition, start);
-            } else if self.make_place(now, key, start) {
+            } else if self.make_room(now, key, start) {
                 let Batches { pieces, bytes, .. } = batches;
                 let bookmark = Bookmark { offset: start, position: 0 };
                 let item =
@@ -162,7 +162,7 @@ impl ReadAheadCache {
     }
 
     /// Removes the items that a new one covers. Returns false if an existing item covers the new one.
-    fn make_place(&mut self, now: Monotonic, key: Key, start: Offset) -> bool {
+    fn make_room(&mut self, now: Monotonic, key: Key, start: Offset) -> bool {
         let later = self.items.range(ending_from(key.partition, key.end)).next();
         if later.is_some_and(|(_, later)| later.start <= start) {
             return false;

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
+use super::locate::ReadableSegment;
 use super::page_cache::PageCache;
-use super::place::ReadableSegment;
 use super::{ReadContext, Reads, Target};
 use crate::format::footer::IndexEntry;
 use crate::format::pages::IndexEntries;

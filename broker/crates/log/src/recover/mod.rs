@@ -262,19 +262,19 @@ impl Recovery {
         let folder = name::folder(directory, lane);
 
         let request = match step {
-            Step::MakeFolder => DiskRequest::MakeFolder { place: folder },
-            Step::List => DiskRequest::List { place: folder },
+            Step::MakeFolder => DiskRequest::MakeFolder { path: folder },
+            Step::List => DiskRequest::List { path: folder },
             Step::RemoveLeftover(at) => match self.leftovers.get(at) {
                 Some(name) => {
-                    let path = format!("{}/{name}", folder.path).into();
-                    DiskRequest::Remove { place: DiskPath { directory, path } }
+                    let relative = format!("{}/{name}", folder.relative).into();
+                    DiskRequest::Remove { path: DiskPath { directory, relative } }
                 }
                 None => return self.request_step(cx, Step::Open(0)),
             },
             Step::Open(at) => match self.segments.get(at) {
                 Some(segment) => DiskRequest::Open {
                     file: segment.file,
-                    place: name::segment(directory, lane, segment.sequence),
+                    path: name::segment(directory, lane, segment.sequence),
                 },
                 None => return self.begin_scans(cx),
             },

@@ -63,7 +63,7 @@ impl Recovery {
 
         let segment = &self.segments[at];
         if self.bad_blocks.is_empty() {
-            let file = &*name::segment(config.directory, config.lane, segment.sequence).path;
+            let file = &*name::segment(config.directory, config.lane, segment.sequence).relative;
             tracing::warn!(
                 lane = config.lane.0,
                 file,
@@ -92,7 +92,7 @@ impl Recovery {
         let sequence = self.segments[at].sequence;
         tracing::error!(
             lane = config.lane.0,
-            file = &*name::segment(config.directory, config.lane, sequence).path,
+            file = &*name::segment(config.directory, config.lane, sequence).relative,
             position,
             "lane not started: an unreadable block may have contained acknowledged entries"
         );

@@ -178,7 +178,7 @@ impl Repair {
                 cx.common.counters.bytes_repaired += bytes;
 
                 // The entries may be at different positions now, and the write heals the bad blocks that it covers.
-                cx.reads.forget_places(cx.io.memory, self.target.sequence);
+                cx.reads.forget_positions(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
                 let request = DiskRequest::Write { file, position, slot: new, len: bytes as u32 };

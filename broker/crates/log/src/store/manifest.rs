@@ -103,8 +103,8 @@ impl ManifestFile {
     pub fn load(&mut self, common: &mut Common, io: &mut Io<'_>) {
         let file = io.ops.next_file(common.config.owner);
         self.file = Some(file);
-        let place = name::manifest(common.config.directory, common.config.lane);
-        self.request(common, io, Step::Opening, DiskRequest::Open { file, place });
+        let path = name::manifest(common.config.directory, common.config.lane);
+        self.request(common, io, Step::Opening, DiskRequest::Open { file, path });
     }
 
     pub fn content(&self) -> &Manifest {
@@ -257,7 +257,7 @@ impl ManifestFile {
     fn store(&mut self, common: &mut Common, io: &mut Io<'_>, is_new: bool) {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
         let Some(file) = self.file else {
-            let request = DiskRequest::MakeFolder { place: name::manifests(directory) };
+            let request = DiskRequest::MakeFolder { path: name::manifests(directory) };
             return self.request(common, io, Step::MakingFolder, request);
         };
         let slot = io.memory.allocate(BLOCK_BYTES);
@@ -327,27 +327,22 @@ impl ManifestFile {
 
             // A write continues with its next request.
             (Step::MakingFolder, ..) => {
-                let place = name::manifest(directory, lane);
-                self.request(common, io, Step::RemovingShort, DiskRequest::Remove { place });
+                let path = name::manifest(directory, lane);
+                self.request(common, io, Step::RemovingShort, DiskRequest::Remove { path });
             }
             (Step::RemovingShort, ..) => {
                 let file = *self.file.insert(io.ops.next_file(common.config.owner));
-                let place = name::manifest(directory, lane);
+                let path = name::manifest(directory, lane);
                 let bytes = BLOCK_BYTES as u64;
-                self.request(
-                    common,
-                    io,
-                    Step::Creating,
-                    DiskRequest::Create { file, place, bytes },
-                );
+                self.request(common, io, Step::Creating, DiskRequest::Create { file, path, bytes });
             }
             (Step::Creating, ..) => self.store(common, io, true),
             (Step::Writing { is_new }, Some(file), _) => {
                 self.request(common, io, Step::Flushing { is_new }, DiskRequest::Flush { file });
             }
             (Step::Flushing { is_new: true }, ..) => {
-                let place = name::manifests(directory);
-                self.request(common, io, Step::SyncingFolder, DiskRequest::SyncFolder { place });
+                let path = name::manifests(directory);
+                self.request(common, io, Step::SyncingFolder, DiskRequest::SyncFolder { path });
             }
             (Step::Flushing { .. } | Step::SyncingFolder, ..) => self.is_stored = true,
             (step, ..) => unreachable!("no request is submitted in {step:?}"),

@@ -356,14 +356,14 @@ impl Preparer {
         let file = self.next.file;
         Some(match self.stage {
             Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
-            Stage::RemoveLeftover => DiskRequest::Remove {
-                place: name::preparation(directory, lane, self.next.sequence),
-            },
+            Stage::RemoveLeftover => {
+                DiskRequest::Remove { path: name::preparation(directory, lane, self.next.sequence) }
+            }
             Stage::AskSpace => DiskRequest::Space { directory },
             Stage::Create => {
                 self.next.file = new_file();
-                let place = name::preparation(directory, lane, self.next.sequence);
-                DiskRequest::Create { file: self.next.file, place, bytes: self.next.file_bytes }
+                let path = name::preparation(directory, lane, self.next.sequence);
+                DiskRequest::Create { file: self.next.file, path, bytes: self.next.file_bytes }
             }
             Stage::Head => {
                 let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } =
@@ -394,10 +394,10 @@ impl Preparer {
             Stage::Name => {
                 DiskRequest::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
             }
-            Stage::SyncName => DiskRequest::SyncFolder { place: name::folder(directory, lane) },
+            Stage::SyncName => DiskRequest::SyncFolder { path: name::folder(directory, lane) },
             Stage::DiscardClose(_) => DiskRequest::Close { file },
             Stage::DiscardRemove(_) => {
-                DiskRequest::Remove { place: name::segment(directory, lane, self.next.sequence) }
+                DiskRequest::Remove { path: name::segment(directory, lane, self.next.sequence) }
             }
         })
     }

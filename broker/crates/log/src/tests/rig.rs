@@ -132,23 +132,23 @@ impl Disk {
     pub fn carry_out(&mut self, memory: &mut SimMemory, request: &DiskRequest) -> DiskDone {
         match request {
             DiskRequest::MakeFolder { .. } | DiskRequest::SyncFolder { .. } => DiskDone::Done,
-            DiskRequest::List { place } => {
-                let prefix = format!("{}/", place.path);
+            DiskRequest::List { path } => {
+                let prefix = format!("{}/", path.relative);
                 let listed = |(name, file): (&String, &File)| {
                     name.strip_prefix(&prefix)
                         .map(|name| ListedFile { name: name.into(), bytes: file.live.len() as u64 })
                 };
                 DiskDone::Listed { files: self.files.iter().filter_map(listed).collect() }
             }
-            DiskRequest::Open { file, place } => match self.files.get(&*place.path) {
+            DiskRequest::Open { file, path } => match self.files.get(&*path.relative) {
                 Some(found) => {
-                    self.open.insert(*file, place.path.to_string());
+                    self.open.insert(*file, path.relative.to_string());
                     DiskDone::Opened { bytes: found.live.len() as u64 }
                 }
                 None => DiskDone::Failed(DiskError::Missing),
             },
-            DiskRequest::Create { file, place, bytes } => {
-                if self.files.contains_key(&*place.path) {
+            DiskRequest::Create { file, path, bytes } => {
+                if self.files.contains_key(&*path.relative) {
                     return DiskDone::Failed(DiskError::Exists);
                 }
                 if *bytes > self.free_bytes {
@@ -157,8 +157,8 @@ impl Disk {
                 self.free_bytes -= bytes;
                 let zeros = vec![0; *bytes as usize];
                 let new = File { live: zeros.clone(), durable: zeros, loose: Vec::new() };
-                self.files.insert(place.path.to_string(), new);
-                self.open.insert(*file, place.path.to_string());
+                self.files.insert(path.relative.to_string(), new);
+                self.open.insert(*file, path.relative.to_string());
                 DiskDone::Done
             }
             DiskRequest::Read { file, position, slot, len } => {
@@ -201,9 +201,9 @@ impl Disk {
                 DiskDone::Done
             }
             DiskRequest::Rename { file, to } => {
-                let from = self.open.insert(*file, to.path.to_string()).expect("an open file");
+                let from = self.open.insert(*file, to.relative.to_string()).expect("an open file");
                 let moved = self.files.remove(&from).expect("a file by that name");
-                let replaced = self.files.insert(to.path.to_string(), moved);
+                let replaced = self.files.insert(to.relative.to_string(), moved);
                 self.free_bytes += replaced.map_or(0, |file| file.live.len() as u64);
                 DiskDone::Done
             }
@@ -211,8 +211,8 @@ impl Disk {
                 self.open.remove(file).expect("an open file");
                 DiskDone::Done
             }
-            DiskRequest::Remove { place } => {
-                if let Some(file) = self.files.remove(&*place.path) {
+            DiskRequest::Remove { path } => {
+                if let Some(file) = self.files.remove(&*path.relative) {
                     self.free_bytes += file.live.len() as u64;
                 }
                 DiskDone::Done

@@ -412,7 +412,7 @@ impl LaneRestore {
         self.first_lsn = end;
         self.sequence = sequence + 1;
         self.pending_bytes = 0;
-        RestoredFile { path: name::segment(DirectoryId(0), lane, sequence).path, content }
+        RestoredFile { path: name::segment(DirectoryId(0), lane, sequence).relative, content }
     }
 }
 

@@ -90,7 +90,7 @@ impl Log {
 
     /// Path of a segment file, relative to the data directory.
     pub fn file_name(&self, sequence: u64) -> Box<str> {
-        name::segment(self.common.config.directory, self.common.config.lane, sequence).path
+        name::segment(self.common.config.directory, self.common.config.lane, sequence).relative
     }
 
     pub(super) fn advance_repair(&mut self, io: &mut Io<'_>) {

@@ -10,7 +10,7 @@ use corelog_replica::ConfirmationTicket;
 
 use crate::cluster::ViewTicket;
 use crate::route::held_bytes;
-use crate::step::loan::{Loan, Places};
+use crate::step::loan::{Loan, Permits};
 use crate::step::turns::Demand;
 use crate::{Cx, LaneIndex};
 
@@ -39,7 +39,7 @@ pub(crate) struct UnconfirmedRequest {
 /// The queue slot and memory that a waiting request holds.
 #[derive(Debug)]
 pub(crate) struct Room {
-    _place: Charge,
+    _permit: Charge,
     _loan: Loan,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Unconfirmed {
     /// Requests that no pass has picked up yet.
     newer: VecDeque<UnconfirmedRequest>,
     wants_pass: bool,
-    places: Places<WAITING_MAX>,
+    permits: Permits<WAITING_MAX>,
 }
 
 impl Unconfirmed {
@@ -96,7 +96,7 @@ impl Unconfirmed {
             return Err(OVERLOADED);
         }
         let loan = cx.loan(Use::Requests, bytes);
-        Ok(Room { _place: self.places.take(&loan)?, _loan: loan })
+        Ok(Room { _permit: self.permits.take(&loan)?, _loan: loan })
     }
 
     pub fn push(&mut self, cx: &mut Cx<'_>, waiting: UnconfirmedRequest) {

@@ -293,7 +293,7 @@ impl ControllerHandler<'_> {
         caller: Caller,
         subject: Subject,
     ) -> Option<LocalRequest> {
-        if let Err(refusal) = self.controller.requests.take_place(cx, caller) {
+        if let Err(refusal) = self.controller.requests.take_permit(cx, caller) {
             self.connections.refuse(cx, caller, refusal);
             return None;
         }
@@ -308,7 +308,7 @@ impl ControllerHandler<'_> {
         result: Result<Reply, Refusal>,
     ) {
         self.controller.requests.caller_count -= usize::from(local.caller != Caller::Broker);
-        self.controller.requests.free_place(local.caller);
+        self.controller.requests.free_permit(local.caller);
         self.connections.reply(cx, local.caller, result);
     }
 

@@ -21,7 +21,7 @@ use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
 use crate::lanes::Lanes;
-use crate::step::loan::Places;
+use crate::step::loan::Permits;
 
 /// The error for a bucket change that passed its first check, but is no longer valid when it is applied.
 const BUCKET_HAS_CHANGED: Refusal = Refusal::new(
@@ -249,9 +249,9 @@ pub(super) struct Requests {
     /// Number of local requests that have no reply yet, wherever they are waiting. The broker's own requests do not
     /// count.
     pub caller_count: usize,
-    places: Places<CHANGES_QUEUED_MAX>,
+    permits: Permits<CHANGES_QUEUED_MAX>,
     /// The queue slots held by open requests. A client may use the same correlation id twice.
-    taken_places: BTreeMap<Caller, Vec<Charge>>,
+    taken_permits: BTreeMap<Caller, Vec<Charge>>,
 }
 
 impl Requests {
@@ -262,8 +262,8 @@ impl Requests {
             forwarded: ForwardedRequests::new(life),
             replies: Vec::new(),
             caller_count: 0,
-            places: Places::default(),
-            taken_places: BTreeMap::new(),
+            permits: Permits::default(),
+            taken_permits: BTreeMap::new(),
             awaiting_views: VecDeque::new(),
             rollouts: Rollouts::default(),
             applied_versions: vec![0; usize::from(shards)],
@@ -277,21 +277,21 @@ impl Requests {
             && self.rollouts.is_empty()
     }
 
-    /// Takes a queue slot for a request and charges it to the paying account, until [`Self::free_place`]. The broker's
+    /// Takes a queue slot for a request and charges it to the paying account, until [`Self::free_permit`]. The broker's
     /// own changes need no slot.
-    pub fn take_place(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
+    pub fn take_permit(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
         if caller != Caller::Broker {
-            let place = self.places.take(&cx.loan(Use::Requests, 0))?;
-            self.taken_places.entry(caller).or_default().push(place);
+            let permit = self.permits.take(&cx.loan(Use::Requests, 0))?;
+            self.taken_permits.entry(caller).or_default().push(permit);
         }
         Ok(())
     }
 
-    pub fn free_place(&mut self, caller: Caller) {
-        let Some(places) = self.taken_places.get_mut(&caller) else { return };
-        places.pop();
-        if places.is_empty() {
-            self.taken_places.remove(&caller);
+    pub fn free_permit(&mut self, caller: Caller) {
+        let Some(permits) = self.taken_permits.get_mut(&caller) else { return };
+        permits.pop();
+        if permits.is_empty() {
+            self.taken_permits.remove(&caller);
         }
     }
 

@@ -15,12 +15,12 @@ use crate::lanes::lane::LaneState;
 use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::route::unknown_partition;
-use crate::step::loan::Places;
+use crate::step::loan::Permits;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
 /// Limits the requests that may wait on one shard, because each step checks all of them.
-pub(crate) type DeletionPlaces = Places<128>;
+pub(crate) type DeletionPermits = Permits<128>;
 const WAIT_MS_MAX: u32 = 60_000;
 
 /// A request whose new log start offset is not committed yet.
@@ -32,7 +32,7 @@ pub(crate) struct Deletion {
     /// The log forgets the request when this epoch ends.
     epoch: Epoch,
     deadline: Monotonic,
-    _place: Charge,
+    _permit: Charge,
 }
 
 /// Handles requests to delete records.
@@ -42,7 +42,7 @@ pub(crate) struct DeletionHandler<'a> {
     pub partitions: &'a Partitions,
     pub groups: &'a Groups,
     pub waiting: &'a mut Vec<Deletion>,
-    pub places: &'a DeletionPlaces,
+    pub permits: &'a DeletionPermits,
 }
 
 impl DeletionHandler<'_> {
@@ -51,8 +51,8 @@ impl DeletionHandler<'_> {
             Ok(lane) => lane,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
-        let place = match self.places.take(&cx.loan(Use::Requests, 0)) {
-            Ok(place) => place,
+        let permit = match self.permits.take(&cx.loan(Use::Requests, 0)) {
+            Ok(permit) => permit,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
 
@@ -70,7 +70,7 @@ impl DeletionHandler<'_> {
             lane,
             epoch: log.epoch(),
             deadline,
-            _place: place,
+            _permit: permit,
         });
     }
 

@@ -114,12 +114,12 @@ impl Leftovers {
                 self.give(
                     cx,
                     Job::Searching(directory),
-                    DiskRequest::List { place: name::manifests(directory) },
+                    DiskRequest::List { path: name::manifests(directory) },
                 );
             }
             (None, Some(folder)) => {
-                let place = name::folder(folder.directory, folder.lane);
-                self.give(cx, Job::Listing(folder), DiskRequest::List { place });
+                let path = name::folder(folder.directory, folder.lane);
+                self.give(cx, Job::Listing(folder), DiskRequest::List { path });
             }
             (None, None) => {}
         }
@@ -194,19 +194,19 @@ fn deletion<'a>(
 ) -> Vec<DiskRequest> {
     let inside = |folder: &DiskPath, name: &str| DiskPath {
         directory,
-        path: format!("{}/{name}", folder.path).into(),
+        relative: format!("{}/{name}", folder.relative).into(),
     };
     let (segments, votes) = (name::folder(directory, lane), vote_folder(directory));
     let mut requests: Vec<_> =
-        names.map(|name| DiskRequest::Remove { place: inside(&segments, name) }).collect();
+        names.map(|name| DiskRequest::Remove { path: inside(&segments, name) }).collect();
     requests.extend([
-        DiskRequest::SyncFolder { place: segments },
-        DiskRequest::Remove { place: inside(&votes, &format!("{lane}.vote")) },
+        DiskRequest::SyncFolder { path: segments },
+        DiskRequest::Remove { path: inside(&votes, &format!("{lane}.vote")) },
         // A power cut may have interrupted the creation of the vote.
-        DiskRequest::Remove { place: inside(&votes, &format!("{lane}.new")) },
-        DiskRequest::SyncFolder { place: votes },
-        DiskRequest::Remove { place: name::manifest(directory, lane) },
-        DiskRequest::SyncFolder { place: name::manifests(directory) },
+        DiskRequest::Remove { path: inside(&votes, &format!("{lane}.new")) },
+        DiskRequest::SyncFolder { path: votes },
+        DiskRequest::Remove { path: name::manifest(directory, lane) },
+        DiskRequest::SyncFolder { path: name::manifests(directory) },
     ]);
     requests.reverse();
     requests
@@ -221,8 +221,8 @@ mod tests {
         let folder = LaneFolder { lane: LaneId(5), directory: DirectoryId(0) };
         let mut removed = Vec::new();
         for request in deletion(folder, ["1.seg"].into_iter()).iter().rev() {
-            if let DiskRequest::Remove { place } = request {
-                removed.push(place.path.to_string());
+            if let DiskRequest::Remove { path } = request {
+                removed.push(path.relative.to_string());
             }
         }
         assert_eq!(

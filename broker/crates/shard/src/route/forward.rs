@@ -21,7 +21,7 @@ use corelog_protocol::message::{GroupRequest, QueueRequest};
 use super::CallerIndex;
 use super::fan_out::REPORT_BYTES;
 use crate::Cx;
-use crate::step::loan::{Loan, Places};
+use crate::step::loan::{Loan, Permits};
 use crate::step::message::ShardMessage;
 use crate::wire::{Connections, loans};
 
@@ -41,8 +41,8 @@ const REPLY_DROPPED: Refusal = Refusal::retry_soon(
 #[derive(Debug, Default)]
 pub(crate) struct Forwards {
     jobs: Jobs<Forward>,
-    places: Places<FORWARDS_MAX>,
-    long_poll_places: Places<FORWARDS_MAX>,
+    permits: Permits<FORWARDS_MAX>,
+    long_poll_permits: Permits<FORWARDS_MAX>,
     /// The requests that may be waiting on the other shard and have not been asked to finish.
     waiting: CallerIndex,
     /// For each open connection, the shards to which it has sent reads or group member heartbeats. These shards must be
@@ -56,7 +56,7 @@ struct Forward {
     shard: ShardId,
     /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
     loan: Loan,
-    _place: Charge,
+    _permit: Charge,
     /// Whether the request changes nothing.
     is_read_only: bool,
 }
@@ -97,8 +97,8 @@ impl Forwards {
             return connections.refuse(cx, caller, OVERLOADED);
         }
         let loan = cx.loan(Use::Requests, held_bytes);
-        let places = if may_wait_long { &self.long_poll_places } else { &self.places };
-        let Ok(place) = places.take(&loan) else {
+        let permits = if may_wait_long { &self.long_poll_permits } else { &self.permits };
+        let Ok(permit) = permits.take(&loan) else {
             return connections.refuse(cx, caller, TOO_MANY_FORWARDS);
         };
 
@@ -113,7 +113,7 @@ impl Forwards {
             }
             _ => false,
         };
-        let id = self.jobs.insert(Forward { caller, shard, loan, _place: place, is_read_only });
+        let id = self.jobs.insert(Forward { caller, shard, loan, _permit: permit, is_read_only });
         if matches!(
             request,
             Request::Fetch(..)

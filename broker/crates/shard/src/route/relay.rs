@@ -15,7 +15,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::BrokerId;
 
 use crate::Cx;
-use crate::step::loan::Places;
+use crate::step::loan::Permits;
 use crate::wire::{Connections, LinkSender};
 
 const OPEN_MAX: usize = 4_096;
@@ -36,7 +36,7 @@ pub(crate) struct Relays {
     /// The token of the latest request. Tokens may repeat after a restart, because a reply arrives on the same
     /// connection as its request and so cannot reach a later process.
     last_token: u64,
-    places: Places<OPEN_MAX>,
+    permits: Permits<OPEN_MAX>,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct OpenRelay {
     caller: Caller,
     leader: BrokerId,
     deadline: Monotonic,
-    _place: Charge,
+    _permit: Charge,
 }
 
 impl Relays {
@@ -57,7 +57,7 @@ impl Relays {
         subject: Subject,
         request: LeaderRequest,
     ) -> Result<(), Refusal> {
-        let place = self.places.take(&cx.loan(Use::Requests, 0))?;
+        let permit = self.permits.take(&cx.loan(Use::Requests, 0))?;
         let location = cx.view.locate(request.partition(), cx.config.layout());
         let leader = location.and_then(|location| location.broker).ok_or(UNREACHABLE)?;
         self.last_token += 1;
@@ -65,7 +65,7 @@ impl Relays {
             return Err(UNREACHABLE);
         }
         let deadline = cx.now.monotonic + TIMEOUT;
-        self.open.insert(self.last_token, OpenRelay { caller, leader, deadline, _place: place });
+        self.open.insert(self.last_token, OpenRelay { caller, leader, deadline, _permit: permit });
         Ok(())
     }
 

@@ -59,7 +59,7 @@ use crate::cluster::standings::Standings;
 use crate::cluster::{Controller, ControllerHandler};
 use crate::data::assignment::Assignment;
 use crate::data::cuts::Cuts;
-use crate::data::delete_records::{Deletion, DeletionHandler, DeletionPlaces};
+use crate::data::delete_records::{Deletion, DeletionHandler, DeletionPermits};
 use crate::data::fetch::{FetchHandler, Fetches};
 use crate::data::offsets::{OffsetsHandler, OffsetsJobs};
 use crate::data::produce::ProduceHandler;
@@ -97,7 +97,7 @@ pub(crate) struct ShardState {
     watches: Watches,
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
-    deletion_places: DeletionPlaces,
+    deletion_permits: DeletionPermits,
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
@@ -192,7 +192,7 @@ impl ShardState {
             partitions: &self.partitions,
             groups: &self.groups,
             waiting: &mut self.deletions,
-            places: &self.deletion_places,
+            permits: &self.deletion_permits,
         }
     }
 

@@ -1,4 +1,4 @@
-//! [`Loan`]: memory that a connection holds on behalf of its account. [`Places`]: a table with a bounded length.
+//! [`Loan`]: memory that a connection holds on behalf of its account. [`Permits`]: a table with a bounded length.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -115,26 +115,26 @@ impl Drop for Loan {
 /// Divides a table's capacity among accounts. Such a table needs a limit on its length, in addition to the memory
 /// budget, because steps scan it.
 #[derive(Debug)]
-pub struct Places<const COUNT: usize>(Ledger);
+pub struct Permits<const COUNT: usize>(Ledger);
 
-impl<const COUNT: usize> Default for Places<COUNT> {
+impl<const COUNT: usize> Default for Permits<COUNT> {
     fn default() -> Self {
         Self(Ledger::new(COUNT))
     }
 }
 
-impl<const COUNT: usize> Places<COUNT> {
+impl<const COUNT: usize> Permits<COUNT> {
     /// Reserves a table entry for the holder of this loan, until the result is dropped.
     pub fn take(&self, holder: &Loan) -> Result<Charge, Refusal> {
-        let mut place = self.0.charge(holder.account(), Use::Requests);
+        let mut permit = self.0.charge(holder.account(), Use::Requests);
 
         // A quiet connection may have the same account as a misbehaving one. It may therefore exceed the account's
         // share, as long as the table is less than three quarters full.
         let is_spared = holder.is_quiet() && self.0.held() < COUNT - COUNT / 4;
-        if place.room() == 0 && !is_spared {
+        if permit.room() == 0 && !is_spared {
             return Err(NO_PLACE);
         }
-        place.set(1);
-        Ok(place)
+        permit.set(1);
+        Ok(permit)
     }
 }

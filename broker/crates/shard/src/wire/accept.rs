@@ -4,8 +4,8 @@ use corelog_api::{Grants, Subject};
 use corelog_base::io::connection::{KeyHolder, Transport};
 use corelog_base::limits::PEER_CONNECTIONS_RESERVED;
 
+use super::connection_slots::{ConnectionSlots, is_at_connection_limit, spare_connections};
 use super::links::Links;
-use super::places::{Places, is_at_connection_limit, spare_connections};
 use super::session::table::Sessions;
 use super::session::{Phase, Session};
 use super::timeouts::Timeouts;
@@ -16,7 +16,7 @@ use crate::step::event::Accepted;
 /// Opens the sessions of accepted connections.
 pub(crate) struct Acceptor<'a> {
     pub(super) sessions: &'a mut Sessions,
-    pub(super) places: &'a mut Places,
+    pub(super) slots: &'a mut ConnectionSlots,
     pub(super) links: &'a Links,
 }
 
@@ -56,7 +56,7 @@ impl Acceptor<'_> {
         let (conn, peer) = (session.conn, session.peer);
         let is_full = is_at_connection_limit(cx, self.sessions, peer, reserved);
         if is_full {
-            self.places.report_connection_limit(cx, self.sessions, peer);
+            self.slots.report_connection_limit(cx, self.sessions, peer);
         }
         if is_full || is_stopping {
             cx.counters.connections_refused += 1;
@@ -72,9 +72,9 @@ impl Acceptor<'_> {
         self.sessions.insert(session);
         if cx.config.security.is_none() {
             self.sessions.count_as_client(conn);
-            self.places.await_first_request(cx, self.sessions, conn, peer.socket_address().ip());
+            self.slots.await_first_request(cx, self.sessions, conn, peer.socket_address().ip());
         } else if !is_broker {
-            self.places.await_login(cx, self.sessions, conn, peer.socket_address().ip());
+            self.slots.await_login(cx, self.sessions, conn, peer.socket_address().ip());
         }
         self.sessions.order_receive(cx, conn, None);
         self.sessions.watch(conn);

@@ -9,8 +9,8 @@ use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::message::{ErrorReply, Hello, HelloReply};
 
+use super::connection_slots::{ConnectionSlots, is_at_connection_limit};
 use super::native::encode::{refuse_and_close, refuse_unsupported, send_error};
-use super::places::{Places, is_at_connection_limit};
 use super::quotas::Quotas;
 use super::session::table::Sessions;
 use crate::Cx;
@@ -66,7 +66,7 @@ fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
 /// Answers hellos.
 pub(super) struct Greeter<'a> {
     pub(super) sessions: &'a mut Sessions,
-    pub(super) places: &'a mut Places,
+    pub(super) slots: &'a mut ConnectionSlots,
     pub(super) quotas: &'a mut Quotas,
 }
 
@@ -164,9 +164,9 @@ impl Greeter<'_> {
             && is_at_connection_limit(cx, self.sessions, peer, 1 + u32::from(replaced.is_some()));
         let admitted = if is_full {
             cx.counters.connections_refused += 1;
-            Err(self.places.report_connection_limit(cx, self.sessions, peer))
+            Err(self.slots.report_connection_limit(cx, self.sessions, peer))
         } else {
-            self.places.take_place(cx, self.sessions, conn, replaced.is_some())
+            self.slots.take_slot(cx, self.sessions, conn, replaced.is_some())
         };
         if let Err(reason) = admitted {
             let mut error = ErrorReply::new(ErrorCode::Overloaded, ticket.tag, &reason);

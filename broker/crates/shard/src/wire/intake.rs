@@ -10,12 +10,12 @@ use corelog_base::io::connection::Conn;
 use corelog_base::planted::{Bug, is_planted};
 
 use super::accept::Acceptor;
+use super::connection_slots::ConnectionSlots;
 use super::kafka::reader::KafkaReader;
 use super::links::{Handshakes, Links};
 use super::login::{LoginHandler, Logins};
 use super::memory::Claims;
 use super::native::decode::Decoder;
-use super::places::Places;
 use super::quotas::Metering;
 use super::receive::Receiver;
 use super::rights::review_rights;
@@ -33,7 +33,7 @@ const HANGING: &str = "its transaction stands still after AddOffsetsToTxn, and l
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    places: Places,
+    slots: ConnectionSlots,
     logins: Logins,
     claims: Claims,
     /// Indexes of the connections whose grants have not been reviewed since the ACL rules changed.
@@ -61,26 +61,26 @@ impl Intake {
         connections.sessions.wants_ticks()
             || connections.pacing.wants_ticks()
             || !self.claims.is_empty()
-            || self.places.wants_ticks()
+            || self.slots.wants_ticks()
     }
 
     /// Advances the timeouts for connections, claims and topic lists.
     pub fn on_tick(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
-        let Self { places, logins, claims, .. } = self;
+        let Self { slots, logins, claims, .. } = self;
         let Connections { sessions, exchanges, pacing, quotas, .. } = connections;
 
         // Grants and lists come first, since the claims can use the memory that they free.
         logins.recount_grants(cx);
         pacing.on_tick(cx);
         claims.on_tick(cx, sessions);
-        places.close_idle(cx, sessions);
+        slots.close_idle(cx, sessions);
 
         sessions.tick_watched(|sessions, conn| {
             let timeout = tick_session(cx, sessions, conn);
             match timeout {
                 Timeout::Running | Timeout::Stopped => {}
                 Timeout::IdleWithCertificate => {
-                    LoginHandler { sessions, places, quotas, logins }.log_in_without_sasl(cx, conn);
+                    LoginHandler { sessions, slots, quotas, logins }.log_in_without_sasl(cx, conn);
                 }
                 Timeout::Hanging => exchanges.disconnect(cx, sessions, conn, HANGING),
             }
@@ -101,12 +101,12 @@ impl Intake {
     /// Reviews the next few sessions.
     #[inline(never)]
     pub fn continue_review(&mut self, cx: &mut Cx<'_>, connections: &mut Connections) {
-        let Self { places, logins, unreviewed, .. } = self;
+        let Self { slots, logins, unreviewed, .. } = self;
         let Connections { sessions, quotas, changes, .. } = connections;
 
         for index in unreviewed.take(REVIEWS_PER_STEP) {
             let Some(conn) = sessions.at_index(index).map(|session| session.conn) else { continue };
-            LoginHandler { sessions, places, quotas, logins }.review(cx, changes, conn);
+            LoginHandler { sessions, slots, quotas, logins }.review(cx, changes, conn);
             Metering { sessions, quotas }.review(cx, conn);
             review_rights(cx, sessions, conn);
         }
@@ -193,7 +193,7 @@ impl Intake {
         connections: &'a mut Connections,
         links: &'a Links,
     ) -> Acceptor<'a> {
-        Acceptor { sessions: &mut connections.sessions, places: &mut self.places, links }
+        Acceptor { sessions: &mut connections.sessions, slots: &mut self.slots, links }
     }
 
     #[inline]
@@ -209,7 +209,7 @@ impl Intake {
     ) -> Decoder<'a> {
         Decoder {
             sessions: &mut connections.sessions,
-            places: &mut self.places,
+            slots: &mut self.slots,
             quotas: &mut connections.quotas,
             logins: &mut self.logins,
             links,
@@ -223,7 +223,7 @@ impl Intake {
             claims: &mut self.claims,
             exchanges: &mut connections.exchanges,
             quotas: &mut connections.quotas,
-            places: &mut self.places,
+            slots: &mut self.slots,
             logins: &mut self.logins,
             denials: &mut connections.denials,
         }
@@ -233,7 +233,7 @@ impl Intake {
     pub fn login<'a>(&'a mut self, connections: &'a mut Connections) -> LoginHandler<'a> {
         LoginHandler {
             sessions: &mut connections.sessions,
-            places: &mut self.places,
+            slots: &mut self.slots,
             quotas: &mut connections.quotas,
             logins: &mut self.logins,
         }
@@ -245,6 +245,6 @@ impl Intake {
         connections: &'a mut Connections,
         links: &'a mut Links,
     ) -> Handshakes<'a> {
-        Handshakes { sessions: &mut connections.sessions, places: &mut self.places, links }
+        Handshakes { sessions: &mut connections.sessions, slots: &mut self.slots, links }
     }
 }

@@ -14,7 +14,7 @@
 //! | `session/` | `Sessions` | | the state, the buffers and the socket of each connection |
 //! | `turns`, `timeouts` | | | when a connection may handle its bytes, and when it is too slow |
 //! | `intake` | | | ticks, reviews and closes, which concern several owners |
-//! | `accept`, `places`, `strangers` | `Places` | `Acceptor` | each account's share of the connections |
+//! | `accept`, `connection_slots`, `strangers` | `ConnectionSlots` | `Acceptor` | each account's share of the connections |
 //! | `receive`, `memory` | `Claims` | `Receiver` | splits bytes into frames, and pauses requests that lack memory |
 //! | `native/` | | `Decoder` | frames to requests, and replies to frames |
 //! | `hello` | | `Greeter` | the first request of a native client |
@@ -33,6 +33,7 @@ mod accept;
 mod audit;
 mod change_log;
 mod client_list;
+mod connection_slots;
 mod connections;
 mod hello;
 mod intake;
@@ -44,7 +45,6 @@ mod login;
 mod memory;
 mod native;
 mod pacing;
-mod places;
 mod quotas;
 mod receive;
 pub(crate) mod rights;

@@ -15,7 +15,7 @@ use corelog_base::limits::{
     STALL_TICKS_MAX, TICK_MS,
 };
 
-use super::places::is_short_of_places;
+use super::connection_slots::is_short_of_slots;
 use super::session::table::Sessions;
 use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
@@ -110,7 +110,7 @@ fn has_timed_out(cx: &Cx<'_>, session: &mut Session) -> bool {
     let loan = session.borrowed.loan();
     let ticks_max = if cx.is_large_holder(loan) { LARGE_HOLDER_TICKS_MAX } else { STALL_TICKS_MAX };
     let may_be_slow =
-        !session.is_closing() && !cx.is_short_of_memory(loan) && !is_short_of_places(cx, session);
+        !session.is_closing() && !cx.is_short_of_memory(loan) && !is_short_of_slots(cx, session);
 
     let timeouts = &mut session.timeouts;
     let moved_bytes = std::mem::take(&mut timeouts.moved_bytes);

@@ -453,7 +453,7 @@ mod tests {
 
         let disk = |lsns: &[u64]| {
             let files = lsns.iter().map(|lsn| {
-                (disk::image::place(DirectoryId(0), &lsn.to_string()), Arc::new(entry(1, *lsn)))
+                (disk::image::disk_path(DirectoryId(0), &lsn.to_string()), Arc::new(entry(1, *lsn)))
             });
             Image { files: files.collect(), ..Image::default() }
         };

@@ -65,12 +65,12 @@ pub struct Promises {
 /// Derives the guarantees from a single broker's files.
 pub fn promises(image: &Image) -> Promises {
     let mut lanes: BTreeMap<u32, Lane> = BTreeMap::new();
-    for (_, bytes) in image.files.iter().filter(|(place, _)| place.path.ends_with(".manifest")) {
+    for (_, bytes) in image.files.iter().filter(|(path, _)| path.relative.ends_with(".manifest")) {
         if let Some(Manifest { lane, durable_end }) = manifest(bytes) {
             lanes.entry(lane).or_default().durable_end = durable_end;
         }
     }
-    for (_, bytes) in image.files.iter().filter(|(place, _)| place.path.ends_with(".seg")) {
+    for (_, bytes) in image.files.iter().filter(|(path, _)| path.relative.ends_with(".seg")) {
         let Some(segment) = segment(bytes) else { continue };
         let lane = lanes.entry(segment.lane).or_default();
         lane.durable_end = lane.durable_end.max(segment.durable_end);
@@ -175,7 +175,7 @@ mod tests {
     use corelog_protocol::ids::{Incarnation, LaneId, Lsn};
 
     use super::*;
-    use crate::disk::image::place;
+    use crate::disk::image::disk_path;
 
     fn lane(durable_end: u64, whole: &[(u64, u64)]) -> Lane {
         Lane { durable_end, whole: whole.iter().copied().collect() }
@@ -195,7 +195,7 @@ mod tests {
         let mut manifest = corelog_log::format::manifest::Manifest::default();
         manifest.durable_end = Lsn(41);
         manifest.encode(LaneId(4), Incarnation(1), &mut block);
-        let file = (place(DirectoryId(0), "manifests/4.manifest"), Arc::new(block));
+        let file = (disk_path(DirectoryId(0), "manifests/4.manifest"), Arc::new(block));
         let found = promises(&Image { files: [file].into(), ..Image::default() });
         assert_eq!((found.ends, found.with_lost_end), ([(4, 41)].into(), vec![4]));
         assert!(!lane(5, &[(0, 3), (4, 5)]).is_end_lost(), "only LSN 3 is lost");

@@ -40,7 +40,7 @@ impl MemoryCheck {
 /// After shutdown, no log has an open file. A vote file stays open if its disk has failed.
 pub fn check_closed<'a>(open_files: impl Iterator<Item = Option<&'a DiskPath>>) -> Checked {
     let is_vote =
-        |name: &Option<&DiskPath>| name.is_some_and(|name| name.path.starts_with("votes/"));
+        |name: &Option<&DiskPath>| name.is_some_and(|name| name.relative.starts_with("votes/"));
     let leaked: Vec<_> = open_files.filter(|name| !is_vote(name)).collect();
     match leaked.is_empty() {
         true => Ok(()),

@@ -15,7 +15,7 @@ use crate::trace::{Checked, Violation};
 
 /// The data lane of a segment, manifest or vote.
 pub fn lane_of(file: &DiskPath) -> Option<LaneId> {
-    let number = file.path.split(['/', '.']).nth(1)?.parse().ok();
+    let number = file.relative.split(['/', '.']).nth(1)?.parse().ok();
     number.map(LaneId).filter(|lane| *lane != LaneId::METADATA)
 }
 

@@ -50,15 +50,15 @@ struct Inode {
 /// A name change whose folder has not been fsynced yet.
 #[derive(Clone, Debug)]
 enum NameChange {
-    Add { place: DiskPath, inode: InodeId },
+    Add { path: DiskPath, inode: InodeId },
     Move { from: DiskPath, to: DiskPath, inode: InodeId },
-    Drop { place: DiskPath },
+    Drop { path: DiskPath },
 }
 
 impl NameChange {
     fn folders(&self) -> (DiskPath, Option<DiskPath>) {
         match self {
-            NameChange::Add { place, .. } | NameChange::Drop { place } => (folder_of(place), None),
+            NameChange::Add { path, .. } | NameChange::Drop { path } => (folder_of(path), None),
             NameChange::Move { from, to, .. } => {
                 let (from, to) = (folder_of(from), folder_of(to));
                 let other = (from != to).then_some(from);
@@ -74,8 +74,8 @@ impl NameChange {
 
     fn apply(&self, names: &mut BTreeMap<DiskPath, InodeId>) {
         match self {
-            NameChange::Add { place, inode } => {
-                names.insert(place.clone(), *inode);
+            NameChange::Add { path, inode } => {
+                names.insert(path.clone(), *inode);
             }
             NameChange::Move { from, to, inode } => {
                 if names.get(from) == Some(inode) {
@@ -83,8 +83,8 @@ impl NameChange {
                 }
                 names.insert(to.clone(), *inode);
             }
-            NameChange::Drop { place } => {
-                names.remove(place);
+            NameChange::Drop { path } => {
+                names.remove(path);
             }
         }
     }
@@ -98,7 +98,7 @@ pub enum Loose {
     /// The size of a new file. If it is dropped, the file is empty.
     Size { inode: InodeId },
     /// The creation, renaming or removal of a name. Dropping one also drops all later ones in its folder.
-    Name { place: DiskPath },
+    Name { path: DiskPath },
 }
 
 #[derive(Clone, Debug)]
@@ -127,24 +127,24 @@ impl Files {
     /// Loads a disk image, all of which is durable.
     pub fn load(image: &Image) -> Self {
         let mut files = Self { folders: image.folders.clone(), ..Self::default() };
-        for (place, bytes) in &image.files {
+        for (path, bytes) in &image.files {
             let inode = files.next_inode();
             files.inodes_next += 1;
             files.inodes.insert(
                 inode,
                 Inode {
-                    directory: place.directory,
+                    directory: path.directory,
                     live: bytes.clone(),
                     durable: bytes.clone(),
                     size_durable: true,
-                    bad: image.bad.get(place).cloned().unwrap_or_default(),
+                    bad: image.bad.get(path).cloned().unwrap_or_default(),
                     pending: Vec::new(),
                     links: 1,
                     opens: 0,
                 },
             );
-            files.names.insert(place.clone(), inode);
-            files.durable_names.insert(place.clone(), inode);
+            files.names.insert(path.clone(), inode);
+            files.durable_names.insert(path.clone(), inode);
         }
         files
     }
@@ -153,16 +153,16 @@ impl Files {
         InodeId(self.inodes_next)
     }
 
-    pub fn lookup(&self, place: &DiskPath) -> Option<InodeId> {
-        self.names.get(place).copied()
+    pub fn lookup(&self, path: &DiskPath) -> Option<InodeId> {
+        self.names.get(path).copied()
     }
 
     pub fn name_of(&self, inode: InodeId) -> Option<&DiskPath> {
-        self.names.iter().find(|(_, of)| **of == inode).map(|(place, _)| place)
+        self.names.iter().find(|(_, of)| **of == inode).map(|(path, _)| path)
     }
 
-    pub fn folder_exists(&self, place: &DiskPath) -> bool {
-        place.path.is_empty() || self.folders.contains(place)
+    pub fn folder_exists(&self, path: &DiskPath) -> bool {
+        path.relative.is_empty() || self.folders.contains(path)
     }
 
     /// Returns the bytes that reads see. Empty for a deleted file.
@@ -187,8 +187,8 @@ impl Files {
     ) -> impl Iterator<Item = (&'a DiskPath, InodeId)> + 'a {
         self.names
             .iter()
-            .filter(move |(place, _)| folder_of(place) == *folder)
-            .map(|(place, inode)| (place, *inode))
+            .filter(move |(path, _)| folder_of(path) == *folder)
+            .map(|(path, inode)| (path, *inode))
     }
 
     pub fn names(&self) -> &BTreeMap<DiskPath, InodeId> {
@@ -216,8 +216,8 @@ impl Files {
 
     pub fn apply(&mut self, step: &Step) {
         match step {
-            Step::MakeFolder { place } => self.make_folder(place),
-            Step::Create { inode, place, bytes } => self.create(*inode, place, *bytes),
+            Step::MakeFolder { path } => self.make_folder(path),
+            Step::Create { inode, path, bytes } => self.create(*inode, path, *bytes),
             Step::WriteStart { id, inode, position, content } => {
                 let pending = Pending {
                     id: *id,
@@ -239,9 +239,9 @@ impl Files {
                 let covers = reported.map(|write| write.id).collect();
                 self.barriers.insert(*id, Barrier::Flush { inode: *inode, covers });
             }
-            Step::SyncStart { id, place } => {
+            Step::SyncStart { id, path } => {
                 let changes = self.changes_next;
-                self.barriers.insert(*id, Barrier::Sync { folder: place.clone(), changes });
+                self.barriers.insert(*id, Barrier::Sync { folder: path.clone(), changes });
             }
             Step::FlushEnd { id, ok } | Step::SyncEnd { id, ok } => self.barrier_end(*id, *ok),
             Step::Rename { inode, from, to } => {
@@ -254,9 +254,9 @@ impl Files {
                 self.change_name(change);
                 replaced.into_iter().for_each(|inode| self.unlink(inode));
             }
-            Step::Remove { place } => {
-                if let Some(inode) = self.names.remove(place) {
-                    self.change_name(NameChange::Drop { place: place.clone() });
+            Step::Remove { path } => {
+                if let Some(inode) = self.names.remove(path) {
+                    self.change_name(NameChange::Drop { path: path.clone() });
                     self.unlink(inode);
                 }
             }
@@ -272,10 +272,10 @@ impl Files {
     pub fn loose(&self) -> Vec<Loose> {
         let mut loose = Vec::new();
         for change in self.changes.values() {
-            let (NameChange::Add { place, .. }
-            | NameChange::Drop { place }
-            | NameChange::Move { to: place, .. }) = change;
-            loose.push(Loose::Name { place: place.clone() });
+            let (NameChange::Add { path, .. }
+            | NameChange::Drop { path }
+            | NameChange::Move { to: path, .. }) = change;
+            loose.push(Loose::Name { path: path.clone() });
         }
         for (id, inode) in &self.inodes {
             if !inode.size_durable {
@@ -342,14 +342,14 @@ impl Files {
             }
         }
         let mut image = Image { folders: self.folders.clone(), ..Image::default() };
-        for (place, inode) in names {
+        for (path, inode) in names {
             let bad = &self.inodes[&inode].bad;
             if !bad.is_empty() {
-                image.bad.insert(place.clone(), bad.clone());
+                image.bad.insert(path.clone(), bad.clone());
             }
             let bytes =
                 if emptied.contains(&inode) { Arc::default() } else { contents[&inode].clone() };
-            image.files.insert(place, bytes);
+            image.files.insert(path, bytes);
         }
         image
     }
@@ -383,21 +383,21 @@ impl Files {
         self.inodes.get_mut(&inode).expect("a file that was not freed")
     }
 
-    fn make_folder(&mut self, place: &DiskPath) {
-        let mut folder = place.clone();
-        while !folder.path.is_empty() {
+    fn make_folder(&mut self, path: &DiskPath) {
+        let mut folder = path.clone();
+        while !folder.relative.is_empty() {
             let parent = folder_of(&folder);
             self.folders.insert(folder);
             folder = parent;
         }
     }
 
-    fn create(&mut self, inode: InodeId, place: &DiskPath, bytes: u64) {
+    fn create(&mut self, inode: InodeId, path: &DiskPath, bytes: u64) {
         assert_eq!(inode, self.next_inode());
         self.inodes_next += 1;
         let zeros = Arc::new(vec![0; bytes as usize]);
         let file = Inode {
-            directory: place.directory,
+            directory: path.directory,
             live: zeros.clone(),
             durable: zeros,
             size_durable: false,
@@ -407,8 +407,8 @@ impl Files {
             opens: 1,
         };
         self.inodes.insert(inode, file);
-        self.names.insert(place.clone(), inode);
-        self.change_name(NameChange::Add { place: place.clone(), inode });
+        self.names.insert(path.clone(), inode);
+        self.change_name(NameChange::Add { path: path.clone(), inode });
     }
 
     fn write_end(&mut self, id: u64, ok: bool) {

@@ -26,7 +26,7 @@ impl Image {
 
     /// The files, by name.
     pub fn list(&self) -> impl Iterator<Item = (&DiskPath, usize)> {
-        self.files.iter().map(|(place, bytes)| (place, bytes.len()))
+        self.files.iter().map(|(path, bytes)| (path, bytes.len()))
     }
 
     pub fn bytes(&self) -> usize {
@@ -37,8 +37,8 @@ impl Image {
     ///
     /// # Panics
     /// If there is no such file or bit.
-    pub fn flip_bit(&mut self, place: &DiskPath, bit: usize) {
-        let file = self.files.get_mut(place).expect("a file of this name");
+    pub fn flip_bit(&mut self, path: &DiskPath, bit: usize) {
+        let file = self.files.get_mut(path).expect("a file of this name");
         Arc::make_mut(file)[bit / 8] ^= 1 << (bit % 8);
     }
 
@@ -46,10 +46,10 @@ impl Image {
     ///
     /// # Panics
     /// If there is no such file or block.
-    pub fn corrupt_block(&mut self, place: &DiskPath, position: u64) {
-        let file = self.files.get_mut(place).expect("a file of this name");
+    pub fn corrupt_block(&mut self, path: &DiskPath, position: u64) {
+        let file = self.files.get_mut(path).expect("a file of this name");
         Arc::make_mut(file)[position as usize..][..BLOCK_BYTES].fill(CORRUPT_BYTE);
-        self.bad.entry(place.clone()).or_default().insert(position);
+        self.bad.entry(path.clone()).or_default().insert(position);
     }
 
     /// A hash of all names and bytes, to compare images cheaply.
@@ -59,9 +59,9 @@ impl Image {
             let crc = u64::from(crc32c::crc32c(bytes));
             hash = (hash ^ crc ^ ((bytes.len() as u64) << 32)).wrapping_mul(0x0100_0000_01b3);
         };
-        for (place, bytes) in &self.files {
-            mix(&place.directory.0.to_le_bytes());
-            mix(place.path.as_bytes());
+        for (path, bytes) in &self.files {
+            mix(&path.directory.0.to_le_bytes());
+            mix(path.relative.as_bytes());
             mix(bytes);
         }
         hash
@@ -69,16 +69,16 @@ impl Image {
 }
 
 /// The parent folder of a file or folder, or the data directory itself for a top-level name.
-pub fn folder_of(place: &DiskPath) -> DiskPath {
-    let path = place.path.rsplit_once('/').map_or("", |(folder, _)| folder);
-    self::place(place.directory, path)
+pub fn folder_of(path: &DiskPath) -> DiskPath {
+    let folder = path.relative.rsplit_once('/').map_or("", |(folder, _)| folder);
+    disk_path(path.directory, folder)
 }
 
 /// The name without the folder.
-pub fn name_of(place: &DiskPath) -> &str {
-    place.path.rsplit_once('/').map_or(&place.path, |(_, name)| name)
+pub fn name_of(path: &DiskPath) -> &str {
+    path.relative.rsplit_once('/').map_or(&path.relative, |(_, name)| name)
 }
 
-pub fn place(directory: DirectoryId, path: &str) -> DiskPath {
-    DiskPath { directory, path: path.into() }
+pub fn disk_path(directory: DirectoryId, path: &str) -> DiskPath {
+    DiskPath { directory, relative: path.into() }
 }

@@ -24,14 +24,14 @@ impl Loss {
         files: &mut BTreeMap<DiskPath, T>,
         old: &BTreeMap<DiskPath, T>,
     ) {
-        let is_hit = |place: &DiskPath| paths_to(place).any(|path| path == *target);
+        let is_hit = |path: &DiskPath| paths_to(path).any(|outer| outer == *target);
         if self == Self::Emptied {
-            let hit = files.iter_mut().filter(|(place, _)| is_hit(place));
+            let hit = files.iter_mut().filter(|(path, _)| is_hit(path));
             return hit.for_each(|(_, bytes)| *bytes = T::default());
         }
-        files.retain(|place, _| !is_hit(place));
-        let copies = old.iter().filter(|(place, _)| self == Self::OldCopy && is_hit(place));
-        files.extend(copies.map(|(place, bytes)| (place.clone(), bytes.clone())));
+        files.retain(|path, _| !is_hit(path));
+        let copies = old.iter().filter(|(path, _)| self == Self::OldCopy && is_hit(path));
+        files.extend(copies.map(|(path, bytes)| (path.clone(), bytes.clone())));
     }
 }
 
@@ -41,7 +41,7 @@ pub fn targets<T>(files: &BTreeMap<DiskPath, T>) -> BTreeSet<DiskPath> {
 }
 
 /// The file and its ancestor folders, excluding the data directory.
-fn paths_to(place: &DiskPath) -> impl Iterator<Item = DiskPath> {
-    let outwards = std::iter::successors(Some(place.clone()), |place| Some(folder_of(place)));
-    outwards.take_while(|place| !place.path.is_empty())
+fn paths_to(path: &DiskPath) -> impl Iterator<Item = DiskPath> {
+    let outwards = std::iter::successors(Some(path.clone()), |path| Some(folder_of(path)));
+    outwards.take_while(|path| !path.relative.is_empty())
 }

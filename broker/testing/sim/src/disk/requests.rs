@@ -86,7 +86,7 @@ impl SimDisk {
     /// The disk image if everything were fsynced, which is what a clean shutdown must leave.
     pub fn settled(&self) -> Image {
         let names = self.files.names().iter();
-        let files = names.map(|(place, inode)| (place.clone(), self.files.live_shared(*inode)));
+        let files = names.map(|(path, inode)| (path.clone(), self.files.live_shared(*inode)));
         Image { files: files.collect(), ..self.crash(|_| true) }
     }
 
@@ -175,8 +175,8 @@ impl SimDisk {
                 let inode = self.inode(shard, *file);
                 self.step(Step::FlushStart { id, inode });
             }
-            DiskRequest::SyncFolder { place } => {
-                self.step(Step::SyncStart { id, place: place.clone() })
+            DiskRequest::SyncFolder { path } => {
+                self.step(Step::SyncStart { id, path: path.clone() })
             }
             DiskRequest::Close { file } => {
                 let busy = self.started.iter().find(|((of, _), started)| {
@@ -252,10 +252,8 @@ impl SimDisk {
                 DiskRequest::SyncFolder { .. } if is_done => {
                     self.step(Step::SyncEnd { id, ok: true })
                 }
-                DiskRequest::MakeFolder { place } if is_done => {
-                    self.step(Step::MakeFolder { place })
-                }
-                DiskRequest::Remove { place } if is_done => self.step(Step::Remove { place }),
+                DiskRequest::MakeFolder { path } if is_done => self.step(Step::MakeFolder { path }),
+                DiskRequest::Remove { path } if is_done => self.step(Step::Remove { path }),
                 _ => {}
             }
         }
@@ -267,24 +265,24 @@ impl SimDisk {
     /// Executes the part of a request that takes effect on completion.
     fn carry_out(&mut self, shard: u16, request: DiskRequest, memory: &mut SimMemory) -> DiskDone {
         match request {
-            DiskRequest::MakeFolder { place } => self.step(Step::MakeFolder { place }),
-            DiskRequest::List { place } => {
-                let listed = self.files.list(&place).map(|(place, inode)| ListedFile {
-                    name: name_of(place).into(),
+            DiskRequest::MakeFolder { path } => self.step(Step::MakeFolder { path }),
+            DiskRequest::List { path } => {
+                let listed = self.files.list(&path).map(|(path, inode)| ListedFile {
+                    name: name_of(path).into(),
                     bytes: self.files.live(inode).len() as u64,
                 });
                 return DiskDone::Listed { files: listed.collect() };
             }
-            DiskRequest::Open { file, place } => {
-                let Some(inode) = self.files.lookup(&place) else {
+            DiskRequest::Open { file, path } => {
+                let Some(inode) = self.files.lookup(&path) else {
                     return DiskDone::Failed(DiskError::Missing);
                 };
                 self.step(Step::Open { inode });
                 self.open(shard, file, inode);
                 return DiskDone::Opened { bytes: self.files.live(inode).len() as u64 };
             }
-            DiskRequest::Create { file, place, bytes } => {
-                return self.create(shard, file, place, bytes);
+            DiskRequest::Create { file, path, bytes } => {
+                return self.create(shard, file, path, bytes);
             }
             DiskRequest::Read { file, position, slot, len } => {
                 let inode = self.inode(shard, file);
@@ -310,7 +308,7 @@ impl SimDisk {
                 let inode = self.handles.remove(&(shard, file)).expect("an open file");
                 self.step(Step::Close { inode });
             }
-            DiskRequest::Remove { place } => self.step(Step::Remove { place }),
+            DiskRequest::Remove { path } => self.step(Step::Remove { path }),
             DiskRequest::Space { directory } => {
                 return DiskDone::Space { free_bytes: self.free_bytes(directory) };
             }
@@ -322,18 +320,18 @@ impl SimDisk {
         DiskDone::Done
     }
 
-    fn create(&mut self, shard: u16, file: FileId, place: DiskPath, bytes: u64) -> DiskDone {
-        if self.files.lookup(&place).is_some() {
+    fn create(&mut self, shard: u16, file: FileId, path: DiskPath, bytes: u64) -> DiskDone {
+        if self.files.lookup(&path).is_some() {
             return DiskDone::Failed(DiskError::Exists);
         }
-        if !self.files.folder_exists(&crate::disk::image::folder_of(&place)) {
+        if !self.files.folder_exists(&crate::disk::image::folder_of(&path)) {
             return DiskDone::Failed(DiskError::Missing);
         }
-        if self.free_bytes(place.directory) < bytes {
+        if self.free_bytes(path.directory) < bytes {
             return DiskDone::Failed(DiskError::Full);
         }
         let inode = self.files.next_inode();
-        self.step(Step::Create { inode, place, bytes });
+        self.step(Step::Create { inode, path, bytes });
         self.open(shard, file, inode);
         DiskDone::Done
     }
@@ -404,7 +402,7 @@ fn file_of(request: &DiskRequest) -> Option<FileId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::image::place;
+    use crate::disk::image::disk_path;
 
     const DIRECTORY: DirectoryId = DirectoryId(0);
     const FILE: FileId = FileId(1);
@@ -420,8 +418,8 @@ mod tests {
         fn new() -> Self {
             let mut rig = Rig { disk: SimDisk::new(), memory: SimMemory::new(1), ops: 0 };
             rig.disk.record();
-            rig.done(DiskRequest::MakeFolder { place: at("lanes") });
-            rig.done(DiskRequest::Create { file: FILE, place: at("lanes/a"), bytes: 16384 });
+            rig.done(DiskRequest::MakeFolder { path: at("lanes") });
+            rig.done(DiskRequest::Create { file: FILE, path: at("lanes/a"), bytes: 16384 });
             rig
         }
 
@@ -449,12 +447,12 @@ mod tests {
 
         fn durable_file(&mut self) {
             self.done(DiskRequest::Flush { file: FILE });
-            self.done(DiskRequest::SyncFolder { place: at("lanes") });
+            self.done(DiskRequest::SyncFolder { path: at("lanes") });
         }
     }
 
     fn at(path: &str) -> DiskPath {
-        place(DIRECTORY, path)
+        disk_path(DIRECTORY, path)
     }
 
     #[test]
@@ -523,10 +521,10 @@ mod tests {
     fn names_survive_in_order_or_not_at_all() {
         let mut rig = Rig::durable();
         rig.done(DiskRequest::Rename { file: FILE, to: at("lanes/b") });
-        rig.done(DiskRequest::Create { file: FileId(2), place: at("lanes/a"), bytes: 4096 });
-        rig.done(DiskRequest::Remove { place: at("lanes/b") });
+        rig.done(DiskRequest::Create { file: FileId(2), path: at("lanes/a"), bytes: 4096 });
+        rig.done(DiskRequest::Remove { path: at("lanes/b") });
         let names = |image: Image| {
-            image.files.into_keys().map(|place| place.path.to_string()).collect::<Vec<_>>()
+            image.files.into_keys().map(|path| path.relative.to_string()).collect::<Vec<_>>()
         };
         let mut asked = 0;
         let only_the_second = rig.disk.crash(|_| {
@@ -541,7 +539,7 @@ mod tests {
             asked <= 2
         });
         assert_eq!(names(without_removal), ["lanes/a", "lanes/b"]);
-        rig.done(DiskRequest::SyncFolder { place: at("lanes") });
+        rig.done(DiskRequest::SyncFolder { path: at("lanes") });
         assert_eq!(names(rig.disk.crash(|_| false)), ["lanes/a"]);
     }
 
@@ -561,9 +559,9 @@ mod tests {
     fn a_full_directory_refuses_new_files_until_one_is_removed_and_closed() {
         let mut rig = Rig::new();
         rig.disk.set_capacity(DIRECTORY, 20_000);
-        let create = || DiskRequest::Create { file: FileId(2), place: at("lanes/b"), bytes: 8192 };
+        let create = || DiskRequest::Create { file: FileId(2), path: at("lanes/b"), bytes: 8192 };
         assert_eq!(rig.disk.apply(0, create(), &mut rig.memory), DiskDone::Failed(DiskError::Full));
-        rig.done(DiskRequest::Remove { place: at("lanes/a") });
+        rig.done(DiskRequest::Remove { path: at("lanes/a") });
         rig.done(DiskRequest::Close { file: FILE });
         rig.done(create());
     }
@@ -573,7 +571,7 @@ mod tests {
         let mut rig = Rig::durable();
         rig.disk.files_mut().corrupt_block(InodeId(0), 4096);
         rig.disk = SimDisk::load(&rig.disk.crash(|_| true));
-        rig.disk.apply(0, DiskRequest::Open { file: FILE, place: at("lanes/a") }, &mut rig.memory);
+        rig.disk.apply(0, DiskRequest::Open { file: FILE, path: at("lanes/a") }, &mut rig.memory);
         let slot = rig.memory.allocate(8192);
         let read = |rig: &mut Rig, position, len| {
             rig.disk.apply(

@@ -41,11 +41,11 @@ impl Content {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     MakeFolder {
-        place: DiskPath,
+        path: DiskPath,
     },
     Create {
         inode: InodeId,
-        place: DiskPath,
+        path: DiskPath,
         bytes: u64,
     },
     WriteStart {
@@ -74,7 +74,7 @@ pub enum Step {
     },
     SyncStart {
         id: u64,
-        place: DiskPath,
+        path: DiskPath,
     },
     SyncEnd {
         id: u64,
@@ -86,7 +86,7 @@ pub enum Step {
         to: DiskPath,
     },
     Remove {
-        place: DiskPath,
+        path: DiskPath,
     },
     Open {
         inode: InodeId,

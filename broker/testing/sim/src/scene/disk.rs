@@ -16,10 +16,10 @@ impl World {
     pub fn corrupt(&mut self, needle: &[u8]) -> usize {
         let mut count = 0;
         for bytes in self.files.values_mut() {
-            let places = bytes.windows(needle.len()).enumerate();
-            let places: Vec<usize> =
-                places.filter(|(_, found)| *found == needle).map(|(at, _)| at).collect();
-            for at in places {
+            let paths = bytes.windows(needle.len()).enumerate();
+            let paths: Vec<usize> =
+                paths.filter(|(_, found)| *found == needle).map(|(at, _)| at).collect();
+            for at in paths {
                 if let Some(byte) = bytes.get_mut(at + needle.len()) {
                     *byte ^= 0x55;
                     count += 1;
@@ -31,12 +31,12 @@ impl World {
 
     /// Returns the bytes of a file, so that a test can damage them.
     pub fn file_mut(&mut self, path: &str) -> Option<&mut Vec<u8>> {
-        self.files.iter_mut().find(|(place, _)| *place.path == *path).map(|(_, bytes)| bytes)
+        self.files.iter_mut().find(|(known, _)| *known.relative == *path).map(|(_, bytes)| bytes)
     }
 
     /// Removes a file. No process may have it open.
     pub fn remove_file(&mut self, path: &str) {
-        self.files.retain(|place, _| *place.path != *path);
+        self.files.retain(|known, _| *known.relative != *path);
     }
 
     pub(super) fn is_held(&self, shard: usize, request: &DiskRequest) -> bool {
@@ -48,7 +48,7 @@ impl World {
         };
         let folder = format!("lanes/{lane}/");
         let file = self.nodes[shard].files.get(&file);
-        file.is_some_and(|place| place.path.starts_with(&folder))
+        file.is_some_and(|path| path.relative.starts_with(&folder))
     }
 
     /// Completes the requests that the disk has held back.
@@ -79,33 +79,33 @@ impl World {
             DiskRequest::MakeFolder { .. }
             | DiskRequest::Flush { .. }
             | DiskRequest::SyncFolder { .. } => {}
-            DiskRequest::List { place } => {
-                let folder = format!("{}/", place.path);
-                let inside = self.files.iter().filter(|(DiskPath { directory, path }, _)| {
-                    *directory == place.directory && path.starts_with(&folder)
+            DiskRequest::List { path } => {
+                let folder = format!("{}/", path.relative);
+                let inside = self.files.iter().filter(|(DiskPath { directory, relative }, _)| {
+                    *directory == path.directory && relative.starts_with(&folder)
                 });
                 let files = inside
-                    .map(|(DiskPath { path, .. }, bytes)| ListedFile {
-                        name: path[folder.len()..].into(),
+                    .map(|(DiskPath { relative, .. }, bytes)| ListedFile {
+                        name: relative[folder.len()..].into(),
                         bytes: bytes.len() as u64,
                     })
                     .collect();
                 return Ok(DiskDone::Listed { files });
             }
-            DiskRequest::Open { file, place } => {
-                let bytes = self.files.get(&place).ok_or(DiskError::Missing)?.len() as u64;
-                node.files.insert(file, place.clone());
+            DiskRequest::Open { file, path } => {
+                let bytes = self.files.get(&path).ok_or(DiskError::Missing)?.len() as u64;
+                node.files.insert(file, path.clone());
                 return Ok(DiskDone::Opened { bytes });
             }
-            DiskRequest::Create { file, place, bytes } => {
+            DiskRequest::Create { file, path, bytes } => {
                 if free_bytes < bytes {
                     return Err(DiskError::Full);
                 }
-                if self.files.contains_key(&place) {
+                if self.files.contains_key(&path) {
                     return Err(DiskError::Exists);
                 }
-                self.files.insert(place.clone(), vec![0; bytes as usize]);
-                node.files.insert(file, place.clone());
+                self.files.insert(path.clone(), vec![0; bytes as usize]);
+                node.files.insert(file, path.clone());
             }
             DiskRequest::Read { file, position, slot, len } => {
                 let bytes = &self.files[&node.files[&file]];
@@ -135,7 +135,7 @@ impl World {
                 node.files.insert(file, to.clone());
             }
             DiskRequest::Close { file } => _ = node.files.remove(&file),
-            DiskRequest::Remove { place } => _ = self.files.remove(&place),
+            DiskRequest::Remove { path } => _ = self.files.remove(&path),
             DiskRequest::Space { .. } => {
                 return Ok(DiskDone::Space { free_bytes });
             }

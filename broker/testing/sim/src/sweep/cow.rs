@@ -65,7 +65,7 @@ impl From<Image> for CowImage {
             base: bytes,
             blocks: BTreeMap::new(),
         };
-        let files = image.files.into_iter().map(|(place, bytes)| (place, share(bytes)));
+        let files = image.files.into_iter().map(|(path, bytes)| (path, share(bytes)));
         Self { folders: Arc::new(image.folders), files: files.collect() }
     }
 }
@@ -75,8 +75,8 @@ impl CowImage {
     ///
     /// # Panics
     /// If there is no such file or bit.
-    pub fn flip_bit(&mut self, place: &DiskPath, bit: u64) {
-        let file = self.files.get_mut(place).expect("a file of this name");
+    pub fn flip_bit(&mut self, path: &DiskPath, bit: u64) {
+        let file = self.files.get_mut(path).expect("a file of this name");
         assert!(bit / 8 < file.bytes);
         let (number, at) = ((bit / 8) as usize / BLOCK_BYTES, (bit / 8) as usize % BLOCK_BYTES);
         let mut block = Box::new([0; BLOCK_BYTES]);
@@ -94,7 +94,7 @@ impl CowImage {
             }
             Arc::new(bytes)
         };
-        let files = self.files.iter().map(|(place, file)| (place.clone(), whole(file)));
+        let files = self.files.iter().map(|(path, file)| (path.clone(), whole(file)));
         Image { folders: (*self.folders).clone(), files: files.collect(), ..Image::default() }
     }
 }
@@ -113,14 +113,14 @@ pub struct CowDisk {
 impl CowDisk {
     pub fn load(image: &CowImage) -> Self {
         let files = image.files.values().cloned().collect();
-        let names = image.files.keys().cloned().enumerate().map(|(index, place)| (place, index));
+        let names = image.files.keys().cloned().enumerate().map(|(index, path)| (path, index));
         Self { folders: image.folders.clone(), names: names.collect(), files, ..Self::default() }
     }
 
     /// Returns the current contents of the disk.
     pub fn image(&self) -> CowImage {
         let files =
-            self.names.iter().map(|(place, index)| (place.clone(), self.files[*index].clone()));
+            self.names.iter().map(|(path, index)| (path.clone(), self.files[*index].clone()));
         CowImage { folders: self.folders.clone(), files: files.collect() }
     }
 
@@ -136,47 +136,47 @@ impl CowDisk {
         (end <= self.files[index].bytes).then(|| (position / block) as u32..(end / block) as u32)
     }
 
-    fn create(&mut self, file: FileId, place: DiskPath, bytes: u64) -> DiskDone {
-        if self.names.contains_key(&place) {
+    fn create(&mut self, file: FileId, path: DiskPath, bytes: u64) -> DiskDone {
+        if self.names.contains_key(&path) {
             return DiskDone::Failed(DiskError::Exists);
         }
-        let folder = folder_of(&place);
-        if !folder.path.is_empty() && !self.folders.contains(&folder) {
+        let folder = folder_of(&path);
+        if !folder.relative.is_empty() && !self.folders.contains(&folder) {
             return DiskDone::Failed(DiskError::Missing);
         }
         self.files.push(CowFile { bytes, base: Arc::default(), blocks: BTreeMap::new() });
         let index = self.files.len() - 1;
-        self.names.insert(place, index);
+        self.names.insert(path, index);
         self.handles.push((file, index));
         DiskDone::Done
     }
 
     fn carry_out(&mut self, request: DiskRequest, memory: &mut SimMemory) -> DiskDone {
         match request {
-            DiskRequest::MakeFolder { mut place } => {
+            DiskRequest::MakeFolder { mut path } => {
                 let folders = Arc::make_mut(&mut self.folders);
-                while !place.path.is_empty() {
-                    let parent = folder_of(&place);
-                    folders.insert(place);
-                    place = parent;
+                while !path.relative.is_empty() {
+                    let parent = folder_of(&path);
+                    folders.insert(path);
+                    path = parent;
                 }
             }
-            DiskRequest::List { place } => {
-                let names = self.names.iter().filter(|(name, _)| folder_of(name) == place);
+            DiskRequest::List { path } => {
+                let names = self.names.iter().filter(|(name, _)| folder_of(name) == path);
                 let listed = names.map(|(name, index)| ListedFile {
                     name: name_of(name).into(),
                     bytes: self.files[*index].bytes,
                 });
                 return DiskDone::Listed { files: listed.collect() };
             }
-            DiskRequest::Open { file, place } => {
-                let Some(index) = self.names.get(&place).copied() else {
+            DiskRequest::Open { file, path } => {
+                let Some(index) = self.names.get(&path).copied() else {
                     return DiskDone::Failed(DiskError::Missing);
                 };
                 self.handles.push((file, index));
                 return DiskDone::Opened { bytes: self.files[index].bytes };
             }
-            DiskRequest::Create { file, place, bytes } => return self.create(file, place, bytes),
+            DiskRequest::Create { file, path, bytes } => return self.create(file, path, bytes),
             DiskRequest::Read { file, position, slot, len } => {
                 let index = self.handle(file);
                 let Some(blocks) = self.blocks(index, position, len) else {
@@ -211,7 +211,7 @@ impl CowDisk {
             DiskRequest::Rename { file, to } => {
                 let index = self.handle(file);
                 let from = self.names.iter().find(|(_, of)| **of == index);
-                let Some(from) = from.map(|(place, _)| place.clone()) else {
+                let Some(from) = from.map(|(path, _)| path.clone()) else {
                     return DiskDone::Failed(DiskError::Missing);
                 };
                 self.names.remove(&from);
@@ -221,8 +221,8 @@ impl CowDisk {
                 self.handle(file);
                 self.handles.retain(|(id, _)| *id != file);
             }
-            DiskRequest::Remove { place } => {
-                self.names.remove(&place);
+            DiskRequest::Remove { path } => {
+                self.names.remove(&path);
             }
             DiskRequest::Space { .. } => return DiskDone::Space { free_bytes: 1 << 40 },
         }
@@ -255,11 +255,11 @@ mod tests {
     use corelog_base::io::disk::DirectoryId;
 
     use super::*;
-    use crate::disk::image::place;
+    use crate::disk::image::disk_path;
 
     #[test]
     fn images_share_their_bytes_until_one_is_written_or_flipped() {
-        let name = place(DirectoryId(0), "a");
+        let name = disk_path(DirectoryId(0), "a");
         let mut image = Image::default();
         image.files.insert(name.clone(), Arc::new(vec![7; 3 * BLOCK_BYTES]));
         let first = CowImage::from(image.clone());
@@ -276,7 +276,7 @@ mod tests {
             disk.start(OpId(1), request, &mut memory);
             disk.finish(OpId(1), None, &mut memory)
         };
-        carry_out(DiskRequest::Open { file, place: name.clone() });
+        carry_out(DiskRequest::Open { file, path: name.clone() });
         carry_out(DiskRequest::Zero { file, position: 4096, len: 4096 });
         let bytes = &disk.image().to_image().files[&name];
         assert_eq!((bytes[4095], bytes[4096], bytes[8191], bytes[8192]), (7, 0, 0, 7));

@@ -118,7 +118,7 @@ impl Target {
         let (intact, _) = trial.surveyor.look(&shared, seed)?;
         trial.expected.check(&intact, trial.steps.len())?;
 
-        let entries = image.files.iter().map(|(place, bytes)| (place.clone(), locate(bytes)));
+        let entries = image.files.iter().map(|(path, bytes)| (path.clone(), locate(bytes)));
         let entries: BTreeMap<_, _> = entries.collect();
         let surveyor = trial.surveyor;
         let target = Self { image, shared, surveyor, intact, entries };
@@ -161,8 +161,8 @@ impl Target {
     pub fn flip(&self, stride: u64, part: u64, parts: u64) -> Checked<FlipCount> {
         let mut count = FlipCount::default();
         let mut number = 0;
-        for (place, bytes) in &self.image.files {
-            let located = &self.entries[place];
+        for (path, bytes) in &self.image.files {
+            let located = &self.entries[path];
             let inside = |at: u64| located.iter().find(|located| located.bytes.contains(&at));
             for (index, word) in bytes.chunks(8).enumerate() {
                 let at = index as u64 * 8;
@@ -179,8 +179,8 @@ impl Target {
                     }
                     number += 1;
                     if number % parts == part {
-                        let name = || format!("bit {} of byte {} of {place:?}", bit % 8, bit / 8);
-                        let flip = || self.flip_one(place, bit, entry, &mut count);
+                        let name = || format!("bit {} of byte {} of {path:?}", bit % 8, bit / 8);
+                        let flip = || self.flip_one(path, bit, entry, &mut count);
                         crate::sweep::guarded(&name, flip)?;
                     }
                 }
@@ -192,13 +192,13 @@ impl Target {
     /// Checks the log with one flipped bit. `entry` is the entry that contains the bit, if any.
     fn flip_one(
         &self,
-        place: &DiskPath,
+        path: &DiskPath,
         bit: u64,
         entry: Option<&Located>,
         count: &mut FlipCount,
     ) -> Checked<()> {
         let mut image = self.shared.clone();
-        image.flip_bit(place, bit);
+        image.flip_bit(path, bit);
         let (survey, rig) = self.surveyor.look(&image, bit)?;
 
         // A local entry has no LSN of its own, so a flip in it does not justify any loss.

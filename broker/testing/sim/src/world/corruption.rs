@@ -33,8 +33,8 @@ const ATTESTED: usize = 32;
 
 impl World {
     /// Corrupts any part of a write group, including headers.
-    pub(super) fn corrupt_write_groups(&mut self, broker: usize, places: u32) {
-        for _ in 0..places {
+    pub(super) fn corrupt_write_groups(&mut self, broker: usize, paths: u32) {
+        for _ in 0..paths {
             let found = self.blocks_with_entries(broker);
             if found.is_empty() {
                 return;
@@ -64,13 +64,13 @@ impl World {
     /// Corrupts every copy of one batch.
     pub(super) fn corrupt_everywhere(&mut self) {
         let Some(header) = self.draw_batch(ATTESTED) else { return };
-        let Some(place) = self.place_of(header.partition) else { return };
+        let Some(path) = self.place_of(header.partition) else { return };
         for broker in 0..self.plan.brokers {
             self.corrupt_body(broker, &header);
         }
-        self.checks.corrupt.mark_lost(&header, place);
+        self.checks.corrupt.mark_lost(&header, path);
         self.counts.one("batches spoilt on all disks");
-        self.line(|| format!("MARKED LOST {place:?}: {header:?}"));
+        self.line(|| format!("MARKED LOST {path:?}: {header:?}"));
     }
 
     /// Corrupts different batches on each disk.
@@ -139,7 +139,7 @@ impl World {
         self.counts.one("bytes spoilt on a disk");
         let files = self.machines[broker].disk.files();
         self.trace.line(self.now, || {
-            let path = files.name_of(inode).map(|place| &place.path);
+            let path = files.name_of(inode).map(|path| &path.relative);
             format!("CORRUPT broker {broker}: {path:?} at {at}")
         });
     }
@@ -172,7 +172,7 @@ impl World {
 
     fn data_files(&self, broker: usize) -> impl Iterator<Item = InodeId> + '_ {
         let names = self.machines[broker].disk.files().names().iter();
-        names.filter(|(place, _)| is_data(place)).map(|(_, inode)| *inode)
+        names.filter(|(path, _)| is_data(path)).map(|(_, inode)| *inode)
     }
 
     /// Returns the start positions of the write groups on this disk whose entries may all be corrupted.
@@ -205,8 +205,8 @@ impl World {
 }
 
 /// Whether a file is a segment of a data lane.
-pub(super) fn is_data(place: &DiskPath) -> bool {
-    place.path.ends_with(".seg") && *folder_of(place).path != *METADATA
+pub(super) fn is_data(path: &DiskPath) -> bool {
+    path.relative.ends_with(".seg") && *folder_of(path).relative != *METADATA
 }
 
 /// The headers of a write group's replicated entries.

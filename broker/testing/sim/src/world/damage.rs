@@ -21,23 +21,23 @@ const HEADER_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 impl World {
     /// Damages one or two locations in write groups.
     pub(super) fn damage(&mut self, image: &mut Image) {
-        let mut places = Vec::new();
-        for (place, bytes) in image.files.iter().filter(|(place, _)| is_data(place)) {
+        let mut paths = Vec::new();
+        for (path, bytes) in image.files.iter().filter(|(path, _)| is_data(path)) {
             for block in commit_positions(bytes) {
                 if entries(&bytes[(block + 64).min(bytes.len())..]).next().is_some() {
-                    places.push((place.clone(), block));
+                    paths.push((path.clone(), block));
                 }
             }
         }
-        if places.is_empty() {
+        if paths.is_empty() {
             return;
         }
         self.checks.disks.is_damaged = true;
         for _ in 0..1 + self.random.below(2) {
-            let (place, block) = &places[self.random.below(places.len() as u64) as usize];
-            let file = Arc::make_mut(image.files.get_mut(place).expect("listed just now"));
+            let (path, block) = &paths[self.random.below(paths.len() as u64) as usize];
+            let file = Arc::make_mut(image.files.get_mut(path).expect("listed just now"));
             let within = self.random.below(BLOCK_BYTES as u64) as usize;
-            self.trace.line(self.now, || format!("DAMAGE {} at {}", place.path, block + within));
+            self.trace.line(self.now, || format!("DAMAGE {} at {}", path.relative, block + within));
             if self.random.chance(2, 3) {
                 file[block + within] ^= 1 << self.random.below(8);
                 self.counts.one("fault bit flipped on disk");
@@ -65,7 +65,7 @@ impl World {
             (DiskFault::RefuseRead, DiskRequest::Read { .. }) => true,
             (DiskFault::Lose | DiskFault::Misdirect, DiskRequest::Write { file, position, .. }) => {
                 let file = machine.disk.open_file(shard as u16, *file);
-                *position >= HEADER_BYTES && file.is_some_and(|(place, _)| is_data(place))
+                *position >= HEADER_BYTES && file.is_some_and(|(path, _)| is_data(path))
             }
             _ => false,
         };

@@ -71,8 +71,8 @@ impl World {
         // A single broker with incomplete metadata would expose states that never existed. Named scenarios cover that
         // case.
         let is_possible = |target: &DiskPath| {
-            let is_metadata =
-                &*target.path == "lanes" || target.path.split('/').take(2).eq(["lanes", "0"]);
+            let is_metadata = &*target.relative == "lanes"
+                || target.relative.split('/').take(2).eq(["lanes", "0"]);
             let is_left_out =
                 is_single && is_metadata || is_newer_than_manifest(&before, broker, target);
             !is_left_out
@@ -85,7 +85,7 @@ impl World {
         let mut image = before.clone();
         loss.apply(target, &mut image.files, &backup.files);
         self.counts.one("files lost");
-        self.line(|| format!("LOST on broker {broker}: {} is {loss:?}", target.path));
+        self.line(|| format!("LOST on broker {broker}: {} is {loss:?}", target.relative));
         let machine = &mut self.machines[broker];
         machine.disk = SimDisk::load(&image);
         if is_single {

@@ -104,12 +104,12 @@ impl World {
     /// Counts a write to a data lane.
     pub(super) fn count_write(&mut self, broker: usize, shard: usize, order: &DiskRequest) {
         if let DiskRequest::Write { file, len, position: 1.., .. } = *order
-            && let Some((place, _)) = self.machines[broker].disk.open_file(shard as u16, file)
-            && place.path.starts_with("lanes/")
-            && !place.path.starts_with("lanes/0/")
+            && let Some((path, _)) = self.machines[broker].disk.open_file(shard as u16, file)
+            && path.relative.starts_with("lanes/")
+            && !path.relative.starts_with("lanes/0/")
         {
             let Day { appended, rewritten, .. } = &mut self.curve.today;
-            *(if place.path.ends_with(".new") { rewritten } else { appended }) += u64::from(len);
+            *(if path.relative.ends_with(".new") { rewritten } else { appended }) += u64::from(len);
         }
     }
 
@@ -172,7 +172,7 @@ impl World {
                 let (files, folder) =
                     (self.machines[broker].disk.files(), format!("lanes/{lane}/"));
                 let names =
-                    files.names().iter().filter(|(place, _)| place.path.starts_with(&folder));
+                    files.names().iter().filter(|(path, _)| path.relative.starts_with(&folder));
                 let on_disk = names.map(|(_, inode)| files.live(*inode).len() as u64).sum();
                 all.push(ReplicaBytes { lane, broker, on_disk, live, has_aging });
             }

@@ -27,24 +27,24 @@ impl World {
     ) -> bool {
         let files = self.machines[broker].disk.files();
         let block_of = |(inode, position): &(InodeId, u64)| {
-            let place = files.name_of(*inode)?;
+            let path = files.name_of(*inode)?;
             let block = position - position % BLOCK_BYTES as u64;
             let range = block as usize..block as usize + BLOCK_BYTES;
             // Bytes that are repaired in place were durable before.
             let is_new = files.durable(*inode).get(range.clone())?.iter().all(|byte| *byte == 0);
-            let is_left = image.files.get(place)?.len() >= range.end;
-            let is_it = is_left && (is_vote(place) || is_data(place) && is_new);
-            is_it.then(|| (place.clone(), block))
+            let is_left = image.files.get(path)?.len() >= range.end;
+            let is_it = is_left && (is_vote(path) || is_data(path) && is_new);
+            is_it.then(|| (path.clone(), block))
         };
         let blocks: Vec<(DiskPath, u64)> = lost.iter().filter_map(block_of).collect();
         let mut random = self.draw_apart(broker);
         if blocks.is_empty() || random.chance(1, 2) {
             return false;
         }
-        let (place, block) = &blocks[random.below(blocks.len() as u64) as usize];
-        image.corrupt_block(place, *block);
+        let (path, block) = &blocks[random.below(blocks.len() as u64) as usize];
+        image.corrupt_block(path, *block);
         self.counts.one("sectors lost under the head");
-        self.line(|| format!("BAD SECTOR of broker {broker}: {} at {block}", place.path));
+        self.line(|| format!("BAD SECTOR of broker {broker}: {} at {block}", path.relative));
         true
     }
 
@@ -53,26 +53,26 @@ impl World {
         let mut random = self.draw_apart(broker);
         let names = self.machines[broker].disk.files().names().iter();
         let (votes, others): (Vec<_>, Vec<_>) = names
-            .filter(|(place, _)| is_vote(place) || is_data(place))
-            .map(|(place, inode)| (place.clone(), *inode))
-            .partition(|(place, _)| is_vote(place));
+            .filter(|(path, _)| is_vote(path) || is_data(path))
+            .map(|(path, inode)| (path.clone(), *inode))
+            .partition(|(path, _)| is_vote(path));
         for (files, blocks) in [(votes, 2), (others, 1)] {
             if files.is_empty() || random.chance(1, 2) {
                 continue;
             }
-            let (place, inode) = &files[random.below(files.len() as u64) as usize];
+            let (path, inode) = &files[random.below(files.len() as u64) as usize];
             let block = random.below(blocks) * BLOCK_BYTES as u64;
             let files = self.machines[broker].disk.files_mut();
             match random.chance(1, 2) {
                 true => files.corrupt_block(*inode, block),
                 false => files.damage(*inode, block + random.below(50), 1, |it| it[0] ^= 0x5a),
             }
-            self.counts.one(if is_vote(place) { "votes spoilt" } else { "headers spoilt" });
-            self.line(|| format!("CORRUPT on broker {broker}: {} at {block}", place.path));
+            self.counts.one(if is_vote(path) { "votes spoilt" } else { "headers spoilt" });
+            self.line(|| format!("CORRUPT on broker {broker}: {} at {block}", path.relative));
         }
     }
 }
 
-fn is_vote(place: &DiskPath) -> bool {
-    place.path.ends_with(".vote")
+fn is_vote(path: &DiskPath) -> bool {
+    path.relative.ends_with(".vote")
 }

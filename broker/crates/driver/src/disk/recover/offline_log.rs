@@ -196,23 +196,25 @@ impl OfflineLog {
         let open = |id| files.get(&id).map(|(file, _)| file).ok_or(io::ErrorKind::InvalidInput);
 
         match request {
-            DiskRequest::MakeFolder { place } => {
-                let path = directory.join(&*place.path);
+            DiskRequest::MakeFolder { path: disk_path } => {
+                let path = directory.join(&*disk_path.relative);
                 identity::make_private_folder(&path)?;
                 for folder in path.ancestors().take_while(|folder| folder.starts_with(&directory)) {
                     File::open(folder)?.sync_all()?;
                 }
             }
-            DiskRequest::List { place } => return list(&directory.join(&*place.path)),
-            DiskRequest::Open { file, place } => {
-                let path = directory.join(&*place.path);
+            DiskRequest::List { path: disk_path } => {
+                return list(&directory.join(&*disk_path.relative));
+            }
+            DiskRequest::Open { file, path: disk_path } => {
+                let path = directory.join(&*disk_path.relative);
                 let opened = options.open(&path)?;
                 let bytes = opened.metadata()?.len();
                 files.insert(file, (opened, path));
                 return Ok(DiskDone::Opened { bytes });
             }
-            DiskRequest::Create { file, place, bytes } => {
-                let path = directory.join(&*place.path);
+            DiskRequest::Create { file, path: disk_path, bytes } => {
+                let path = directory.join(&*disk_path.relative);
                 let mut created = options.create_new(true).open(&path)?;
                 // The broker may reuse the file, and relies on its space being allocated.
                 io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
@@ -231,20 +233,22 @@ impl OfflineLog {
                 open(file)?.write_all_at(&vec![0; len as usize], position)?;
             }
             DiskRequest::Flush { file } => open(file)?.sync_data()?,
-            DiskRequest::SyncFolder { place } => {
-                File::open(directory.join(&*place.path))?.sync_all()?
+            DiskRequest::SyncFolder { path: disk_path } => {
+                File::open(directory.join(&*disk_path.relative))?.sync_all()?
             }
             DiskRequest::Rename { file, to } => {
                 let (_, path) = files.get_mut(&file).ok_or(io::ErrorKind::InvalidInput)?;
-                let new = directory.join(&*to.path);
+                let new = directory.join(&*to.relative);
                 fs::rename(&path, &new)?;
                 *path = new;
             }
             DiskRequest::Close { file } => _ = files.remove(&file),
-            DiskRequest::Remove { place } => match fs::remove_file(directory.join(&*place.path)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed?,
-            },
+            DiskRequest::Remove { path: disk_path } => {
+                match fs::remove_file(directory.join(&*disk_path.relative)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                }
+            }
             DiskRequest::Space { .. } => {
                 return Ok(DiskDone::Space {
                     free_bytes: corelog_tuning::free_bytes(directory).unwrap_or(0),

@@ -33,7 +33,7 @@ impl Fetches {
         dialect: FetchDialect,
     ) -> Result<(), Refusal> {
         let loan = cx.loan(Use::Requests, held_bytes(&fetch));
-        let place = self.places.take(&loan)?;
+        let permit = self.permits.take(&loan)?;
         cx.hold(loan.bytes());
 
         fetch.wait_max_ms = fetch.wait_max_ms.min(FETCH_WAIT_MS_MAX);
@@ -64,7 +64,7 @@ impl Fetches {
             missing_bytes: fetch.bytes_min.max(1).into(),
             is_forced: wait == Nanos(0) || fetch.bytes_min == 0,
             loan,
-            _place: place,
+            _permit: permit,
             reserve_bytes: None,
             read_bytes: 0,
             cold: cold::ColdReads::default(),

@@ -40,7 +40,7 @@ use crate::lanes::lane::{Lane, ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
 use crate::route::{CallerIndex, unknown_partition};
 use crate::step::lifecycle::Lifecycle;
-use crate::step::loan::{Loan, Places};
+use crate::step::loan::{Loan, Permits};
 use crate::step::turns::{Demand, Turn, Turns};
 use crate::step::work::cost;
 use crate::wire::Connections;
@@ -101,7 +101,7 @@ struct FetchJob {
     missing_bytes: u64,
     is_forced: bool,
     loan: Loan,
-    _place: Charge,
+    _permit: Charge,
     /// Limit on the record bytes in the reply. Set only while the client is down to its memory reserve.
     reserve_bytes: Option<usize>,
     /// Upper bound on the bytes of the read in flight. They are included in the loan.
@@ -116,7 +116,7 @@ pub(crate) struct Fetches {
     /// Fetches to run in this step or the next.
     ready: Turns<JobId>,
     by_caller: CallerIndex,
-    places: Places<FETCHES_MAX>,
+    permits: Permits<FETCHES_MAX>,
     /// Long polls by deadline.
     deadlines: BTreeSet<(Monotonic, JobId)>,
 }

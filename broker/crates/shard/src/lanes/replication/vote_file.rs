@@ -18,7 +18,7 @@ const FOLDER: &str = "votes";
 
 /// The folder with the votes of all replicas in a data directory.
 pub fn vote_folder(directory: DirectoryId) -> DiskPath {
-    DiskPath { directory, path: FOLDER.into() }
+    DiskPath { directory, relative: FOLDER.into() }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,9 +97,9 @@ impl VoteFile {
         }
     }
 
-    fn place(&self, suffix: &str) -> DiskPath {
+    fn path(&self, suffix: &str) -> DiskPath {
         let path = format!("{FOLDER}/{}.{suffix}", self.lane).into();
-        DiskPath { directory: self.directory, path }
+        DiskPath { directory: self.directory, relative: path }
     }
 
     fn submit(&mut self, cx: &mut Cx<'_>, step: Step, request: DiskRequest) {
@@ -113,8 +113,8 @@ impl VoteFile {
         assert_eq!(self.step, Step::New);
         let file = cx.ops.next_file(self.owner);
         self.file = Some(file);
-        let place = self.place("vote");
-        self.submit(cx, Step::Opening, DiskRequest::Open { file, place });
+        let path = self.path("vote");
+        self.submit(cx, Step::Opening, DiskRequest::Open { file, path });
     }
 
     /// Creates the file with this vote, or replaces an unreadable one.
@@ -122,8 +122,8 @@ impl VoteFile {
         assert_eq!(self.step, Step::None);
         self.file = Some(cx.ops.next_file(self.owner));
         self.stored = VoteRecord { number: 0, vote };
-        let place = vote_folder(self.directory);
-        self.submit(cx, Step::MakingFolder, DiskRequest::MakeFolder { place });
+        let path = vote_folder(self.directory);
+        self.submit(cx, Step::MakingFolder, DiskRequest::MakeFolder { path });
     }
 
     /// Closes a file whose vote is outdated. `on_done` then reports it as unreadable.
@@ -208,12 +208,12 @@ impl VoteFile {
 
             // A new file is written and fsynced under a temporary name, so that a crash leaves no half-written vote.
             (Step::MakingFolder, None) => {
-                let place = self.place("new");
-                self.submit(cx, Step::RemovingLeftover, DiskRequest::Remove { place });
+                let path = self.path("new");
+                self.submit(cx, Step::RemovingLeftover, DiskRequest::Remove { path });
             }
             (Step::RemovingLeftover, None) => {
-                let place = self.place("new");
-                let request = DiskRequest::Create { file, place, bytes: VOTE_BYTES as u64 };
+                let path = self.path("new");
+                let request = DiskRequest::Create { file, path, bytes: VOTE_BYTES as u64 };
                 self.submit(cx, Step::Creating, request);
             }
             (Step::MakingFolder | Step::Creating, Some(DiskError::Full)) => {
@@ -231,12 +231,12 @@ impl VoteFile {
                 self.submit(cx, Step::FlushingNew, DiskRequest::Flush { file });
             }
             (Step::FlushingNew, None) => {
-                let to = self.place("vote");
+                let to = self.path("vote");
                 self.submit(cx, Step::Renaming, DiskRequest::Rename { file, to });
             }
             (Step::Renaming, None) => {
-                let place = vote_folder(self.directory);
-                self.submit(cx, Step::SyncingFolder, DiskRequest::SyncFolder { place });
+                let path = vote_folder(self.directory);
+                self.submit(cx, Step::SyncingFolder, DiskRequest::SyncFolder { path });
             }
             (Step::SyncingFolder, None) => {
                 self.step = Step::Idle;

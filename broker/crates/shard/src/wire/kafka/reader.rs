@@ -16,10 +16,10 @@ use super::{KafkaSession, LENGTH_BYTES, NO_ROOM, START_BYTES, TICKET_TAG, surrou
 use crate::Cx;
 use crate::step::work::cost;
 use crate::wire::Unparsed;
+use crate::wire::connection_slots::ConnectionSlots;
 use crate::wire::login::kafka::Screened;
 use crate::wire::login::{LoginHandler, Logins};
 use crate::wire::memory::{Claims, Grant, buffer_bytes};
-use crate::wire::places::Places;
 use crate::wire::quotas::{KafkaAdmission, Quotas};
 use crate::wire::receive::ParseEnd;
 use crate::wire::rights::Denials;
@@ -63,7 +63,7 @@ pub(crate) struct KafkaReader<'a> {
     pub(in crate::wire) claims: &'a mut Claims,
     pub(in crate::wire) exchanges: &'a mut Exchanges,
     pub(in crate::wire) quotas: &'a mut Quotas,
-    pub(in crate::wire) places: &'a mut Places,
+    pub(in crate::wire) slots: &'a mut ConnectionSlots,
     pub(in crate::wire) logins: &'a mut Logins,
     pub(in crate::wire) denials: &'a mut Denials,
 }
@@ -115,9 +115,9 @@ impl KafkaReader<'_> {
                     session.incoming.skip += bytes.saturating_sub(have) as u64;
                     unparsed.consume(session, bytes.min(have));
 
-                    if session.place.is_none()
+                    if session.slot.is_none()
                         && !session.phase.is_before_login()
-                        && self.places.take_place(cx, self.sessions, conn, false).is_err()
+                        && self.slots.take_slot(cx, self.sessions, conn, false).is_err()
                     {
                         self.sessions.close(cx, conn, true);
                     }
@@ -216,7 +216,7 @@ impl KafkaReader<'_> {
     fn login(&mut self) -> LoginHandler<'_> {
         LoginHandler {
             sessions: self.sessions,
-            places: self.places,
+            slots: self.slots,
             quotas: self.quotas,
             logins: self.logins,
         }

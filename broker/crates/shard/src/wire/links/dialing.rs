@@ -42,8 +42,8 @@ impl Links {
     }
 
     /// Schedules the next attempt. The backoff roughly doubles each time, and half of it is random jitter.
-    pub fn schedule_redial(&mut self, cx: &mut Cx<'_>, place: PeerShard) {
-        let Some(link) = self.links.get_mut(&place) else { return };
+    pub fn schedule_redial(&mut self, cx: &mut Cx<'_>, peer_shard: PeerShard) {
+        let Some(link) = self.links.get_mut(&peer_shard) else { return };
         let half = link.backoff.0 / 2;
         let wait = Nanos(half + cx.random.below(half.max(1)));
         let until = cx.now.monotonic + wait;
@@ -77,7 +77,7 @@ impl Links {
     pub fn lost_destination(&self, dial: DialId) -> Option<PeerShard> {
         let mut links = self.links.iter();
         let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
-        found.filter(|(_, link)| link.was_up).map(|(place, _)| *place)
+        found.filter(|(_, link)| link.was_up).map(|(peer_shard, _)| *peer_shard)
     }
 
     /// Called when an inbound or outbound link closes. If an established link was lost, returns it.
@@ -85,27 +85,27 @@ impl Links {
         match role {
             Role::Client => None,
             Role::Peer { broker, shard } => {
-                let place = (broker, shard);
-                if self.incoming.get(&place).is_some_and(|incoming| incoming.conn == conn) {
-                    self.incoming.remove(&place);
+                let peer_shard = (broker, shard);
+                if self.incoming.get(&peer_shard).is_some_and(|incoming| incoming.conn == conn) {
+                    self.incoming.remove(&peer_shard);
                 }
                 None
             }
             Role::Dialed { broker, shard } => {
-                let place = (broker, shard);
-                let link = self.links.get_mut(&place)?;
+                let peer_shard = (broker, shard);
+                let link = self.links.get_mut(&peer_shard)?;
                 match link.state {
                     LinkState::Handshake { conn: own } if own == conn => {
                         link.try_next_address();
-                        self.schedule_redial(cx, place);
+                        self.schedule_redial(cx, peer_shard);
                         None
                     }
                     LinkState::Up { conn: own, .. } if own == conn => {
                         // The link was working, so redial soon.
                         link.backoff = REDIAL.first;
                         link.was_up = true;
-                        self.schedule_redial(cx, place);
-                        Some(place)
+                        self.schedule_redial(cx, peer_shard);
+                        Some(peer_shard)
                     }
                     _ => None,
                 }
@@ -131,7 +131,7 @@ impl Links {
     ) {
         let mut links = self.links.iter_mut();
         let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
-        let Some((&place, link)) = found.filter(|_| !is_stopping) else {
+        let Some((&peer_shard, link)) = found.filter(|_| !is_stopping) else {
             if let Some(conn) = conn {
                 // The link is no longer needed.
                 cx.effects.push(Effect::Close { conn, after_sends: false });
@@ -141,10 +141,10 @@ impl Links {
         let Some(conn) = conn else {
             link.rejection = None;
             link.try_next_address();
-            return self.schedule_redial(cx, place);
+            return self.schedule_redial(cx, peer_shard);
         };
         link.state = LinkState::Handshake { conn };
-        let (broker, shard) = place;
+        let (broker, shard) = peer_shard;
         let mut session = Session::new(cx, conn, peer_of(link.address), Transport::Plain);
         session.role = Role::Dialed { broker, shard };
         cx.effects.push(Effect::Prioritize { conn });
@@ -159,9 +159,9 @@ impl Links {
         &mut self,
         cx: &mut Cx<'_>,
         sessions: &mut Sessions,
-        place: PeerShard,
+        peer_shard: PeerShard,
     ) -> bool {
-        let Some(link) = self.links.remove(&place) else { return false };
+        let Some(link) = self.links.remove(&peer_shard) else { return false };
         match link.state {
             LinkState::Handshake { conn } => sessions.close(cx, conn, true),
             LinkState::Up { conn, .. } => {

@@ -22,8 +22,8 @@ use super::copies::{OUTDATED, STILL_RUNNING, says_original_runs};
 use super::{Incoming, LinkState, Links, PeerShard};
 use crate::Cx;
 use crate::step::effect::Effect;
+use crate::wire::connection_slots::ConnectionSlots;
 use crate::wire::native::encode::{refuse_and_close, send_error};
-use crate::wire::places::Places;
 use crate::wire::session::table::Sessions;
 use crate::wire::session::{Phase, Role};
 
@@ -232,9 +232,9 @@ impl Links {
     }
 
     /// Notes why another broker has rejected this one, and logs each reason once.
-    pub fn on_rejected(&mut self, place: PeerShard, error: &ErrorReply) {
-        let (by, reason) = (place.0, &error.message);
-        if let Some(link) = self.links.get_mut(&place) {
+    pub fn on_rejected(&mut self, peer_shard: PeerShard, error: &ErrorReply) {
+        let (by, reason) = (peer_shard.0, &error.message);
+        if let Some(link) = self.links.get_mut(&peer_shard) {
             link.rejection = Some(reason.clone());
         }
 
@@ -290,7 +290,7 @@ pub(super) fn refuse_version(
 /// Turns connections into links, or refuses them.
 pub(crate) struct Handshakes<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
-    pub(in crate::wire) places: &'a mut Places,
+    pub(in crate::wire) slots: &'a mut ConnectionSlots,
     pub(in crate::wire) links: &'a mut Links,
 }
 
@@ -380,15 +380,16 @@ impl Handshakes<'_> {
         let from = hello.from;
         // Links to the broker's former process are dead, even if the network has not noticed yet.
         self.links.close_links_to_former_process(cx, self.sessions, from.broker, from.life);
-        let place = (from.broker, from.shard);
-        if let Some(older) = self.links.incoming.insert(place, Incoming { conn, other: from }) {
+        let peer_shard = (from.broker, from.shard);
+        if let Some(older) = self.links.incoming.insert(peer_shard, Incoming { conn, other: from })
+        {
             // Messages in flight on the older link must not arrive after messages on this one.
             self.sessions.close(cx, older.conn, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
         cx.effects.push(Effect::Prioritize { conn });
         if let Some(session) = self.sessions.get(conn) {
-            self.places.forget_stranger(session);
+            self.slots.forget_stranger(session);
         }
         self.sessions.set_phase(conn, Phase::Open);
         let version = hello.version.min(PEER_VERSION);
@@ -397,8 +398,8 @@ impl Handshakes<'_> {
     }
 
     /// Establishes an outbound link, unless it has been replaced in the meantime. Returns whether it was established.
-    fn establish_link(&mut self, conn: Conn, place: PeerShard, other: PeerIdentity) -> bool {
-        let Some(link) = self.links.links.get_mut(&place) else { return false };
+    fn establish_link(&mut self, conn: Conn, peer_shard: PeerShard, other: PeerIdentity) -> bool {
+        let Some(link) = self.links.links.get_mut(&peer_shard) else { return false };
         if link.state != (LinkState::Handshake { conn }) {
             return false;
         }
@@ -413,8 +414,8 @@ impl Handshakes<'_> {
 
     /// Handles a failed handshake: closes the connection after its last frame, and uses a long backoff before the next
     /// attempt.
-    pub fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, place: super::PeerShard) {
-        if let Some(link) = self.links.links.get_mut(&place) {
+    pub fn close_refused(&mut self, cx: &mut Cx<'_>, conn: Conn, peer_shard: super::PeerShard) {
+        if let Some(link) = self.links.links.get_mut(&peer_shard) {
             link.backoff = Nanos::from_millis(REDIAL_MS_MAX);
         }
         self.sessions.close(cx, conn, true);

@@ -165,8 +165,11 @@ impl Links {
 
     /// Brokers with an established link to their shard 0.
     pub fn brokers_up(&self) -> Vec<BrokerId> {
-        let first = self.links.keys().filter(|place| place.1 == ShardId(0));
-        first.filter(|place| self.conn_to(**place).is_some()).map(|place| place.0).collect()
+        let first = self.links.keys().filter(|peer_shard| peer_shard.1 == ShardId(0));
+        first
+            .filter(|peer_shard| self.conn_to(**peer_shard).is_some())
+            .map(|peer_shard| peer_shard.0)
+            .collect()
     }
 
     /// Brokers whose host refuses connections, so that they are known to be down and not merely cut off.
@@ -178,7 +181,8 @@ impl Links {
 
     /// A broker that rejects this one, and its reason.
     pub fn rejection(&self) -> Option<(BrokerId, String)> {
-        let of_link = |(place, link): (&PeerShard, &Link)| Some((place.0, link.rejection.clone()?));
+        let of_link =
+            |(peer_shard, link): (&PeerShard, &Link)| Some((peer_shard.0, link.rejection.clone()?));
         self.final_rejection.clone().or_else(|| self.links.iter().find_map(of_link))
     }
 
@@ -189,13 +193,14 @@ impl Links {
 
     /// Whether any connection to or from the broker is open.
     pub fn is_connected(&self, broker: BrokerId) -> bool {
-        let is_up = |place: &PeerShard| place.0 == broker && self.conn_to(*place).is_some();
+        let is_up =
+            |peer_shard: &PeerShard| peer_shard.0 == broker && self.conn_to(*peer_shard).is_some();
         self.incoming.keys().any(|(from, _)| *from == broker) || self.links.keys().any(is_up)
     }
 
     /// Connection of an established link.
-    fn conn_to(&self, place: PeerShard) -> Option<Conn> {
-        match self.links.get(&place)?.state {
+    fn conn_to(&self, peer_shard: PeerShard) -> Option<Conn> {
+        match self.links.get(&peer_shard)?.state {
             LinkState::Up { conn, .. } => Some(conn),
             _ => None,
         }

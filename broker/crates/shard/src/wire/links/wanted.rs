@@ -17,11 +17,11 @@ use crate::Cx;
 /// Required links with the addresses to try, at least one each.
 pub(crate) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
 
-fn want(wanted: &mut WantedLinks, place: PeerShard, address: SocketAddr) {
+fn want(wanted: &mut WantedLinks, peer_shard: PeerShard, address: SocketAddr) {
     if address == NO_ADDRESS {
         return;
     }
-    let addresses = wanted.entry(place).or_default();
+    let addresses = wanted.entry(peer_shard).or_default();
     if !addresses.contains(&address) {
         addresses.push(address);
     }
@@ -62,8 +62,8 @@ impl Links {
         for lane in cx.view.lanes_of(shard, cx.config.layout()) {
             for replica in lane.replicas.iter().chain(lane.adding_replicas()) {
                 if let Some(broker) = cx.view.broker(replica.broker) {
-                    let place = (broker.id, cx.view.lane_shard(lane.id, broker.layout()));
-                    want(&mut wanted, place, broker.address);
+                    let peer_shard = (broker.id, cx.view.lane_shard(lane.id, broker.layout()));
+                    want(&mut wanted, peer_shard, broker.address);
                 }
             }
         }
@@ -78,7 +78,7 @@ impl Links {
 
     /// Links that are no longer needed.
     pub fn unwanted(&self, wanted: &WantedLinks) -> Vec<PeerShard> {
-        self.links.keys().filter(|place| !wanted.contains_key(place)).copied().collect()
+        self.links.keys().filter(|peer_shard| !wanted.contains_key(peer_shard)).copied().collect()
     }
 
     /// Connections to brokers that were removed, or whose disks turned out to be retired or an old copy after their
@@ -100,7 +100,7 @@ impl Links {
 
     /// Adds links that are missing, and updates the addresses of all.
     pub fn add_wanted(&mut self, cx: &Cx<'_>, wanted: WantedLinks) {
-        for (place, addresses) in wanted {
+        for (peer_shard, addresses) in wanted {
             let Some(&address) = addresses.first() else { continue };
             let new = || Link {
                 address,
@@ -112,7 +112,7 @@ impl Links {
                 refusals_as_copy: 0,
                 rejection: None,
             };
-            let link = self.links.entry(place).or_insert_with(new);
+            let link = self.links.entry(peer_shard).or_insert_with(new);
             if link.addresses != addresses {
                 // Try a new address first, and immediately, because each attempt at an old address takes a second to
                 // fail.

@@ -16,8 +16,8 @@ use corelog_kafka::message::{
 use super::mechanisms::Failure;
 use super::{Answer, AnswerTo, LoginHandler, SessionLogin, mechanisms};
 use crate::Cx;
+use crate::wire::connection_slots::is_at_connection_limit;
 use crate::wire::kafka::{LENGTH_BYTES, START_BYTES, continue_reading};
-use crate::wire::places::is_at_connection_limit;
 use crate::wire::session::Phase;
 
 /// Number of ApiVersions requests that a client may make before logging in. It needs two if its first version is too
@@ -185,7 +185,7 @@ impl LoginHandler<'_> {
         if session.kafka.is_some() && is_first && is_at_connection_limit(cx, self.sessions, peer, 0)
         {
             cx.counters.connections_refused += 1;
-            self.places.report_connection_limit(cx, self.sessions, peer);
+            self.slots.report_connection_limit(cx, self.sessions, peer);
             return Err(Failure::Busy);
         }
         Ok(())

@@ -36,8 +36,8 @@ use corelog_protocol::sasl::Mechanism;
 use corelog_protocol::secret::{ExposeSecret, SecretSlice};
 
 use self::mechanisms::{Authenticator, Failure, Identity, Input, Progress, Stage};
+use super::connection_slots::ConnectionSlots;
 use super::hello::Greeter;
-use super::places::Places;
 use super::quotas::Quotas;
 use super::rights::GrantMemory;
 use super::session::Session;
@@ -186,7 +186,7 @@ impl Logins {
 /// Runs logins. A successful login assigns its session a connection slot and its quotas.
 pub(crate) struct LoginHandler<'a> {
     pub(super) sessions: &'a mut Sessions,
-    pub(super) places: &'a mut Places,
+    pub(super) slots: &'a mut ConnectionSlots,
     pub(super) quotas: &'a mut Quotas,
     pub(super) logins: &'a mut Logins,
 }
@@ -339,14 +339,14 @@ impl LoginHandler<'_> {
         tracing::debug!(client = %address, principal = ?identity.name(), "logged in");
         session.login.identity = Some(Box::new(identity));
         session.audit_login(cx);
-        self.places.forget_stranger(session);
+        self.slots.forget_stranger(session);
         self.logins.set_expiry(session, expires_at);
         let is_kafka = session.kafka.is_some();
         self.sessions.count_as_client(conn);
 
         // A native client gets its connection slot at the end of its hello instead.
         if is_kafka {
-            self.places.take_place(cx, self.sessions, conn, false).or(Err(Failure::Busy))?;
+            self.slots.take_slot(cx, self.sessions, conn, false).or(Err(Failure::Busy))?;
         }
         Ok(())
     }
@@ -377,7 +377,7 @@ impl LoginHandler<'_> {
     /// Forgets a closed session. Its entry in `delayed` expires on its own within seconds.
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, session: &Session) {
         if session.login.identity.is_none() {
-            self.places.forget_stranger(session);
+            self.slots.forget_stranger(session);
         }
         // Count a disconnect during a password check as a failure. A cached correct password is answered quickly, so an
         // attacker could disconnect after a short silence and avoid the slowdown.
@@ -394,6 +394,6 @@ impl LoginHandler<'_> {
     }
 
     fn greeter(&mut self) -> Greeter<'_> {
-        Greeter { sessions: self.sessions, places: self.places, quotas: self.quotas }
+        Greeter { sessions: self.sessions, slots: self.slots, quotas: self.quotas }
     }
 }

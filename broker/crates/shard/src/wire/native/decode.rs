@@ -18,10 +18,10 @@ use corelog_protocol::{ErrorCode, MalformedError};
 use super::encode::{refuse_and_close, refuse_malformed_frame, refuse_unsupported};
 use super::ticket_of;
 use crate::Cx;
+use crate::wire::connection_slots::ConnectionSlots;
 use crate::wire::hello::Greeter;
 use crate::wire::links::{Links, decode_answer_of_peer, decode_peer_hello};
 use crate::wire::login::{LoginHandler, Logins};
-use crate::wire::places::Places;
 use crate::wire::quotas::Quotas;
 use crate::wire::session::table::Sessions;
 use crate::wire::session::{Phase, Role};
@@ -43,7 +43,7 @@ pub(crate) enum Input {
 /// Decodes frames. Requests change no state here, while a hello or a login goes to its own handler.
 pub(crate) struct Decoder<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
-    pub(in crate::wire) places: &'a mut Places,
+    pub(in crate::wire) slots: &'a mut ConnectionSlots,
     pub(in crate::wire) quotas: &'a mut Quotas,
     pub(in crate::wire) logins: &'a mut Logins,
     pub(in crate::wire) links: &'a mut Links,
@@ -206,13 +206,13 @@ impl Decoder<'_> {
     }
 
     fn greeter(&mut self) -> Greeter<'_> {
-        Greeter { sessions: self.sessions, places: self.places, quotas: self.quotas }
+        Greeter { sessions: self.sessions, slots: self.slots, quotas: self.quotas }
     }
 
     fn login(&mut self) -> LoginHandler<'_> {
         LoginHandler {
             sessions: self.sessions,
-            places: self.places,
+            slots: self.slots,
             quotas: self.quotas,
             logins: self.logins,
         }

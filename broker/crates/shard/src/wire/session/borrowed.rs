@@ -94,8 +94,8 @@ impl Session {
         for loan in [buffer, requests, replies, sessions] {
             loan.transfer(&account);
         }
-        if let Some(place) = &mut self.place {
-            place.transfer(&account);
+        if let Some(slot) = &mut self.slot {
+            slot.transfer(&account);
         }
     }
 

@@ -125,7 +125,7 @@ pub struct Session {
     pub outgoing: Outgoing,
     pub borrowed: Borrowed,
     /// Counts the connection against its account, once the account is known.
-    pub place: Option<Charge>,
+    pub slot: Option<Charge>,
     /// The client has used a queue, so closing the connection may end leases.
     pub may_hold_leases: bool,
     pub work: SessionWork,
@@ -226,7 +226,7 @@ impl Session {
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
             borrowed: Borrowed::new(&cx.ledgers.borrowed),
-            place: None,
+            slot: None,
             may_hold_leases: false,
             work: SessionWork::default(),
             bad_frames: BadFrames::default(),

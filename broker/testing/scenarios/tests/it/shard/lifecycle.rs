@@ -39,7 +39,7 @@ fn broker_with_too_old_metadata_opens_no_lane_until_the_upgrade() {
         World::unstarted(1, move |config| config.recovered_metadata = Some(state.clone()));
     world.start();
     let has_data_lane =
-        |world: &World| world.files.keys().any(|file| file.path.starts_with("lanes/1/"));
+        |world: &World| world.files.keys().any(|file| file.relative.starts_with("lanes/1/"));
 
     let client = world.client(0);
     let refused = world.call(client, 1, &topic_create("orders", 1));

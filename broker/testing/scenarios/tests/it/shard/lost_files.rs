@@ -15,7 +15,7 @@ use corelog_protocol::{Durability, ErrorCode};
 use corelog_shard::ShardConfig;
 use corelog_shard::event::Event;
 use corelog_sim::cluster::Cluster;
-use corelog_sim::disk::image::place;
+use corelog_sim::disk::image::disk_path;
 use corelog_sim::disk::loss::{Loss, targets};
 
 use super::data::{fetch_of, records};
@@ -28,8 +28,8 @@ fn small(config: &mut ShardConfig) {
         (1, 64 << 10, 16 << 10);
 }
 
-fn path(path: &str) -> DiskPath {
-    place(DirectoryId(0), path)
+fn at(relative: &str) -> DiskPath {
+    disk_path(DirectoryId(0), relative)
 }
 
 /// How a broker's process ends before its files are changed.
@@ -187,7 +187,7 @@ fn losses<'a>(
         kinds.clone().into_iter().enumerate().map(move |(number, (loss, old))| {
             let mut left = files.clone();
             loss.apply(&target, &mut left, old);
-            (format!("{} {loss:?} ({number})", target.path), left)
+            (format!("{} {loss:?} ({number})", target.relative), left)
         })
     });
     cases.filter(move |(_, left)| {
@@ -227,16 +227,16 @@ fn old_copy_is_noticed_after_a_kill_a_start_on_a_full_disk_and_a_stop() {
     single.write(1);
     single.world.crash();
     let (written, _) = (single.world.files.iter())
-        .find(|(place, bytes)| {
-            place.path.starts_with("lanes/1/")
-                && before_write.get(*place).is_some_and(|old| old != *bytes)
+        .find(|(path, bytes)| {
+            path.relative.starts_with("lanes/1/")
+                && before_write.get(*path).is_some_and(|old| old != *bytes)
         })
         .expect("the active segment");
     let written = written.clone();
     // Without its spare segments and without space, the lane cannot begin another one.
-    single.world.files.retain(|place, _| {
-        !place.path.starts_with("lanes/1/")
-            || place.path <= written.path && place.path.ends_with(".seg")
+    single.world.files.retain(|path, _| {
+        !path.relative.starts_with("lanes/1/")
+            || path.relative <= written.relative && path.relative.ends_with(".seg")
     });
     single.world.disk_bytes_max = 0;
     single.world.crash_and_restart(1);
@@ -250,7 +250,7 @@ fn old_copy_is_noticed_after_a_kill_a_start_on_a_full_disk_and_a_stop() {
 
 fn remove_lane_and_manifest(files: &mut Files) {
     for target in ["lanes/1", "manifests/1.manifest"] {
-        Loss::Removed.apply(&path(target), files, &Files::new());
+        Loss::Removed.apply(&at(target), files, &Files::new());
     }
 }
 
@@ -271,12 +271,12 @@ fn lane_that_is_gone_with_its_manifest_is_not_taken_for_a_new_one() {
 fn segment_of_another_broker_is_refused_and_kept() {
     let mut single = Single::new(End::Stop);
     let foreign = Three::new(End::Stop).files.remove(0);
-    let first = path("lanes/1/00000000000000000000.seg");
+    let first = at("lanes/1/00000000000000000000.seg");
     let bytes = foreign[&first].clone();
     single.world.files.insert(first, bytes.clone());
     assert_eq!(single.check_start(), Ok(true));
     assert_eq!(single.check_accepted_loss(), Ok(()));
-    assert!(single.world.files[&path("lanes/1/00000000000000000000.unusable")] == bytes);
+    assert!(single.world.files[&at("lanes/1/00000000000000000000.unusable")] == bytes);
 }
 
 #[test]
@@ -315,23 +315,23 @@ fn restore_cleaned_segments(deleted_segment: usize) -> Result<(), String> {
     world.tell(0, Event::Stop);
     let files = world.files.clone();
     let newest =
-        files.keys().rfind(|place| place.path.ends_with(".seg")).expect("the prepared segment");
+        files.keys().rfind(|path| path.relative.ends_with(".seg")).expect("the prepared segment");
     let copies: BTreeSet<_> = backups
         .into_iter()
         .flatten()
-        .filter(|(place, bytes)| {
-            place.path.starts_with("lanes/1/")
-                && place != newest
-                && files.get(place).is_some_and(|now| commits_of(now) != commits_of(bytes))
+        .filter(|(path, bytes)| {
+            path.relative.starts_with("lanes/1/")
+                && path != newest
+                && files.get(path).is_some_and(|now| commits_of(now) != commits_of(bytes))
         })
         .collect();
     assert!(copies.len() > 3, "{} copies", copies.len());
-    for (place, bytes) in copies {
+    for (path, bytes) in copies {
         world.files.clone_from(&files);
-        world.files.insert(place.clone(), bytes);
+        world.files.insert(path.clone(), bytes);
         world.crash_and_restart(1);
         if !world.nodes[0].shard.has_lost_file() {
-            return Err(format!("an old copy of {} passes", place.path));
+            return Err(format!("an old copy of {} passes", path.relative));
         }
     }
     Ok(())
@@ -350,7 +350,7 @@ fn metadata_of_two_brokers_comes_back_with_its_files() {
     let before = cluster.world(1).files.clone();
     for loss in [Loss::Removed, Loss::OldCopy] {
         cluster.kill(1);
-        loss.apply(&path("lanes/0"), &mut cluster.world(1).files, &before);
+        loss.apply(&at("lanes/0"), &mut cluster.world(1).files, &before);
         cluster.restart(1);
         cluster.pass(Nanos::from_secs(3));
         assert_eq!(cluster.shard(1).has_lost_file(), loss == Loss::Removed);
@@ -462,7 +462,7 @@ impl Three {
     /// Like [`Self::check_start`], after one loss on broker 1.
     fn check_loss(&mut self, target: &str, loss: Loss) -> Result<(), String> {
         let mut files = self.files[1].clone();
-        loss.apply(&path(target), &mut files, &self.backups[0]);
+        loss.apply(&at(target), &mut files, &self.backups[0]);
         self.reset(files);
         self.check_start()
     }
@@ -492,11 +492,7 @@ fn replica_that_lost_a_file_after_a_kill_catches_up_before_it_votes() {
 fn lane_waits_for_the_operator_if_a_quorum_has_lost_files() {
     let mut three = Three::new(End::Stop);
     for broker in [0, 1] {
-        Loss::Removed.apply(
-            &path("lanes/1"),
-            &mut three.cluster.world(broker).files,
-            &Files::new(),
-        );
+        Loss::Removed.apply(&at("lanes/1"), &mut three.cluster.world(broker).files, &Files::new());
     }
     (0..3).for_each(|broker| three.cluster.restart(broker));
     three.cluster.pass(Nanos::from_secs(6));

@@ -9,7 +9,9 @@ use corelog_base::io::time::Nanos;
 use corelog_kafka::message::{
     ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic, encode_request,
 };
-use corelog_protocol::access::{Operation, Pattern, Quota, QuotaEntity, QuotaKind, ResourceKind, Rule};
+use corelog_protocol::access::{
+    Operation, Pattern, Quota, QuotaEntity, QuotaKind, ResourceKind, Rule,
+};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{

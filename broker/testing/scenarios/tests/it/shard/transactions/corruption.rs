@@ -68,7 +68,7 @@ fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
     let files = &mut scene.cluster.world(broker).files;
     let bytes = files
         .iter_mut()
-        .find(|(file, _)| file.path.starts_with("lanes/2/") && file.path.ends_with(".seg"))
+        .find(|(file, _)| file.relative.starts_with("lanes/2/") && file.relative.ends_with(".seg"))
         .unwrap()
         .1;
     let starts = (0..bytes.len()).step_by(ENTRY_ALIGNMENT);

@@ -18,7 +18,7 @@ use super::strangers::Strangers;
 use crate::Cx;
 
 /// A connection limit below this is not divided among accounts, because its reserve would be too small to help.
-const SHARED_PLACES_MIN: usize = 64;
+const SHARED_SLOTS_MIN: usize = 64;
 
 /// Kafka's default for `connections.max.idle.ms`. Kafka clients expect to lose such a connection.
 const IDLE_MIN: Nanos = Nanos::from_secs(600);
@@ -29,7 +29,7 @@ const ADMIN_CLIENT_ID: &str = "corelog-cli";
 
 /// Decides which connections a shard keeps when it has too many.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct ConnectionSlots {
     /// The connections that have no slot yet.
     strangers: Strangers,
     /// Whether a connection was refused since the last tick.
@@ -39,8 +39,8 @@ pub(super) struct Places {
 
 /// Number of connections that may be open without a first request. Together, they get the share of one account.
 fn silent_connections_max(cx: &Cx<'_>) -> usize {
-    let places = &cx.ledgers.connections;
-    share::ceiling(places.capacity(), places.held()).max(SHARED_PLACES_MIN)
+    let slots = &cx.ledgers.connections;
+    share::ceiling(slots.capacity(), slots.held()).max(SHARED_SLOTS_MIN)
 }
 
 /// Number of connections above `connections_max` that may wait for their hello or login.
@@ -61,7 +61,7 @@ pub(super) fn is_at_connection_limit(
         || from >= config.connections_per_address_max.saturating_add(reserved)
 }
 
-impl Places {
+impl ConnectionSlots {
     /// Counts a new session as unauthenticated until it logs in. Closes another such session if there are too many.
     pub(super) fn await_login(
         &mut self,
@@ -71,8 +71,8 @@ impl Places {
         address: IpAddr,
     ) {
         // Unauthenticated clients get only the file descriptors that users leave free.
-        let places = cx.config.connections_max.saturating_add(spare_connections(cx));
-        let free = places.saturating_sub(sessions.client_count()) as usize;
+        let slots = cx.config.connections_max.saturating_add(spare_connections(cx));
+        let free = slots.saturating_sub(sessions.client_count()) as usize;
         let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
         self.add_stranger(cx, sessions, conn, address, count_max);
     }
@@ -138,7 +138,7 @@ impl Places {
     /// # Errors
     /// The reason why the caller must close the connection.
     #[inline(never)]
-    pub(super) fn take_place(
+    pub(super) fn take_slot(
         &mut self,
         cx: &mut Cx<'_>,
         sessions: &mut Sessions,
@@ -147,22 +147,18 @@ impl Places {
     ) -> Result<(), String> {
         let Some(session) = sessions.get_mut(conn) else { return Ok(()) };
         self.forget_stranger(session);
-        if session.place.is_some() {
+        if session.slot.is_some() {
             return Ok(());
         }
 
-        let places = &cx.ledgers.connections;
-        let mut place = places.charge(session.borrowed.loan().account(), Use::Connections);
+        let slots = &cx.ledgers.connections;
+        let mut slot = slots.charge(session.borrowed.loan().account(), Use::Connections);
 
         let has_reserve =
-            place.held_by_account() < share::small(places.capacity()) && is_operator(cx, session);
-        if place.room() > 0
-            || has_reserve
-            || is_replacement
-            || places.capacity() < SHARED_PLACES_MIN
-        {
-            place.set(1);
-            session.place = Some(place);
+            slot.held_by_account() < share::small(slots.capacity()) && is_operator(cx, session);
+        if slot.room() > 0 || has_reserve || is_replacement || slots.capacity() < SHARED_SLOTS_MIN {
+            slot.set(1);
+            session.slot = Some(slot);
             return Ok(());
         }
 
@@ -170,8 +166,8 @@ impl Places {
         self.are_short = true;
         let reason = format!(
             "too many connections of {} ({}: its share of `network.connections_max`, or of the limit of open files)",
-            place.account(),
-            place.held_by_account()
+            slot.account(),
+            slot.held_by_account()
         );
         if self.warning.is_due(cx.now.monotonic) {
             tracing::warn!("connection rejected: {reason}");
@@ -187,8 +183,8 @@ impl Places {
         }
         let few = share::small(cx.ledgers.connections.capacity());
         let is_surplus = |session: &&Session| {
-            let place = session.place.as_ref();
-            place.is_some_and(|place| place.room() == 0 && place.held_by_account() > few)
+            let slot = session.slot.as_ref();
+            slot.is_some_and(|slot| slot.room() == 0 && slot.held_by_account() > few)
                 && is_idle(cx, session)
         };
         let surplus = sessions.iter().filter(is_surplus).take(IDLE_CLOSES_PER_TICK_MAX);
@@ -206,12 +202,12 @@ impl Places {
 }
 
 /// Whether this connection's account, its address or the shard would be refused another connection.
-pub(super) fn is_short_of_places(cx: &Cx<'_>, session: &Session) -> bool {
-    let places = &cx.ledgers.connections;
-    session.place.as_ref().is_some_and(|place| {
-        let held = place.held_by_tenant();
-        let is_full = place.room() == 0 || held >= cx.config.connections_per_address_max as usize;
-        is_full && held > share::small(places.capacity())
+pub(super) fn is_short_of_slots(cx: &Cx<'_>, session: &Session) -> bool {
+    let slots = &cx.ledgers.connections;
+    session.slot.as_ref().is_some_and(|slot| {
+        let held = slot.held_by_tenant();
+        let is_full = slot.room() == 0 || held >= cx.config.connections_per_address_max as usize;
+        is_full && held > share::small(slots.capacity())
     })
 }
 
